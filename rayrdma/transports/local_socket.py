@@ -11,6 +11,7 @@ import os
 import select
 import socket
 import sys
+import threading
 from collections import deque
 from collections.abc import Iterable
 from pathlib import Path
@@ -25,40 +26,58 @@ PIECE = 1 << 16
 """Bytes that the kernel takes at once, whatever its limits are. What is longer goes in several pieces."""
 MORE, LAST = b"\1", b"\0"
 """What a piece begins with."""
-HELD_UP, BUSY = 0.1, 2.0
-"""Seconds that a piece waits for who does not listen; the second number is for who can do nothing else meanwhile."""
-BY_EDGES = select.EPOLLIN | select.EPOLLET
-"""One is told of once when something comes: read until nothing is left."""
+EVENTS = 32
+"""So many connections are heard of at a time; the others come next."""
+BUSY = 2.0
+"""Seconds that a piece of a request waits for a process that does not listen."""
 
 
 class MessageStream:
-    """One end of the connection between a process and who has connected to it: whole messages of any length."""
+    """One end of the connection between a process and who has connected to it: whole messages of any length.
+
+    Attributes:
+        unsent: the pieces that the kernel had no room for. `flush` sends them.
+    """
 
     def __init__(self, end: socket.socket) -> None:
         self.socket = end
+        self.unsent: deque[tuple[bytes, memoryview]] = deque()
         self._begun: list[bytes] = []
 
-    def send(self, data: bytes, patience: float = HELD_UP) -> None:
-        """Send a message, of which each piece may wait for so many seconds.
+    def send(self, data: bytes) -> bool:
+        """Send a message as far as there is room, and return whether all of it has left.
 
         Raises:
-            OSError: the other end is gone, or does not listen.
+            OSError: the other end is gone.
         """
-        if len(data) <= PIECE:
-            self.socket.send(LAST + data)
-            return
-        room = select.poll()
-        room.register(self.socket, select.POLLOUT)
+        if len(data) <= PIECE and not self.unsent:
+            try:
+                self.socket.send(LAST + data)
+                return True
+            except BlockingIOError:
+                pass
+        whole, starts = memoryview(data), range(0, len(data), PIECE)
+        self.unsent += [(LAST if start == starts[-1] else MORE, whole[start : start + PIECE]) for start in starts]
+        return self.flush()
+
+    def flush(self) -> bool:
+        """Send what waits as far as there is room, and return whether nothing is left. It raises as `send` does."""
         try:
-            for start in range(0, len(data), PIECE):
-                if not room.poll(patience * 1000):
-                    raise TimeoutError
-                last = start + PIECE >= len(data)
-                self.socket.sendmsg((LAST if last else MORE, data[start : start + PIECE]))
-        except BaseException:  # Ctrl-C, too
-            with contextlib.suppress(OSError):
-                self.socket.shutdown(socket.SHUT_RDWR)  # nobody shall take half a message for one
+            while self.unsent:
+                self.socket.sendmsg(self.unsent[0])
+                self.unsent.popleft()
+        except BlockingIOError:
+            return False
+        except BaseException:  # Ctrl-C, too, after which a piece might be sent twice
+            self.break_off()
             raise
+        return True
+
+    def break_off(self) -> None:
+        """End the connection, so that nobody takes half a message for a whole one."""
+        self.unsent.clear()
+        with contextlib.suppress(OSError):
+            self.socket.shutdown(socket.SHUT_RDWR)
 
     def receive(self) -> bytes | None:
         """A message; None: there is a part of it so far; empty: the other end is gone.
@@ -97,36 +116,50 @@ class LocalSocket:
         self._next = first
         self._callers: dict[int, MessageStream] = {}
         self._numbers: dict[int, int] = {}  # of callers, by the descriptors of their sockets
-        self._ready: deque[int] = deque()
+        self._ready: deque[tuple[int, int]] = deque()  # descriptors, with their events
+        self._sending = threading.Lock()
 
     def start(self, instance: int) -> None:
         """A process that is reached so has one instance only."""
 
     def receive(self) -> Envelope | None:
         """The next message, if one is there."""
+        message = self.take()
+        return None if message is None else Envelope(0, message[0], 0, msgspec.Raw(message[1]))
+
+    def take(self) -> tuple[int, bytes] | None:
+        """The sender and the bytes of the next message, if one is there. Senders take turns."""
         ready = self._ready
         if not ready:
-            ready.extend([descriptor for descriptor, _ in self._events.poll(0)])
+            ready += self._events.poll(0, EVENTS)
         while ready:
-            descriptor = ready.popleft()
+            descriptor, events = ready.popleft()
             number = self._numbers.get(descriptor)
             if number is None:
                 self._hear(descriptor)
                 continue
+            caller = self._callers[number]
+            if events & select.EPOLLOUT:
+                self._flush(caller)
             try:
-                message = self._callers[number].receive()
-            except BlockingIOError:  # that was all
+                while (message := caller.receive()) is None:
+                    pass
+            except BlockingIOError:
                 continue
             except OSError:
                 message = b""
-            if message == b"":
+            if message:
+                return number, message
+            with self._sending:
+                self._events.unregister(descriptor)  # a forked process may keep it open
                 self._callers.pop(number).socket.close()
-                del self._numbers[descriptor]
-                continue
-            ready.append(descriptor)  # if there is more, its turn is after the others
-            if message is not None:
-                return Envelope(0, number, 0, msgspec.Raw(message))
+            del self._numbers[descriptor]
         return None
+
+    def _flush(self, caller: MessageStream) -> None:
+        with self._sending, contextlib.suppress(OSError):
+            if caller.flush():
+                self._events.modify(caller.socket, select.EPOLLIN)
 
     def _hear(self, descriptor: int) -> None:
         """Something that is no message. Another thread may have heard of it, too, and taken it."""
@@ -141,13 +174,16 @@ class LocalSocket:
         self._callers[self._next] = MessageStream(caller)
         self._numbers[caller.fileno()] = self._next
         self._next += 1
-        self._events.register(caller, BY_EDGES)
+        self._events.register(caller, select.EPOLLIN)
 
     def send(self, to: int, instance: int, depth: int, message: Record) -> None:
-        """Answer somebody who has connected. Who has gone, or does not listen, does not hear it."""
-        if to in self._callers:
-            with contextlib.suppress(OSError):
-                self._callers[to].send(ENCODE(message))
+        """Answer somebody who has connected. The answer waits for a caller that is busy, and this does not."""
+        with self._sending:
+            try:
+                if (caller := self._callers.get(to)) is not None and not caller.send(ENCODE(message)):
+                    self._events.modify(caller.socket, select.EPOLLIN | select.EPOLLOUT)
+            except OSError:
+                pass  # it has gone
 
     def pid(self, caller: int) -> int | None:
         """The process that has connected as this number; 0: it is not known here; None: it has gone."""
@@ -158,7 +194,7 @@ class LocalSocket:
 
     def watch(self, memory: int) -> None:
         """Have `wait` return, too, when a memory on another machine answers: when this descriptor becomes readable."""
-        self._events.register(memory, BY_EDGES)
+        self._events.register(memory, select.EPOLLIN | select.EPOLLET)
 
     def ring(self) -> None:
         """Have `wait` return, on whatever thread."""
@@ -166,9 +202,13 @@ class LocalSocket:
 
     def wait(self, seconds: float, others: Iterable[int] = ()) -> frozenset[int]:
         """Return when a message is there, or somebody rings, or after ``seconds``: what has woken this."""
+        return frozenset(dict(self._ready.copy())) if self.is_ready(seconds) else frozenset()
+
+    def is_ready(self, seconds: float) -> bool:
+        """Wait as `wait` does, and return whether anything has happened."""
         if not self._ready:
-            self._ready.extend([descriptor for descriptor, _ in self._events.poll(seconds)])
-        return frozenset(self._ready)
+            self._ready += self._events.poll(seconds, EVENTS)
+        return bool(self._ready)
 
     def close(self) -> None:
         """Let everybody go."""
@@ -193,6 +233,7 @@ class LocalSocketClient:
         self._answer = select.poll()
         self._answer.register(self._socket, select.POLLIN)
         self._line = MessageStream(self._socket)
+        self._offered: Record | None = None  # which has not left yet, or only in part
 
     def fileno(self) -> int:
         """Readable when an answer is there."""
@@ -200,22 +241,33 @@ class LocalSocketClient:
 
     def send(self, message: Record | msgspec.Raw) -> None:
         """Hand over a message. If nobody is there any more, or listens, nobody hears it."""
-        with contextlib.suppress(OSError):
-            self._line.send(ENCODE(message), BUSY)
+        try:
+            if self._line.send(ENCODE(message)):
+                return
+            room = select.poll()
+            room.register(self._socket, select.POLLOUT)
+            while not self._line.flush():
+                if not room.poll(BUSY * 1000):
+                    self._line.break_off()
+        except OSError:
+            pass
 
     def offer(self, message: Record) -> bool:
-        """Hand over a message, unless there is no room for it now: whether that was done."""
+        """Hand over a message without waiting: whether all of it has left. Else offer it again when there is room."""
         try:
-            self._line.send(ENCODE(message))
-        except BlockingIOError:
-            return False
+            if not self._line.flush():
+                return False
+            if message is not self._offered and not self._line.send(ENCODE(message)):
+                self._offered = message
+                return False
         except OSError:
             pass  # nobody is there any more, as `receive` will tell
+        self._offered = None
         return True
 
     def receive(self, seconds: float) -> bytes | None:
         """The next answer; None: there is none after so many ``seconds``; empty: there will never be one."""
-        if seconds and not self._answer.poll(seconds * 1000):
+        if not self._answer.poll(seconds * 1000):
             return None
         try:
             while (answer := self._line.receive()) is None:

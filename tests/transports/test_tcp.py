@@ -172,10 +172,10 @@ def test_a_door_is_reached_from_afar(tmp_path: Path) -> None:
     while (envelope := door.receive()) is None:
         caller.receive(0)
     assert bytes(envelope.payload) == ENCODE(long)
-    echo = threading.Thread(target=door.send, args=(envelope.sender, 0, 0, long))
-    echo.start()
-    assert caller.receive(60) == ENCODE(long)
-    echo.join()
+    door.send(envelope.sender, 0, 0, long)
+    while (echo := caller.receive(0.001)) is None:
+        door.receive()  # which sends the rest
+    assert echo == ENCODE(long)
     assert caller._wire is wire, "a message that takes a while needs no other connection"
     nobody = TcpCaller(address, 4)
     nobody.send((1, "hello"))  # type: ignore[arg-type]
