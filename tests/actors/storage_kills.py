@@ -1,7 +1,7 @@
 """All processes of a cluster killed at once, Ray included, and the next one goes on with what is stored.
 
 Each caller counts under a name of its own. What it was told before the end has to be there afterwards, and at most the
-one call more that was under way.
+one call more that was under way. One more caller takes a lock again and again, whose tokens have to grow.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from rayrdma import Lock
 from rayrdma.actors.cluster import ray_session
 from rayrdma.model.errors import EnvironmentProblem
 from tests.actors.leftovers import MARK, processes, wait_until_gone
@@ -26,6 +27,7 @@ from tests.actors.object_kills import Tally
 from tests.on_ray import temporary_folder
 
 CALLERS = "a", "b", "c"
+TOKEN = "token"
 
 
 class Cluster:
@@ -89,7 +91,7 @@ class StorageKills:
     transports = ("shm",)
 
     def __init__(self) -> None:
-        self.killed = self.answers = self.replaced = 0
+        self.killed = self.answers = self.replaced = self._token = 0
         self._told = dict.fromkeys(CALLERS, 0)
         self._still: Cluster | None = None
         self._folder = contextlib.ExitStack()
@@ -100,6 +102,8 @@ class StorageKills:
         for name, told in self._told.items():
             there = cluster.found.get(name, 0)
             assert there in (told, told + 1), f"{name} was told {told}, and {cluster.found} is there"
+        assert cluster.found[TOKEN] > self._token, "a token has fallen"
+        self._token = cluster.found[TOKEN]
         before, self._still = self._still, None
         if before is not None:
             before.signal(signal.SIGCONT)
@@ -110,7 +114,7 @@ class StorageKills:
                 assert count <= cluster.found[name], f"{name} was told {count} by a cluster that was replaced"
             before.close()
             self.replaced += 1
-        self._told |= cluster.found
+        self._told = {name: cluster.found[name] for name in CALLERS}
         if number % 8 == 2:
             cluster.signal(signal.SIGSTOP)
             self._hear(cluster)
@@ -123,6 +127,10 @@ class StorageKills:
 
     def _hear(self, cluster: Cluster) -> None:
         for name, count in cluster.answers():
+            if name == TOKEN:
+                assert count > self._token, f"the token {count} came after {self._token}"
+                self._token = count
+                continue
             assert count == self._told[name] + 1, f"{name} was told {count} after {self._told[name]}"
             self._told[name] = count
             self.answers += 1
@@ -139,15 +147,24 @@ class StorageKills:
 def count() -> None:
     """Say what is there, and then call until the end."""
     with ray_session(), ThreadPoolExecutor() as threads:  # which starts in a third of the time of a Ray by itself
+        locking = threads.submit(Lock, "lock", lease=0.2)
         tally = Tally.options(name="tally", get_if_exists=True).remote()
-        print(json.dumps({name: tally.count(name) for name in CALLERS}), flush=True)
+        lock = locking.result()
+
+        def token() -> int:
+            taken = lock.acquire()
+            with contextlib.suppress(RuntimeError):  # its lease is short
+                lock.release()
+            return taken
+
+        print(json.dumps({name: tally.count(name) for name in CALLERS} | {TOKEN: token()}), flush=True)
 
         def call(name: str) -> None:
             with contextlib.suppress(EnvironmentProblem):  # another cluster has the object
                 while True:
-                    os.write(1, f"{name} {tally.add(name)}\n".encode())
+                    os.write(1, f"{name} {token() if name == TOKEN else tally.add(name)}\n".encode())
 
-        for name in CALLERS:
+        for name in (*CALLERS, TOKEN):
             threads.submit(call, name)
 
 

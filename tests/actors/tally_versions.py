@@ -7,8 +7,18 @@ from typing import Any
 import rayrdma
 
 
-class Counts:
+class Growing:
     def __init__(self) -> None:
+        self.parts: list[bytes] = []
+
+    def grow(self, part: bytes) -> int:
+        self.parts.append(part)
+        return len(self.parts)
+
+
+class Counts(Growing):
+    def __init__(self) -> None:
+        super().__init__()
         self.counts: dict[str, int] = {}
         self.upgrades = 0
 
@@ -16,7 +26,7 @@ class Counts:
     def migrate(cls, old: dict[str, Any]) -> Counts:
         counts = cls()
         counts.counts = {name: sum(pair) for name, pair in old["pairs"]}
-        counts.upgrades = old["upgrades"] + 1
+        counts.parts, counts.upgrades = old["parts"], old["upgrades"] + 1
         return counts
 
     def add(self, name: str) -> int:
@@ -32,8 +42,9 @@ class Counts:
         return self.upgrades
 
 
-class Pairs:
+class Pairs(Growing):
     def __init__(self) -> None:
+        super().__init__()
         self.pairs: list[tuple[str, tuple[int, int]]] = []
         self.upgrades = 0
 
@@ -41,7 +52,7 @@ class Pairs:
     def migrate(cls, old: dict[str, Any]) -> Pairs:
         pairs = cls()
         pairs.pairs = [(name, (count // 2, count - count // 2)) for name, count in old["counts"].items()]
-        pairs.upgrades = old["upgrades"] + 1
+        pairs.parts, pairs.upgrades = old["parts"], old["upgrades"] + 1
         return pairs
 
     def add(self, name: str) -> int:

@@ -1,4 +1,4 @@
-"""Replicas killed while their object is upgraded again and again, and others call it."""
+"""Replicas killed while their object grows and is upgraded again and again, and others call it."""
 
 from __future__ import annotations
 
@@ -22,7 +22,17 @@ UPGRADES = 10
 """Of one object, each with a kill."""
 SOON = 0.01
 """Seconds before or after the beginning of an upgrade in which a replica is killed."""
-READS = {"add": False, "count": True, "upgraded": True}
+READS = {"add": False, "count": True, "grow": False, "upgraded": True}
+
+
+def grow(tally: rayrdma.Handle) -> list[int]:
+    """Make the object larger until it is over, by some of what fits a slot, and some of what takes several."""
+    sizes: list[int] = []
+    while not tally.count(OVER):
+        sizes.append(100_000 if len(sizes) % 20 == 0 else 2_000)
+        assert tally.grow(bytes(sizes[-1])) == len(sizes), "a part was lost, or added twice"
+        time.sleep(SOON)
+    return sizes
 
 
 class UpgradeKills:
@@ -39,6 +49,7 @@ class UpgradeKills:
         callers = [
             ray.remote(num_cpus=0)(call).remote(tally, "task"),
             ray.remote(num_cpus=0)(call_remotely).remote(tally, "remote task"),
+            ray.remote(num_cpus=0)(grow).remote(tally),
         ]
         try:
             wait_for(lambda: tally.count("task") and tally.count("remote task"), "calls of all")
