@@ -299,6 +299,7 @@ def _said(call: ray.ObjectRef) -> list[ReplicaStatus] | None:
 
 TAKES_CALLS: dict[str, Any] = {
     "num_cpus": 0,
+    "enable_task_events": False,  # they take time, and would call each method "call"
     "max_restarts": -1,
     "max_task_retries": -1,
     "concurrency_groups": {CALLS: THREADS, WAITS: THREADS, OVERVIEW: 1},

@@ -12,7 +12,9 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, ClassVar, cast
 
-from rayrdma.actors.live_process import Clockwork, LiveProcess, kill_this_process
+import msgspec
+
+from rayrdma.actors.live_process import TOGETHER, Clockwork, LiveProcess, kill_this_process
 from rayrdma.actors.objects.connecting import connect, connect_pulses
 from rayrdma.actors.objects.elsewhere import elsewhere
 from rayrdma.actors.objects.log_folder import LogFolder, ReplicaId, room
@@ -22,7 +24,7 @@ from rayrdma.actors.objects.stored_log import StoredLog
 from rayrdma.actors.omega import LiveOmega, MemoryBoard, goes_on
 from rayrdma.model.errors import RayrdmaError
 from rayrdma.model.protocol import Protocol
-from rayrdma.model.regions import Region, Value
+from rayrdma.model.regions import UNREADABLE, Region, Value
 from rayrdma.model.signatures import Identity, Signer, Verifier
 from rayrdma.model.tasks import Completion
 from rayrdma.replication.entries import LOG, Command, LogShape, MemorySet
@@ -47,6 +49,7 @@ PATIENCE, FAR_PATIENCE = 3, 5
 ones."""
 LONGEST_WAIT = 1_500.0
 """Milliseconds after which who waits for a change has to ask again: before it takes a replica for dead."""
+_read_request = msgspec.msgpack.Decoder(ClientRequest).decode
 
 
 class Diverged(RayrdmaError):
@@ -109,7 +112,8 @@ class ObjectProtocol(Protocol):
         stored = cast(ObjectProcess, process).stored
         if stored is not None:
             stored.replica = self.replica  # before it runs: the first leader applies what the log holds at once
-        await Server(process, self.replica, LONGEST_WAIT, self.listens).run()
+        self.server = Server(process, self.replica, LONGEST_WAIT, self.listens)
+        await self.server.run()
 
     def listens(self, client: int) -> bool:
         """Whether a client would take an answer now. Who was killed is connected for some more milliseconds."""
@@ -238,6 +242,28 @@ class Incarnation:
         # Whatever anybody was told before now is on a majority of the memories.
         return self._log is not None and self._log.changes() == self._looked
 
+    def serve(self) -> bool:
+        """Hand the requests that have come to the server, and return whether the last one's client waits for it.
+
+        A step of the process does so, too, but looks at timers and memories first.
+        """
+        server, last = self._served.server, None
+        for _ in range(TOGETHER):
+            if (message := self.socket.take()) is None:
+                break
+            try:
+                request = _read_request(message[1])
+            except UNREADABLE:
+                continue
+            if last is not None:
+                server.take(last[0], last[1], True)
+            last = message[0], request
+        if last is None:
+            return False
+        server.take(last[0], last[1], False)
+        self.process.run_ready()
+        return last[1].number > 0
+
     def rest(self, seconds: float) -> bool:
         """Return when there is a request, another leader or something new in the log here, or after so many seconds.
 
@@ -246,7 +272,7 @@ class Incarnation:
         """
         until, seen = time.monotonic() + seconds, self._seen
         while (left := until - time.monotonic()) > 0:
-            if self.socket.wait(min(left, GLANCE)) or (self._log is not None and self._log.changes() != seen):
+            if self.socket.is_ready(min(left, GLANCE)) or (self._log is not None and self._log.changes() != seen):
                 break
         if self._log is not None:
             self._seen = self._log.changes()

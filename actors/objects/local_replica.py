@@ -21,6 +21,7 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any
 
+from rayrdma.actors.objects.busy_wait import BusyWait
 from rayrdma.actors.objects.effects import refuse_effects
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.incarnation import LONGEST_NAP, NAP, Awaited, Diverged, Incarnation
@@ -43,6 +44,10 @@ ASK_AFTER = 0.02
 """Seconds that a read waits for a follower to catch up before the leader is asked."""
 ASK_AGAIN = 0.2
 """Seconds without an answer from other machines after which a leader has its caller ask again: it may be deposed."""
+BURST = 0.02
+"""Seconds for which a leader does nothing but answer, before it sees to its timers."""
+AWAKE = 0.0001
+"""Seconds for which it looks for the next request before it sleeps. A caller that calls in a loop is back by then."""
 LOOK = 1.0
 """Seconds between two looks at whether the object was stopped, or its log has moved."""
 ANSWERED = 5.0
@@ -87,6 +92,7 @@ class LocalReplica:
         self._folder, self._spec, self._own, self._modules = folder, spec, own, modules
         self._claim_id, self._elected = claim_id, elected
         self._trouble = ""
+        self._awake = BusyWait(AWAKE)
         self._measures = 0.0  # not before then
         self._leaders: deque[tuple[float, int]] = deque(maxlen=REMEMBERED)
         self._turn = threading.Lock()  # one thread at a time steps the process
@@ -145,6 +151,7 @@ class LocalReplica:
                 if rests := incarnation.process.rests:
                     nap = NAP if incarnation.rest(min(rests, nap)) else min(2 * nap, LONGEST_NAP)
                     if self._folder.whole:  # else a look takes a message
+                        self._serve(incarnation)
                         incarnation.process.look_now()
             if incarnation.error is not None:
                 if str(incarnation.error) != self._trouble:  # else it was told of that
@@ -162,11 +169,26 @@ class LocalReplica:
                 if not self._left.is_set():
                     self._incarnation = self._begin()
 
+    def _serve(self, incarnation: Incarnation) -> None:
+        """As the leader, answer callers as long as they follow each other closely, and do nothing else meanwhile."""
+        replica, until = incarnation.replica, time.monotonic() + BURST
+        while (leader := replica.leader) is not None and not leader.looks:
+            with self._turn:
+                try:
+                    if not incarnation.serve():
+                        return
+                except Exception as error:
+                    incarnation.error = error
+                    return
+            if time.monotonic() > until or not self._awake.until(incarnation.socket.is_ready):
+                return
+
     def _step(self) -> None:
         with self._turn:
             incarnation = self._incarnation
             try:
-                incarnation.process.step()
+                if incarnation.error is None:
+                    incarnation.process.step()
             except Exception as error:
                 incarnation.error = error
 

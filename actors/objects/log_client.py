@@ -13,6 +13,7 @@ from typing import Any
 import msgspec
 from ray.exceptions import GetTimeoutError
 
+from rayrdma.actors.objects.busy_wait import BusyWait
 from rayrdma.actors.objects.lasting import expect_lasting
 from rayrdma.actors.objects.log_folder import Folder
 from rayrdma.actors.omega import is_ending
@@ -38,9 +39,8 @@ NOTHING = pack()
 read_reply: Callable[[bytes], Response | Redirect] = msgspec.msgpack.Decoder(Response | Redirect).decode
 
 
-AWAKE = 0.0001
-"""Seconds for which a thread that waits alone looks for its answer before it sleeps, for on a busy machine it would be
-woken late."""
+AWAKE = 0.0005
+"""Seconds for which a thread that waits alone looks for its answer before it sleeps. A quick disk has it by then."""
 _waiting: set[LogClient] = set()
 """Those of this process that wait for an answer."""
 os.register_at_fork(after_in_child=_waiting.clear)
@@ -78,6 +78,7 @@ class LogClient:
         self._leader = folder.next_after(-1) if self._followed is None else self._followed
         self._callers: dict[int, tuple[int | None, LocalSocketClient | TcpCaller]] = {}
         self._asked = 0
+        self._awake = BusyWait(AWAKE)
         self.repeated = False
 
     def ask(
@@ -100,7 +101,7 @@ class LogClient:
         began = time.monotonic()
         look = began + 3 * PATIENCE
         patience = MOST_PATIENCE if isinstance(request, WaitCall) else PATIENCE
-        longer = len(request.arguments) / A_SECOND if isinstance(request, Command | ReadCall) else 0.0
+        longer = len(request.arguments) / A_SECOND if isinstance(request, (Command, ReadCall)) else 0.0
         self.repeated = False
         while True:
             if (elected := self._elected()) != self._followed and elected is not None:
@@ -179,10 +180,8 @@ class LogClient:
         self, ask: ClientRequest, caller: LocalSocketClient | TcpCaller, pid: int | None, until: float, longest: float
     ) -> Response | Redirect | None:
         seconds, answer = TICK, None
-        if len(_waiting) == 1:
-            sleeps = time.perf_counter() + AWAKE
-            while (answer := caller.receive(0)) is None and time.perf_counter() < sleeps:
-                os.sched_yield()
+        if len(_waiting) == 1 and pid is not None and type(ask.request) is not WaitCall:
+            answer = self._awake.until(caller.receive)
         while True:
             if answer is None:
                 answer = caller.receive(min(seconds * len(_waiting), max(0.0, until - time.monotonic())))

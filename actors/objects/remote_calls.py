@@ -16,6 +16,7 @@ import threading
 import time
 import uuid
 from collections import deque
+from functools import partial
 from typing import Any, NamedTuple
 from weakref import WeakSet
 
@@ -37,7 +38,7 @@ from rayrdma.replication.sessions import AskAgain
 
 FEW = 64
 """So many calls may be under way before it is looked which of them have ended."""
-TOGETHER, SOON = 8, 0.0005
+TOGETHER, SOON = 8, 0.0001
 """So many calls are handed to the leader together if no more than so many seconds are between them: it decides them at
 once, and wakes up once. Ray's actor asks for those that come last."""
 FRESH = 1.0
@@ -45,6 +46,7 @@ FRESH = 1.0
 LATE, LATER = 0.02, 0.5
 """Seconds without an answer after which a call may be waiting for one that never came into the log, and between two
 times that this is seen to."""
+_is_reference = partial(type.__instancecheck__, ray.ObjectRef)
 
 
 class UnderWay(NamedTuple):
@@ -91,6 +93,7 @@ class RemoteCalls:
         """
         if within(self._turn):
             return self._inner.call(method, args, kwargs)
+        paused = time.monotonic() > self._called + SOON
         forks.expect_ray()
         apart: tuple[Any, ...] = (*args, *kwargs.values())
         resolves = references(args, kwargs)
@@ -119,7 +122,7 @@ class RemoteCalls:
                 else:
                     answer = gateway.call.remote(ENCODE((command, names)))
                     self._untold.append(command)
-                    if len(self._untold) == TOGETHER or time.monotonic() > self._called + SOON:
+                    if len(self._untold) == TOGETHER or paused:
                         untold, self._untold = self._untold, []
                         callers.tell(untold)  # they are in the log before Ray has found the actor
                 self._called = time.monotonic()
@@ -248,7 +251,7 @@ class RemoteCalls:
 
 def references(args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
     """Whether Ray has to resolve an argument."""
-    return any(isinstance(argument, ray.ObjectRef) for argument in (*args, *kwargs.values()))
+    return any(map(_is_reference, (*args, *kwargs.values()) if kwargs else args))
 
 
 class Watch:

@@ -96,7 +96,7 @@ class StoredLog(threading.Thread):
         self._files, self._epoch, self._outbox = files_in(storage.place), storage.epoch, outbox
         self._flush, self._retention = storage.flush_seconds, storage.keep
         self._snapshot, self._keeps, self._moved = snapshot, keeps, moved
-        lock = threading.RLock()
+        self._lock = lock = threading.RLock()
         self._changed = threading.Condition(lock)
         self._progress = threading.Condition(lock)  # of what is stored; the thread need not hear of it
         self._batches: deque[Unstored] = deque()
@@ -120,7 +120,7 @@ class StoredLog(threading.Thread):
     def add(self, slot: int, batch: Batch) -> None:
         """A slot was decided, and will be applied next."""
         data = ENCODE(batch)
-        with self._changed:
+        with self._lock:
             self._survived = slot - 1
             self._since += len(data)
             if self._batches and self._batches[-1].slot != slot - 1:  # it went on from a snapshot
@@ -137,11 +137,11 @@ class StoredLog(threading.Thread):
             if self.replica.leader is None:
                 message = Redirect(message.number, self.replica.process.leader())
             else:
-                with self._changed:
+                with self._lock:
                     self._survived = self.replica.state.applied
                     late = self._late(self._flush)
                 if late and not self._store_at_once():
-                    with self._changed:
+                    with self._lock:
                         self._held.append(Held(to, message))
                         self._changed.notify_all()
                     return
@@ -157,7 +157,8 @@ class StoredLog(threading.Thread):
             follows = self._term is self.replica.leader and first == self._journal.stored + 1
             if not follows or time.monotonic() > self._sign + SIGN:
                 return False
-            self._add(missing)
+            if missing:
+                self._add(missing)
         except Exception:  # the other thread meets that again, and says so
             self._quick, self._term = False, None
             return False
@@ -177,7 +178,7 @@ class StoredLog(threading.Thread):
     @property
     def unstored(self) -> int:
         """How many calls this replica has carried out that are not stored yet; 0: it does not lead."""
-        with self._changed:
+        with self._lock:
             led = self.replica.leader is not None
             return sum(batch.calls for batch in self._batches if batch.slot > self._stored) if led else 0
 
@@ -186,12 +187,12 @@ class StoredLog(threading.Thread):
 
         He may not if this replica leads no more.
         """
-        with self._changed:
+        with self._lock:
             self._survived = max(self._survived, slot)
             late = self._late(self._flush)
         if not late or self._store_at_once():
             return self.replica.leader is not None
-        with self._changed:
+        with self._lock:
             self._awaited = True
             self._changed.notify_all()
             while self._stored < slot and self.replica.leader is not None and not self._closed:
@@ -200,7 +201,7 @@ class StoredLog(threading.Thread):
 
     def close(self) -> None:
         """Send nothing more."""
-        with self._changed:
+        with self._lock:
             self._closed = True
             self._changed.notify_all()
 
@@ -209,7 +210,7 @@ class StoredLog(threading.Thread):
     def run(self) -> None:
         """Store, until closed."""
         while not self._closed:
-            with self._changed:
+            with self._lock:
                 most = min(SIGN, self._flush / 2 or SIGN)
                 self._changed.wait_for(lambda: self._held or self._awaited or self._closed, most)
             with self._writes:
@@ -220,7 +221,7 @@ class StoredLog(threading.Thread):
 
     def _go_on(self) -> None:
         """Store what is due, and then send what has waited for that."""
-        with self._changed:
+        with self._lock:
             held, self._held = self._held, []
             due = bool(held) or self._awaited or self._late(self._flush / 2)
             self._awaited = False
@@ -250,7 +251,7 @@ class StoredLog(threading.Thread):
             if trouble != self.trouble:
                 logger.error(trouble, exc_info=None if isinstance(error, EnvironmentProblem) else error)
             self.trouble, self._term = trouble, None
-            with self._changed:
+            with self._lock:
                 self._held = held + self._held
         else:
             if not self._closed:
@@ -283,7 +284,7 @@ class StoredLog(threading.Thread):
 
     def _missing(self) -> tuple[int, list[Unstored]]:
         """The first slot that is not stored yet, and the batches from there on."""
-        with self._changed:
+        with self._lock:
             # A method that ends its process must not end every restore, too.
             survived = self._survived
             missing = [batch for batch in self._batches if batch.slot <= survived]
@@ -307,7 +308,7 @@ class StoredLog(threading.Thread):
 
     def _note(self, stored: int) -> None:
         """Everything up to this slot is stored."""
-        with self._changed:
+        with self._lock:
             self._stored = stored
             while self._batches and self._batches[0].slot <= stored:
                 self._drop()

@@ -16,7 +16,7 @@ from .waits import WaitCall, Waits
 
 READ_AGAIN = "read again"
 """Noted by a replica whose log moved to other memories while it read, so that it had to read there, too."""
-TIDY = 1_000
+TIDY = 256
 """After so many reads, those that are over are let go."""
 
 
@@ -79,30 +79,36 @@ class Server:
         self._replica = replica
         self._longest = longest
         self._waits = Waits(process, replica, self._tell, listens)
+        self._reads = 0
+        self._gathers = False  # whether commands may wait for others that have come with them
 
     async def run(self) -> None:
         """Run the replica, and answer. For ever."""
-        process, reads, more = self._process, 0, False
-        with process.nursery() as nursery:
-            nursery.start(self._replica.run())
-            nursery.start(self._waits.run())
+        process = self._process
+        with process.nursery() as self._nursery:
+            self._nursery.start(self._replica.run())
+            self._nursery.start(self._waits.run())
             if self._longest:
-                nursery.start(self._waits.let_go(self._longest))
+                self._nursery.start(self._waits.let_go(self._longest))
             while True:
                 client, ask = await process.receive(ClientRequest)
-                if isinstance(ask.request, ReadCall | WaitCall):
-                    if more:  # who asks for several things at once reads what he wrote before
-                        self._replica.propose()
-                    nursery.start(self._look(client, ask.number, ask.request))
-                    reads += 1
-                    if reads % TIDY == 0:
-                        nursery.tidy()
-                else:  # those that have come together are decided together
-                    more = process.has_message(ClientRequest)
-                    if ask.number or not self._replica.requests.waits(ask.request):
-                        self._replica.ask(ask.request, partial(self._tell, client, ask.number), more)
-                    elif not more:  # somebody waits for the answer: who is not told must not take his place
-                        self._replica.propose()
+                self.take(client, ask, process.has_message(ClientRequest))
+
+    def take(self, client: int, ask: ClientRequest, more: bool) -> None:
+        """Begin to answer a request. With ``more`` another one follows at once, and both are decided together."""
+        if isinstance(ask.request, (ReadCall, WaitCall)):
+            if self._gathers:  # who asks for several things at once reads what he wrote before
+                self._replica.propose()
+            self._nursery.start(self._look(client, ask.number, ask.request))
+            self._reads += 1
+            if self._reads % TIDY == 0:
+                self._nursery.tidy()
+            return
+        self._gathers = more
+        if ask.number or not self._replica.requests.waits(ask.request):
+            self._replica.ask(ask.request, partial(self._tell, client, ask.number), more)
+        elif not more:  # somebody waits for the answer: who is not told must not take his place
+            self._replica.propose()
 
     def _tell(self, client: int, number: int, answer: Any) -> None:
         if isinstance(answer, AskAgain):

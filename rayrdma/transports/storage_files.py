@@ -71,8 +71,10 @@ class Folder:
 
     def carry_out(self, operation: Operation) -> Any:
         """Carry out one operation."""
-        with _problems(self._path):
+        try:  # each stored call comes here twice, and `_problems` takes longer
             match operation:
+                case Append(name, data):
+                    self._append(name, data)
                 case Epochs():
                     return [int(name) for name in _names(self._path) if _EPOCH.fullmatch(name)]
                 case List(epoch):
@@ -84,11 +86,11 @@ class Folder:
                         return None
                 case Put(name, data):
                     self._put(self._path / name, data)
-                case Append(name, data):
-                    self._append(name, data)
                 case Delete(name):
                     (self._path / name).unlink(missing_ok=True)
                     _remove_empty((self._path / name).parent)
+        except (OSError, ValueError) as error:
+            raise _problem(self._path, error) from error
         return None
 
     def names(self) -> list[str] | None:
@@ -154,9 +156,10 @@ class Folder:
 
 
 def _names(folder: Path) -> list[str]:
-    with suppress(FileNotFoundError):
+    try:
         return os.listdir(folder)
-    return []
+    except FileNotFoundError:
+        return []
 
 
 def _remove_empty(folder: Path) -> None:
@@ -253,7 +256,11 @@ def _problems(where: Any) -> Iterator[None]:
     try:
         yield
     except (OSError, ValueError) as error:
-        raise StorageProblem(f"the storage {where} does not work: {_reason(error)}") from error
+        raise _problem(where, error) from error
+
+
+def _problem(where: Any, error: Exception) -> StorageProblem:
+    return StorageProblem(f"the storage {where} does not work: {_reason(error)}")
 
 
 def _reason(error: Exception) -> str:
