@@ -19,7 +19,8 @@ from rayrdma.actors.objects.log_folder import Folder
 from rayrdma.actors.omega import is_ending
 from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.replication.entries import Command, Configure, Open
-from rayrdma.replication.machine import expect_outside, pack, unpack
+from rayrdma.replication.machine import expect_outside
+from rayrdma.replication.packing import pack, unpack
 from rayrdma.replication.serving import ClientRequest, ReadCall, Redirect, Response
 from rayrdma.replication.sessions import AskAgain, RequestRefused, UnknownSession
 from rayrdma.replication.waits import WaitCall

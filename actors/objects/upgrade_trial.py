@@ -14,7 +14,8 @@ from rayrdma.actors.objects.class_code import ClassCode
 from rayrdma.actors.objects.elsewhere import elsewhere
 from rayrdma.actors.objects.object_modules import ObjectModules, loading
 from rayrdma.replication.copies import load
-from rayrdma.replication.machine import NO_STATE, UPGRADE, Moment, ObjectMachine, pack
+from rayrdma.replication.machine import NO_STATE, UPGRADE, Moment, ObjectMachine
+from rayrdma.replication.packing import pack
 
 TRIED = Moment(1, 1)
 """When it is tried, for `now` and `random`."""

@@ -14,7 +14,7 @@ import ray
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.copies import load
-from rayrdma.replication.machine import unpack
+from rayrdma.replication.packing import unpack
 from rayrdma.version import VERSION
 
 

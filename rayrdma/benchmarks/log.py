@@ -19,7 +19,7 @@ from rayrdma.actors.objects.log_folder import LogFolder, MachineShare
 from rayrdma.actors.objects.object_modules import USERS
 from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.replication.entries import Command, LogShape, MemorySet, Open
-from rayrdma.replication.machine import pack, unpack
+from rayrdma.replication.packing import pack, unpack
 from rayrdma.replication.serving import ReadCall
 from rayrdma.replication.sessions import AskAgain
 

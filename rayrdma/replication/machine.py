@@ -12,36 +12,31 @@ method does depends on nothing but the object and the arguments. Time and random
                 return False
             self.held[name] = now() + seconds
             return True
-
-Arguments and answers that are more than plain numbers and texts are pickled, as Ray does it: whoever may write to the
-log may run code on its replicas.
 """
 
 from __future__ import annotations
 
 import inspect
 import pickle
-import re
 from collections.abc import Callable, Sequence
 from contextvars import ContextVar
 from copy import copy
 from random import Random
 from time import time
-from traceback import walk_tb
-from types import FrameType, SimpleNamespace
+from types import SimpleNamespace
 from typing import Any, Protocol, TypeAlias
 
 import cloudpickle
 import msgspec
 
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
-from rayrdma.model.place import place
 from rayrdma.model.regions import ENCODE, Pieces, Record
 
 from .class_state import expect_same, of_class
 from .conversion import TakenApart
-from .copies import CHANGEABLE, PLAIN, dump, expect_copies, load, parts
+from .copies import dump, expect_copies, load, parts
 from .digest import cached_names, digest
+from .packing import Raised, pack, raised, unpack, unreadable
 
 
 class Moment(Record, frozen=True):
@@ -58,30 +53,10 @@ class Moment(Record, frozen=True):
 
 MOST_RAISED = 1_000
 """Bytes of an exception that is raised on a trial; of a longer one only the beginning of its text is told."""
-NO_ARGUMENTS = ENCODE(((), {}))
-"""Those of a call that has none. Others begin like that, if they are plain."""
-may_have_large = re.compile(b"[\xcd-\xcf]").search
-"""Looks for how MessagePack begins numbers from 256 on; texts may have these bytes, too."""
-SHORT = 100
-"""Bytes at the beginning of arguments in which large numbers are looked for. Longer ones are large themselves."""
-LONGEST = 1 << 48
-"""Bytes of anything in memory: what is larger is a time in nanoseconds, or the like."""
 VERSIONED = ENCODE((b"", b""))[:1]
 """The first byte of a snapshot that says its version; no other one begins with it."""
 NEVER = Moment(0, 0)
 """What a read sees of the world: nothing, for it does not enter the log."""
-
-
-class Raised(Record, frozen=True):
-    """What is packed into the answer to a call that raised an exception.
-
-    Attributes:
-        text: type and message, for people.
-        error: the exception, pickled; empty if it can not be.
-    """
-
-    text: str
-    error: bytes
 
 
 class StateTooLarge(UsageError):
@@ -92,12 +67,6 @@ class StateTooLarge(UsageError):
             f"the state would take {size} bytes, and may take {most}: remove something first, or give it more room, by "
             "state_bytes of the replicated actor or free memory of the machine"
         )
-
-
-class MethodError(RayrdmaError, RuntimeError):
-    """A replicated method raised an exception that can not travel; this one has its text. Exit code 65."""
-
-    exit_code = 65
 
 
 NO_STATE = b"none"
@@ -157,51 +126,6 @@ class StateMachine(Protocol):
 
     def restore(self, data: bytes) -> None:
         """Go on from a snapshot."""
-
-
-def pack(args: Sequence[Any] = (), kwargs: dict[str, Any] | None = None) -> bytes:
-    """The arguments of a call as they go into the log.
-
-    Raises:
-        UsageError: one of them can not be pickled.
-    """
-    kwargs = kwargs or {}
-    types = {*map(type, args), *map(type, kwargs.values())}
-    return dump((tuple(args), kwargs), "the arguments", types <= PLAIN, CHANGEABLE)
-
-
-def largest_number(arguments: bytes) -> int:
-    """The largest whole number among plain arguments, by which a method may make something large; 0: it is small."""
-    if arguments[:1] != NO_ARGUMENTS[:1] or may_have_large(arguments, 0, SHORT) is None:
-        return 0
-    args, kwargs = load(arguments)
-    return max((each for each in (*args, *kwargs.values()) if type(each) is int and each < LONGEST), default=0)
-
-
-def unpack(answer: bytes) -> Any:
-    """What the method returned. What it raised is raised here.
-
-    Equal answers need not be equal bytes: a set, for one, is packed in the order that it has in that process.
-    """
-    try:
-        said = load(answer)
-    except Exception as lacking:
-        raise _unreadable(lacking)(
-            f"the call was carried out, but its answer can not be read here: {lacking}; install that here, or have the "
-            "method return plain values"
-        ) from None
-    if not isinstance(said, Raised):
-        return said
-    try:
-        error = pickle.loads(said.error)
-    except Exception:  # many exceptions can be pickled, but not made anew from that
-        error = None
-    raise error if isinstance(error, Exception) else MethodError(said.text)
-
-
-def _unreadable(error: Exception) -> type[Exception]:
-    """What to raise: an error of a class that has another version there looks as if the method had raised it."""
-    return type(error) if isinstance(error, ImportError | AttributeError) else EnvironmentProblem
 
 
 def now() -> float:
@@ -300,7 +224,7 @@ class ObjectMachine:
                 isinstance(error, SystemExit | KeyboardInterrupt) and self._signalled()
             ):
                 raise
-            return _raised(error)
+            return raised(error)
         finally:
             _MACHINE.reset(before)
             if self._can_cache and moment is not NEVER:
@@ -320,7 +244,7 @@ class ObjectMachine:
         try:
             args, kwargs = load(arguments)
         except Exception as error:
-            raise _unreadable(error)(
+            raise unreadable(error)(
                 f"the call was not carried out, for replicas can not read its arguments: {error}; import that where "
                 "the class is written, and upgrade the object"
             ) from None
@@ -366,7 +290,7 @@ class ObjectMachine:
             if after <= max(before, most):
                 return max(1, after - before)  # a method that doubles what is there may make nothing of nothing
             why = StateTooLarge(after, most)
-        return pack((_raised(why, MOST_RAISED),))
+        return pack((raised(why, MOST_RAISED),))
 
     def try_read(self, method: str, arguments: bytes) -> bytes:
         """Why a read can not be made: it changes a copy."""
@@ -385,7 +309,7 @@ class ObjectMachine:
         kept = dict(parts(name, self.value))
         changed = (part for part, value in parts(name, machine.value) if digest(value) != digest(kept.get(part, ...)))
         why = f"{name}.{method} changes {next(changed, name)}; leave out its @rayrdma.read"
-        return pack((_raised(UsageError(why)),))
+        return pack((raised(UsageError(why)),))
 
     def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
         """What the command `UPGRADE` would do now: the digest of the object that it makes, or its exception."""
@@ -400,7 +324,7 @@ class ObjectMachine:
         except OtherCode:  # another process may have it
             raise
         except Exception as error:
-            return pack((_raised(error, MOST_RAISED),))
+            return pack((raised(error, MOST_RAISED),))
         finally:
             _MACHINE.reset(before)
 
@@ -556,28 +480,6 @@ def is_command(member: Any) -> bool:
 
 def _only_first(version: bytes) -> type:
     raise UsageError("this state machine has no other version of its class")
-
-
-def _is_own(frame: FrameType) -> bool:
-    # Generated code, as that of attrs, may have no module.
-    return str(frame.f_globals.get("__name__")).startswith("rayrdma.")
-
-
-def _raised(error: BaseException, most: int | None = None) -> bytes:
-    try:
-        text = f"{type(error).__name__}: {error}"
-    except Exception:
-        text = type(error).__name__
-    own = [line for line in walk_tb(error.__traceback__) if not _is_own(line[0])]
-    if own and not hasattr(error, "__notes__"):  # whoever called sees no other trace of the class
-        error.add_note(f"A replica raised it at {place(own)}")
-    try:
-        packed = dump(error, text)
-    except UsageError:
-        packed = b""
-    if most is not None and len(text) + len(packed) > most:
-        text, packed = text[: most // 4], b""
-    return dump(Raised(text, packed), text)
 
 
 _read_versioned = msgspec.msgpack.Decoder(tuple[bytes, bytes]).decode

@@ -17,18 +17,8 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import Pieces, Record, Value
 
 from .entries import Batch, Command, CommandPart, Configure, MemorySet, Open, Request, Upgraded
-from .machine import (
-    NEVER,
-    NO_ARGUMENTS,
-    REFUSE,
-    SHORT,
-    UPGRADE,
-    Call,
-    Moment,
-    StateMachine,
-    largest_number,
-    may_have_large,
-)
+from .machine import NEVER, REFUSE, UPGRADE, Call, Moment, StateMachine
+from .packing import NO_ARGUMENTS, SHORT, largest_number, may_have_large
 
 POSITIONS = 1 << 20
 """More than a batch has requests: with it slot and position make one number."""

@@ -13,7 +13,8 @@ from ray.exceptions import GetTimeoutError
 
 from rayrdma.actors.objects import shared
 from rayrdma.actors.objects.replicated import ReplicatedClass, replicated
-from rayrdma.replication.machine import NEVER, Moment, ObjectMachine, pack, unpack
+from rayrdma.replication.machine import NEVER, Moment, ObjectMachine
+from rayrdma.replication.packing import pack, unpack
 from rayrdma.replication.waits import WaitCall, digest_of
 
 

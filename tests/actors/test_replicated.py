@@ -29,7 +29,7 @@ from rayrdma.actors.objects.status import ReplicaStatus
 from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.entries import Command
-from rayrdma.replication.machine import MethodError
+from rayrdma.replication.packing import MethodError
 from rayrdma.version import VERSION
 from tests.actors.leftovers import wait_for
 

@@ -46,7 +46,8 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.entries import Batch, Command, MemorySet, Open, read_batch
 from rayrdma.replication.epochs import Get, Journal, Moved, Put, SignOfLife, claim, read_epoch, snapshot_name
-from rayrdma.replication.machine import UPGRADE, OtherCode, pack
+from rayrdma.replication.machine import UPGRADE, OtherCode
+from rayrdma.replication.packing import pack
 from rayrdma.replication.sessions import AskAgain
 from rayrdma.transports.storage_files import files_in, run
 from rayrdma.transports.storage_places import place_of

@@ -17,7 +17,8 @@ import rayrdma
 from rayrdma.actors.objects import log_client
 from rayrdma.actors.objects.barriers import PRESENCE, Gate
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.machine import Moment, ObjectMachine, pack, unpack
+from rayrdma.replication.machine import Moment, ObjectMachine
+from rayrdma.replication.packing import pack, unpack
 
 
 @pytest.mark.live

@@ -19,7 +19,7 @@ from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
 from rayrdma.actors.objects.stored_object import Settings
 from rayrdma.actors.objects.storing import begin_epoch
 from rayrdma.replication.entries import Command
-from rayrdma.replication.machine import pack
+from rayrdma.replication.packing import pack
 from rayrdma.transports.storage_places import place_of
 from tests.actors.test_storing import log_of
 from tests.released.shop import Shop

@@ -20,7 +20,8 @@ from rayrdma.actors import objects
 from rayrdma.actors.objects.shared import Shared
 from rayrdma.replication import machine as replicated
 from rayrdma.replication.entries import Batch, Command, MemorySet, Open
-from rayrdma.replication.machine import Call, Moment, ObjectMachine, pack
+from rayrdma.replication.machine import Call, Moment, ObjectMachine
+from rayrdma.replication.packing import pack
 from rayrdma.replication.sessions import Opened, Sessions
 from rayrdma.transports.shm import words
 from rayrdma.version import CONTENT, FORMAT

@@ -8,7 +8,7 @@ from typing import Any
 from rayrdma.actors.objects.log_client import read_reply
 from rayrdma.benchmarks.log import ADD, GET, SteppedReplica, log_folder
 from rayrdma.replication.entries import Command, Open
-from rayrdma.replication.machine import unpack
+from rayrdma.replication.packing import unpack
 from rayrdma.replication.serving import ClientRequest
 from rayrdma.replication.sessions import Growth
 from rayrdma.transports.local_socket import LocalSocketClient

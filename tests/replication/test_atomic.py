@@ -14,7 +14,8 @@ from hypothesis import strategies as st
 from rayrdma.replication import atomic
 from rayrdma.replication.atomic import AtomicMachine
 from rayrdma.replication.digest import digest
-from rayrdma.replication.machine import NEVER, Moment, ObjectMachine, pack, random, unpack
+from rayrdma.replication.machine import NEVER, Moment, ObjectMachine, random
+from rayrdma.replication.packing import pack, unpack
 
 
 class Bank:

@@ -17,7 +17,8 @@ from rayrdma.replication.copies import dump
 from rayrdma.replication.entries import Command, LogShape, MemorySet, Open
 from rayrdma.replication.log import Replica
 from rayrdma.replication.log_clock import SKEW, SLOWLY, LogClock
-from rayrdma.replication.machine import ObjectMachine, StateTooLarge, now, pack, unpack
+from rayrdma.replication.machine import ObjectMachine, StateTooLarge, now
+from rayrdma.replication.packing import pack, unpack
 from rayrdma.replication.sessions import AskAgain, Opened, RequestRefused
 from rayrdma.simulator.kernel import Kernel
 from rayrdma.simulator.schedule import Constant

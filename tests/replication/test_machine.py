@@ -21,18 +21,8 @@ from hypothesis import given
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.copies import dump, load
-from rayrdma.replication.machine import (
-    NEVER,
-    REFUSE,
-    Call,
-    MethodError,
-    Moment,
-    ObjectMachine,
-    now,
-    pack,
-    random,
-    unpack,
-)
+from rayrdma.replication.machine import NEVER, REFUSE, Call, Moment, ObjectMachine, now, random
+from rayrdma.replication.packing import MethodError, pack, unpack
 
 from .states import STATES
 
@@ -472,7 +462,8 @@ def test_a_part_of_an_array_is_sent_without_the_rest() -> None:
 
 SCRIPT = """
 import functools, pickle, sys
-from rayrdma.replication.machine import Moment, ObjectMachine, pack
+from rayrdma.replication.machine import Moment, ObjectMachine
+from rayrdma.replication.packing import pack
 class Tally:
     def __init__(self): self.seen = []
     @functools.cached_property

@@ -11,7 +11,8 @@ from hypothesis import strategies as st
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.entries import Batch, Command, MemorySet, Open, Request
-from rayrdma.replication.machine import Moment, ObjectMachine, pack, unpack
+from rayrdma.replication.machine import Moment, ObjectMachine
+from rayrdma.replication.packing import pack, unpack
 from rayrdma.replication.sessions import AskAgain, Forgotten, Opened, Sessions, UnknownSession, split
 
 

@@ -21,9 +21,8 @@ from rayrdma.replication.machine import (
     ObjectMachine,
     OtherCode,
     now,
-    pack,
-    unpack,
 )
+from rayrdma.replication.packing import pack, unpack
 from rayrdma.replication.sessions import split
 from tests.replication.test_sessions import Slots
 

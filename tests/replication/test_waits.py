@@ -15,7 +15,7 @@ from rayrdma.benchmarks.log import ADD, SteppedReplica, log_folder
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.copies import dump
 from rayrdma.replication.entries import Command, Open
-from rayrdma.replication.machine import unpack
+from rayrdma.replication.packing import unpack
 from rayrdma.replication.serving import ClientRequest
 from rayrdma.replication.waits import WaitCall, digest_of
 from rayrdma.transports.local_socket import LAST, LocalSocketClient

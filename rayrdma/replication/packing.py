@@ -1,0 +1,115 @@
+"""Arguments, answers and exceptions of calls, as the log has them.
+
+Those that are more than plain numbers and texts are pickled, as Ray does it: whoever may write to the log may run code
+on its replicas.
+"""
+
+from __future__ import annotations
+
+import pickle
+import re
+from collections.abc import Sequence
+from traceback import walk_tb
+from types import FrameType
+from typing import Any
+
+from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
+from rayrdma.model.place import place
+from rayrdma.model.regions import ENCODE, Record
+
+from .copies import CHANGEABLE, PLAIN, dump, load
+
+NO_ARGUMENTS = ENCODE(((), {}))
+"""Those of a call that has none. Others begin like that, if they are plain."""
+may_have_large = re.compile(b"[\xcd-\xcf]").search
+"""Looks for how MessagePack begins numbers from 256 on; texts may have these bytes, too."""
+SHORT = 100
+"""Bytes at the beginning of arguments in which large numbers are looked for. Longer ones are large themselves."""
+LONGEST = 1 << 48
+"""Bytes of anything in memory: what is larger is a time in nanoseconds, or the like."""
+
+
+class Raised(Record, frozen=True):
+    """What is packed into the answer to a call that raised an exception.
+
+    Attributes:
+        text: type and message, for people.
+        error: the exception, pickled; empty if it can not be.
+    """
+
+    text: str
+    error: bytes
+
+
+class MethodError(RayrdmaError, RuntimeError):
+    """A replicated method raised an exception that can not travel; this one has its text. Exit code 65."""
+
+    exit_code = 65
+
+
+def pack(args: Sequence[Any] = (), kwargs: dict[str, Any] | None = None) -> bytes:
+    """The arguments of a call as they go into the log.
+
+    Raises:
+        UsageError: one of them can not be pickled.
+    """
+    kwargs = kwargs or {}
+    types = {*map(type, args), *map(type, kwargs.values())}
+    return dump((tuple(args), kwargs), "the arguments", types <= PLAIN, CHANGEABLE)
+
+
+def largest_number(arguments: bytes) -> int:
+    """The largest whole number among plain arguments, by which a method may make something large; 0: it is small."""
+    if arguments[:1] != NO_ARGUMENTS[:1] or may_have_large(arguments, 0, SHORT) is None:
+        return 0
+    args, kwargs = load(arguments)
+    return max((each for each in (*args, *kwargs.values()) if type(each) is int and each < LONGEST), default=0)
+
+
+def unpack(answer: bytes) -> Any:
+    """What the method returned. What it raised is raised here.
+
+    Equal answers need not be equal bytes: a set, for one, is packed in the order that it has in that process.
+    """
+    try:
+        said = load(answer)
+    except Exception as lacking:
+        raise unreadable(lacking)(
+            f"the call was carried out, but its answer can not be read here: {lacking}; install that here, or have the "
+            "method return plain values"
+        ) from None
+    if not isinstance(said, Raised):
+        return said
+    try:
+        error = pickle.loads(said.error)
+    except Exception:  # many exceptions can be pickled, but not made anew from that
+        error = None
+    raise error if isinstance(error, Exception) else MethodError(said.text)
+
+
+def unreadable(error: Exception) -> type[Exception]:
+    """What to raise: an error of a class that has another version there looks as if the method had raised it."""
+    return type(error) if isinstance(error, ImportError | AttributeError) else EnvironmentProblem
+
+
+def _is_own(frame: FrameType) -> bool:
+    # Generated code, as that of attrs, may have no module.
+    return str(frame.f_globals.get("__name__")).startswith("rayrdma.")
+
+
+def raised(error: BaseException, most: int | None = None) -> bytes:
+    """The answer to a call that raised an exception, in at most so many bytes."""
+    try:
+        text = f"{type(error).__name__}: {error}"
+    except Exception:
+        text = type(error).__name__
+    own = [line for line in walk_tb(error.__traceback__) if not _is_own(line[0])]
+    if own and not hasattr(error, "__notes__"):  # whoever called sees no other trace of the class
+        error.add_note(f"A replica raised it at {place(own)}")
+    try:
+        packed = dump(error, text)
+    except UsageError:
+        packed = b""
+    if most is not None and len(text) + len(packed) > most:
+        text, packed = text[: most // 4], b""
+    return dump(Raised(text, packed), text)
