@@ -15,9 +15,10 @@ if TYPE_CHECKING:
     from rayrdma.actors.objects.group import Group, Membership
     from rayrdma.actors.objects.joined import Joined
     from rayrdma.actors.objects.leases import Election, Lock, Semaphore
+    from rayrdma.actors.objects.messages import cancel, send
     from rayrdma.actors.objects.queues import Queue
     from rayrdma.actors.objects.replicated import Handle, ReplicatedClass, get_actor, read, replicated
-    from rayrdma.actors.objects.status import ReplicaStatus, Status
+    from rayrdma.actors.objects.status import MailStatus, ReplicaStatus, Status
     from rayrdma.actors.objects.storage_options import init
     from rayrdma.checks.observation import Check, Observation, Violation
     from rayrdma.clusters.topology import Topology, make_topology
@@ -53,7 +54,8 @@ _MODULES = {
     "actors.objects.collections": "Agreement Counter Dict",
     "actors.objects.queues": "Queue",
     "actors.objects.replicated": "Handle ReplicatedClass get_actor read replicated",
-    "actors.objects.status": "ReplicaStatus Status",
+    "actors.objects.status": "MailStatus ReplicaStatus Status",
+    "actors.objects.messages": "cancel send",
     "actors.objects.storage_options": "init",
     "checks.observation": "Check Observation Violation",
     "clusters.topology": "Topology make_topology",
@@ -136,6 +138,9 @@ __all__ = [
     "replay",
     "replicated",
     "static",
+    "cancel",
+    "send",
+    "MailStatus",
 ]
 
 

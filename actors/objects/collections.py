@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import ItemsView, Iterator, Mapping, MutableMapping, ValuesView
-from typing import Any
+from typing import Any, ClassVar
 
 # Stored objects have the classes of queues under the name of this module.
 from rayrdma.actors.objects.queues import Items as Items
@@ -31,6 +31,7 @@ class Agreement(Shared):
     """What many propose, and all get the same of."""
 
     _replicated = Agreements
+    _messages: ClassVar = {"agree": lambda name, value: ("agree", name, value), "forget": lambda name: ("forget", name)}
 
     def agree(self, name: str, value: Any) -> Any:
         """Propose ``value`` under this name: what everybody gets who does so."""
@@ -68,6 +69,7 @@ class Counter(Shared):
     """A sum, to which each call adds exactly once."""
 
     _replicated = Count
+    _messages: ClassVar = {"add": lambda amount=1, once=None: ("add", amount, once)}
 
     def add(self, amount: int = 1, once: Any = None) -> int:
         """Add, and return the sum.
@@ -133,6 +135,12 @@ class Dict(Shared, MutableMapping[Any, Any]):
     """A dict. Each of its methods is one step, that nobody sees half of."""
 
     _replicated = Entries
+    _messages: ClassVar = {
+        "update": lambda *args, **kwargs: ("update", dict(*args, **kwargs)),
+        "setdefault": lambda key, default=None: ("setdefault", key, default),
+        "pop": lambda key: ("pop", key),
+        "clear": lambda: ("clear",),
+    }
 
     def __getitem__(self, key: Any) -> Any:
         return self._ask("get", key)

@@ -28,7 +28,7 @@ import rayrdma.version
 from rayrdma.actors.machines import actors_of, addresses, this_machine
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.local_replica import LocalReplica
-from rayrdma.actors.objects.log_client import LogClient, packed, result
+from rayrdma.actors.objects.log_client import LogClient, result
 from rayrdma.actors.objects.log_folder import LogFolder, MachineShares, MajorityLost, ReplicaId
 from rayrdma.actors.objects.object_modules import ObjectModules
 from rayrdma.actors.objects.object_spec import NotRestored, ObjectSpec
@@ -155,7 +155,7 @@ class Gateway:
         request, names = _decode_call(call)
         if args:
             first = len(args) - len(names)
-            arguments = packed(args[:first], dict(zip(names, args[first:], strict=True)))
+            arguments = self._spec.pack(args[:first], dict(zip(names, args[first:], strict=True)))
             request = msgspec.structs.replace(request, arguments=arguments)
         began = time.perf_counter()
         answer = self._turns.answer(request) if isinstance(request, Command) else self._ask_now(request)

@@ -13,26 +13,27 @@ from ray.actor import ActorHandle
 from rayrdma.model.errors import UsageError
 
 
-def expect_lasting(value: Any, data: bytes, where: str) -> None:
+def expect_lasting(value: Any, data: bytes, where: str, stored: bool = False) -> None:
     """See that a value can be kept.
 
     Args:
         data: the value, pickled.
         where: it is, for the error.
+        stored: whether it has to outlive this Ray, which no actor does.
     Raises:
         UsageError: there is an ObjectRef in it, or the handle of an actor that is not detached.
     """
     # Few have these names in them, and to look for them takes little time.
     if data.find(b"ObjectRef") >= 0 or data.find(b"ActorHandle") >= 0:
-        Search(where).dump(value)
+        Search(where, stored).dump(value)
 
 
 class Search(cloudpickle.Pickler):  # type: ignore[misc]
     """Pickles a value once more, to see each part of it."""
 
-    def __init__(self, where: str) -> None:
+    def __init__(self, where: str, stored: bool) -> None:
         super().__init__(BytesIO())
-        self._where = where
+        self._where, self._stored = where, stored
 
     def reducer_override(self, part: Any) -> Any:
         """Look at a part that is not plain."""
@@ -40,6 +41,11 @@ class Search(cloudpickle.Pickler):  # type: ignore[misc]
             raise UsageError(
                 f"an ObjectRef within {self._where} can not be kept, for Ray may forget its object; give what it "
                 "stands for" + (", or the ObjectRef as an argument of its own" if self._where == "an argument" else "")
+            )
+        if isinstance(part, ActorHandle) and self._stored:
+            raise UsageError(
+                f"{self._where} has the handle of an actor, which ends with this Ray while the object is stored; give "
+                "the actor's name"
             )
         if isinstance(part, ActorHandle) and not actors(part._actor_id.hex())["IsDetached"]:
             raise UsageError(

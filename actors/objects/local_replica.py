@@ -12,12 +12,15 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import os
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
+from heapq import nlargest
+from operator import itemgetter
 from queue import Empty, SimpleQueue
 from typing import Any
 
@@ -28,7 +31,7 @@ from rayrdma.actors.objects.incarnation import LONGEST_NAP, NAP, Awaited, Diverg
 from rayrdma.actors.objects.log_folder import LogFolder, ReplicaId, room
 from rayrdma.actors.objects.object_modules import USERS, Modules
 from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
-from rayrdma.actors.objects.status import ReplicaStatus
+from rayrdma.actors.objects.status import MailStatus, ReplicaStatus
 from rayrdma.actors.objects.stored_log import StoredLog
 from rayrdma.actors.objects.storing import stored_snapshot
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -36,6 +39,7 @@ from rayrdma.model.regions import Region
 from rayrdma.model.tasks import Task
 from rayrdma.replication.entries import Command, Open
 from rayrdma.replication.machine import OtherCode
+from rayrdma.replication.mail import Receiver
 from rayrdma.replication.serving import ReadCall
 from rayrdma.replication.sessions import AskAgain
 from rayrdma.transports.local_socket import LocalSocket
@@ -58,6 +62,8 @@ MEASURED = 1 << 20
 """Bytes that a state has to be smaller than if the leader is to measure it for its status: callers wait meanwhile."""
 REMEMBERED = 5
 """How many changes of the leader a replica keeps for its status."""
+RECEIVERS = 10
+"""How many receivers of messages its status names."""
 
 logger = logging.getLogger(__name__)
 
@@ -92,6 +98,8 @@ class LocalReplica:
         self._folder, self._spec, self._own, self._modules = folder, spec, own, modules
         self._claim_id, self._elected = claim_id, elected
         self._trouble = ""
+        self._courier: Any = None  # until there is a message
+        self._told: tuple[Any, int] = None, 0  # the term and the news of the mail that the courier was woken for
         self._awake = BusyWait(AWAKE)
         self._measures = 0.0  # not before then
         self._leaders: deque[tuple[float, int]] = deque(maxlen=REMEMBERED)
@@ -191,6 +199,35 @@ class LocalReplica:
                     incarnation.process.step()
             except Exception as error:
                 incarnation.error = error
+            self._tell_courier(incarnation)
+
+    def _tell_courier(self, incarnation: Incarnation) -> None:
+        """Wake it if there is something new to do, for the thread that has the turn."""
+        mail, leader = incarnation.machine.mail, incarnation.replica.leader
+        if mail.waiting and leader is not None and self._told != (leader, mail.news) and self._spec.courier:
+            self._told = leader, mail.news
+            self._courier = self._courier or self._spec.courier(self, self._folder, self._spec)
+            self._courier.wake()
+
+    def mail_due(self) -> tuple[list[Receiver], float]:
+        """For whom messages wait, and in how many seconds the next timer falls due."""
+        with self._turn:
+            mail, now = self._incarnation.machine.mail, self._incarnation.replica.state.now()
+            return list(mail.due), math.inf if mail.next_time is None else (mail.next_time - now) / 1e9
+
+    def _mail_status(self) -> MailStatus:
+        mail = self._incarnation.machine.mail  # without the turn, which a method may keep for long
+        due = [(receiver, len(messages)) for receiver, messages in mail.due.copy().items()]
+        waiting = [
+            (receiver.name or "self", count, self._courier.trouble(receiver) if self._courier else "")
+            for receiver, count in nlargest(RECEIVERS, due, key=itemgetter(1))
+        ]
+        return MailStatus(sum(count for _, count in due), len(mail.timers), waiting, mail.failed, mail.failures)
+
+    @property
+    def left(self) -> bool:
+        """Whether this replica has ended."""
+        return self._left.is_set()
 
     @property
     def leads(self) -> bool:
@@ -222,6 +259,7 @@ class LocalReplica:
         with self._turn:
             incarnation = self._now()
             incarnation.replica.ask(request, answers.put)
+            self._tell_courier(incarnation)
         if incarnation.process.ready:  # somebody may wait for what this has changed
             self._step()
         if incarnation.stored is not None:
@@ -304,6 +342,7 @@ class LocalReplica:
             state.sessions.size,
             min(state.shape.limit, room(state.sessions.size)),
             0 if incarnation.stored is None else incarnation.stored.unstored,
+            self._mail_status(),
         )
 
     def leave(self) -> None:

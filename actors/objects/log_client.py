@@ -261,8 +261,8 @@ def returned(answer: Any) -> Any:
     return None
 
 
-def packed(args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
-    """The arguments of a call as they go into the log.
+def packed(args: Sequence[Any], kwargs: Mapping[str, Any], stored: bool = False) -> bytes:
+    """The arguments of a call as they go into the log, which may be ``stored``.
 
     Raises:
         UsageError: one of them can not be pickled, or has something in it that Ray may forget; or this is inside a
@@ -272,7 +272,7 @@ def packed(args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
     if not (args or kwargs):
         return NOTHING
     data = pack(args, dict(kwargs))
-    expect_lasting((args, kwargs), data, "an argument")
+    expect_lasting((args, kwargs), data, "an argument", stored)
     return data
 
 

@@ -40,6 +40,8 @@ from rayrdma.version import FORMAT
 class ObjectInfo:
     """It can be sent to any process. On the same machine that one calls the object without asking Ray for anything.
 
+    Nothing is looked for until it is used: replicas load it with their state, and have to get the same each time.
+
     Args:
         home: the name of the object's folder on this machine, if a part of the object is here.
         gateways: the actors that take its calls; None: they are found when they are needed.
@@ -48,14 +50,25 @@ class ObjectInfo:
     """
 
     def __init__(self, name: str, spec: ObjectSpec, home: str, gateways: Gateways | None = None) -> None:
-        self.name, self.spec, self._home, self._known = name, spec, home, gateways
+        self.name, self.spec, self._said_home, self._known = name, spec, home, gateways
+        if gateways is not None:
+            vars(self)["_home"] = home
 
     def __reduce__(self) -> Any:
-        return _arrived, (
-            self.name,
-            replace(self.spec, first=b"", code=NO_CODE, present=NO_CODE, regions=()),
-            self._home,
-        )
+        spec = replace(self.spec, first=b"", code=NO_CODE, present=NO_CODE, regions=(), courier=None)
+        return ObjectInfo, (self.name, spec, vars(self).get("_home", self._said_home))
+
+    @cached_property
+    def _home(self) -> str:
+        """The name of its folder here. It may have been sent from another machine, or stopped since."""
+        try:
+            if LogFolder(self._said_home).settled:
+                return self._said_home
+        except PermissionError as error:
+            if not ray.is_initialized():
+                why = f"{self.name!r} belongs to another user: call ray.init() to reach it"
+                raise EnvironmentProblem(why) from error
+        return self.gateways.spec.folder(self.name, this_machine())
 
     def folder(self) -> LogFolder:
         """What the processes of this machine share of it.
@@ -71,9 +84,11 @@ class ObjectInfo:
     @cached_property
     def callers(self) -> Callers | None:
         """Those of this process, which ask the leader without Ray; None: only Ray reaches it from here."""
+        expect_outside()
+        home = self._home
         with contextlib.suppress(EnvironmentProblem, PermissionError):  # it is elsewhere, or belongs to another user
             self.folder()
-            return callers_of(self.name, self._home)
+            return callers_of(self.name, home)
         folder = FarFolder(self.gateways)
         return Callers(self.name, folder) if folder.open else None
 
@@ -89,7 +104,9 @@ class ObjectInfo:
         if known is None or known.connection != connection():
             if known is not None and known.near:
                 LogFolder(self._home).expect()  # else Ray, if it has ended, would be started to look for the object
-            self._known = known = find_again(self.name, self.spec).gateways
+            found = find_again(self.name, self.spec)
+            self._known = known = found.gateways
+            vars(self).setdefault("_home", found._home)
         return known
 
     def expect(self) -> Gateways:
@@ -162,17 +179,6 @@ class ObjectInfo:
                 end_epoch(storage)
         ray.kill(manager)
         LogFolder(self._home).remove()
-
-
-def _arrived(name: str, spec: ObjectSpec, home: str) -> ObjectInfo:
-    """What was sent to this process, which may be on another machine, or come a while after the object was stopped."""
-    try:
-        here = LogFolder(home).settled
-    except PermissionError as error:
-        if not ray.is_initialized():
-            raise EnvironmentProblem(f"{name!r} belongs to another user: call ray.init() to reach it") from error
-        here = False
-    return ObjectInfo(name, spec, home) if here else find_again(name, spec)
 
 
 def look_up(name: str, namespace: str | None = None) -> ObjectInfo:

@@ -19,6 +19,7 @@ from rayrdma.model.regions import ENCODE, Region
 from rayrdma.replication.atomic import AtomicMachine
 from rayrdma.replication.entries import LogShape
 from rayrdma.replication.machine import CLASS_VERSION, NO_STATE, UPGRADE, ObjectMachine, OtherCode
+from rayrdma.replication.mail import MAIL
 from rayrdma.transports.storage_places import without_keys
 from rayrdma.version import FORMAT, VERSION
 
@@ -78,6 +79,8 @@ class ObjectSpec:
         namespace: of the jobs that find it by its name; empty: of those without one; None: of all.
         format: of the version of this package that made it.
         birth: what no other object has: the next one of this name does not find the memories of this one.
+        origin: the same, but a stored object keeps it from cluster to cluster.
+        courier: makes the `Courier` of a replica. That finds and makes objects, so no replica can import it.
     """
 
     kind: str
@@ -97,6 +100,8 @@ class ObjectSpec:
     namespace: str | None = None
     format: int = FORMAT
     birth: str = field(default_factory=lambda: uuid.uuid4().hex)
+    origin: str = field(default_factory=lambda: uuid.uuid4().hex)
+    courier: Callable[..., Any] | None = None
 
     def folder(self, name: str, machine: str) -> str:
         """The name of the folder that the object ``name`` has on a machine."""
@@ -146,7 +151,7 @@ class ObjectSpec:
             UsageError: they can not go there, or there is no room for them. If the log had to say that, the next call
                 would have to wait.
         """
-        arguments, most = packed(args, kwargs), self.shape.limit
+        arguments, most = packed(args, kwargs, self.storage is not None), self.shape.limit
         if len(arguments) > most:
             raise UsageError(
                 f"arguments of {len(arguments)} bytes are too large for this object, which takes {most}: make it with "
@@ -160,9 +165,9 @@ class ObjectSpec:
         Raises:
             AttributeError: there is no such method.
         """
-        if method in (UPGRADE, CLASS_VERSION):
-            return method == CLASS_VERSION
         if method not in self.reads:
+            if method in (UPGRADE, CLASS_VERSION) or method.startswith(MAIL):
+                return method == CLASS_VERSION
             raise AttributeError(f"{self.kind} has no method {method!r}; it has {', '.join(self.reads)}")
         return self.reads[method]
 

@@ -10,7 +10,7 @@ import uuid
 from collections import deque
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, ClassVar
 
 from ray.util.queue import Empty, Full
 
@@ -38,6 +38,10 @@ class Items:
             return False
         self.items.extend(items)
         return True
+
+    def push(self, item: Any) -> None:
+        """Take the item of a message, also beyond the most: its sender can not wait for room."""
+        self.items.append(item)
 
     def get(self, count: int) -> list[Any]:
         """Give so many, or none if there are not so many."""
@@ -104,6 +108,7 @@ class Queue(Shared):
     """As `ray.util.queue.Queue`, but that what is in it outlives every process."""
 
     _replicated = Items
+    _messages: ClassVar = {"put": lambda item: ("push", item)}
 
     def __init__(
         self,

@@ -31,7 +31,7 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar, overload
+from typing import Any, NoReturn, TypeVar, cast, overload
 
 import cloudpickle
 import msgspec
@@ -39,7 +39,8 @@ import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
 from rayrdma.actors.objects.changes import Changes
-from rayrdma.actors.objects.class_code import NO_CODE, ClassCode, code_of, read_code
+from rayrdma.actors.objects.class_code import code_of, read_code
+from rayrdma.actors.objects.finding import NamedObject, find_or_restore, spec_of
 from rayrdma.actors.objects.gateway import gateways_of
 from rayrdma.actors.objects.inside import inside
 from rayrdma.actors.objects.joined import Joined
@@ -47,16 +48,13 @@ from rayrdma.actors.objects.lasting import expect_lasting
 from rayrdma.actors.objects.local_replica import LocalReplica
 from rayrdma.actors.objects.log_client import packed, result
 from rayrdma.actors.objects.log_folder import NO_LIMIT, room, shape_for
-from rayrdma.actors.objects.memory_placement import choose
-from rayrdma.actors.objects.names import expect_name, full_name, split
-from rayrdma.actors.objects.object_info import ObjectInfo, look_up, make
-from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
+from rayrdma.actors.objects.names import SEPARATOR, expect_name, full_name, split
+from rayrdma.actors.objects.object_info import ObjectInfo, make
 from rayrdma.actors.objects.remote_calls import RemoteCalls, references
 from rayrdma.actors.objects.status import Status
 from rayrdma.actors.objects.storage_options import expect_folder, expect_seconds, storage_of
-from rayrdma.actors.objects.stored_object import Settings, read_description, similar_names
+from rayrdma.actors.objects.stored_object import Settings
 from rayrdma.actors.objects.upgrading import expect_upgrade, renew
-from rayrdma.clusters.needs import Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError, whole
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.machine import (
@@ -67,6 +65,7 @@ from rayrdma.replication.machine import (
     StateTooLarge,
     expect_outside,
     is_command,
+    is_inside,
 )
 from rayrdma.replication.waits import WaitCall
 
@@ -163,6 +162,8 @@ def get_actor(
 ) -> Handle:
     """The replicated actor of this name, whichever job made it, also in an earlier cluster.
 
+    Inside a replicated method it is good for `send` alone, and there need be no such object yet.
+
     Args:
         namespace: of the name; None: that of this job, if it has one.
         storage_path: where it is stored if it is not alive, as `replicated` takes it.
@@ -170,46 +171,10 @@ def get_actor(
     Raises:
         ValueError: there is none, as `ray.get_actor` says it.
     """
-    try:
-        return Handle(look_up(name, namespace))
-    except ValueError as error:
-        space, name = split(name, namespace)
-        storage = storage_of(full_name(space, name), storage_path)
-        if storage is None:
-            raise
-        if (stored := read_description(storage.place)) is None:
-            if not (similar := similar_names(storage.place)):
-                raise
-            raise ValueError(f"{error}; similar ones that are stored: {', '.join(similar)}") from error
-    if stored.settings is None:
-        raise ValueError(f"{name!r} is stored, but not alive; to go on make the {stored.kind} again")
-    said_here = msgspec.structs.replace(stored.settings, keep=None)  # if `init` says nothing, that stays as it was
-    storage = storage_of(stored.name, storage_path, said_here)
-    assert storage is not None
-    storage = replace(storage, take_over=take_over)
-    return Handle(inside(make, name, _spec(stored.kind, b"", NO_CODE, stored.settings, storage, space), True))
-
-
-def _spec(
-    kind: str, first: bytes, code: ClassCode, settings: Settings, storage: Storage | None, namespace: str | None
-) -> ObjectSpec:
-    """An object of these settings."""
-    needs = Needs(settings.resources, settings.labels)
-    return ObjectSpec(
-        kind,
-        code.methods,
-        first,
-        settings.replicas,
-        settings.memories,
-        shape_for(settings.state_bytes),
-        inside(choose, settings.memories, settings.machines, needs),
-        needs=needs,
-        code=code,
-        present=code,
-        storage=storage,
-        atomic=settings.atomic,
-        namespace=namespace,
-    )
+    if is_inside():
+        expect_name(name, namespace)
+        return cast(Handle, NamedObject(name if namespace is None else f"{namespace}{SEPARATOR}{name}"))
+    return Handle(find_or_restore(name, namespace, storage_path, take_over))
 
 
 class ReplicatedClass:
@@ -275,11 +240,11 @@ class ReplicatedClass:
         ObjectMachine(value)  # which says what can not be copied
         name = name or f"{self._kind.__name__}-{uuid.uuid4().hex[:8]}"
         first = cloudpickle.dumps(value)
-        expect_lasting(value, first, "the first state")
+        expect_lasting(value, first, "the first state", storage is not None)
         if len(first) > (most := min(shape_for(self._settings.state_bytes).limit, room())):
             raise StateTooLarge(len(first), most)
         code = code_of(self._kind, self._reads, value)
-        spec = _spec(self.label, first, code, self._settings, storage, space)
+        spec = spec_of(self.label, first, code, self._settings, storage, space)
         info = inside(make, name, spec, self._get_if_exists, self._storage_path == "")
         if info.spec.present.version == code.version:  # an earlier release may have stored a ready-made one
             info.spec = replace(info.spec, reads=code.methods)
@@ -303,6 +268,8 @@ class Handle:
 
     def __getattr__(self, method: str) -> Method:
         if method not in self._info.spec.reads and not method.startswith("_"):
+            if is_inside():  # it may have been upgraded since, and nobody can ask it from here
+                return Method(self, method)
             self._look_at_version()
         self._info.spec.only_reads(method)  # which says what methods there are
         found = vars(self)[method] = Method(self, method)  # the next time it is found at once

@@ -15,6 +15,7 @@ from __future__ import annotations
 import contextlib
 import math
 import time
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from threading import TIMEOUT_MAX
 from typing import Any, ClassVar
@@ -22,10 +23,11 @@ from typing import Any, ClassVar
 import ray
 from ray.exceptions import GetTimeoutError, RayActorError
 
-from rayrdma.actors.objects.log_client import SessionExpired, packed, result
+from rayrdma.actors.objects.log_client import SessionExpired, result
 from rayrdma.actors.objects.replicated import Handle, replicated
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.copies import dump
+from rayrdma.replication.packing import pack
 from rayrdma.replication.waits import WaitCall, digest_of
 
 GLANCE = 1.0
@@ -39,9 +41,11 @@ class Shared:
 
     Attributes:
         _replicated: the class of its state, whose methods are its commands.
+        _messages: for each method that can get messages, what makes a command and its arguments of a call.
     """
 
     _replicated: ClassVar[type]
+    _messages: ClassVar[Mapping[str, Callable[..., tuple[Any, ...]]]] = {}
 
     def __init__(
         self, name: str | None = None, namespace: str | None = None, storage_path: str | Path | None = None
@@ -77,6 +81,14 @@ class Shared:
     def _ask(self, method: str, *args: Any) -> Any:
         return getattr(self._actor, method)(*args)
 
+    def _as_message(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...]]:
+        """The method of the state that a message to one of this object's goes to, with its arguments."""
+        if method not in self._messages:
+            able = ", ".join(self._messages) or "none"
+            raise UsageError(f"{type(self).__name__}.{method} gets no messages; of its methods these do: {able}")
+        command, *arguments = self._messages[method](*args, **kwargs)
+        return getattr(self._actor, command), tuple(arguments)
+
     def _renew(self, holder: str, seconds: float) -> bool:
         """Say that a holder lives: whether it has lost what it held."""
         if self._actor._info.callers is None and not ray.is_initialized():
@@ -96,7 +108,7 @@ class Shared:
                 info.wait(event, until - time.monotonic())
             return self._ask(method, *args)
         with info.callers.one() as caller:
-            return result(caller.command(method, packed(args, {}), event=event, until=until))
+            return result(caller.command(method, info.spec.pack(args, {}), event=event, until=until))
 
     def stop(self) -> None:
         """End it, for everybody."""
@@ -105,7 +117,7 @@ class Shared:
 
 def until_true(method: str, *args: Any, in_turn: bool = True) -> WaitCall:
     """For who waits until a method that only reads returns True; ``in_turn``: each time that is for one of them."""
-    return WaitCall(method, packed(args, {}), NOT_YET, in_turn)
+    return WaitCall(method, pack(args), NOT_YET, in_turn)  # also in a method, whose arguments import this module
 
 
 def end_of(timeout: float | None) -> float:

@@ -9,6 +9,24 @@ NO_PART = -1
 """The number of a replica that takes no part in the log."""
 
 
+class MailStatus(msgspec.Struct, frozen=True):
+    """How the messages of an object are.
+
+    Attributes:
+        due: so many are on their way.
+        timers: so many are not due yet.
+        receivers: those for which the most are due: their names, how many, and what has gone wrong, if anything.
+        failed: so many have raised an exception that no ``then`` heard of.
+        failures: the last of these.
+    """
+
+    due: int = 0
+    timers: int = 0
+    receivers: list[tuple[str, int, str]] = []
+    failed: int = 0
+    failures: list[str] = []
+
+
 class ReplicaStatus(msgspec.Struct, frozen=True):
     """What a replica knows of itself.
 
@@ -23,6 +41,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
         size: of its state, in bytes; of a large one as it was last measured, and what it was told since.
         limit: the most that its state may take now. A call that would make it larger is refused.
         unstored: so many calls that it has carried out are not in the object's storage yet, if it leads.
+        messages: that the object has sent.
     """
 
     process: int
@@ -35,6 +54,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
     size: int = 0
     limit: int = 0
     unstored: int = 0
+    messages: MailStatus = msgspec.field(default_factory=MailStatus)
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -79,6 +99,12 @@ class Status(msgspec.Struct, frozen=True):
         return sum(replica.unstored for replica in self.replicas.values() if replica)
 
     @property
+    def messages(self) -> MailStatus:
+        """How the messages are that it has sent."""
+        known = [replica for replica in self.replicas.values() if replica]
+        return max(known, key=lambda replica: (replica.leads, replica.applied)).messages if known else MailStatus()
+
+    @property
     def fatal(self) -> int:
         """So many machines have so many of its memories that it can be lost with them."""
         memories = range(self.memories)
@@ -96,6 +122,7 @@ class Metrics:
         self._ring = Gauge("rayrdma_ring_used", "How much of the ring of the log is in use, from 0 to 1.", tags)
         self._fail_overs = Counter("rayrdma_fail_overs", "How often another process became the leader.", ("object",))
         self._unstored = Gauge("rayrdma_unstored_calls", "Calls that are not in the storage yet.", ("object",))
+        self._due = Gauge("rayrdma_due_messages", "Messages that wait for their receivers.", ("object",))
         self._seen = 0.0
 
     def take(self, status: Status) -> None:
@@ -106,6 +133,7 @@ class Metrics:
                 self._applied.set(replica.applied, tags)
                 self._lag.set(status.applied - replica.applied, tags)
                 self._ring.set(replica.ring, tags)
+        self._due.set(status.messages.due, {"object": status.name})
         if status.storage:
             self._unstored.set(status.unstored, {"object": status.name})
         for time, _ in status.leaders:

@@ -23,10 +23,11 @@ from rayrdma.actors.objects.object_spec import Storage
 from rayrdma.actors.objects.stored_object import sign_of_life
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.entries import Batch
+from rayrdma.replication.entries import Batch, Command, CommandPart, Request
 from rayrdma.replication.epochs import Journal, Moved, keep
 from rayrdma.replication.leader import Leader
 from rayrdma.replication.log import Replica
+from rayrdma.replication.mail import MAIL
 from rayrdma.replication.serving import Redirect, Response
 from rayrdma.transports.local_socket import LocalSocket
 from rayrdma.transports.storage_files import files_in, run
@@ -106,6 +107,7 @@ class StoredLog(threading.Thread):
         self._size = 0  # of that snapshot
         self._closed = self._awaited = False
         self._stored = 0
+        self._urgent = 0  # the last slot that nobody may hear of before it is stored, whatever flush_seconds says (M4)
         self._survived = 0  # the last slot that this process has applied, and still lives
         self._writes = threading.Lock()  # for whichever thread stores something, and what follows
         self._quick = False
@@ -123,6 +125,8 @@ class StoredLog(threading.Thread):
         with self._lock:
             self._survived = slot - 1
             self._since += len(data)
+            if self._flush and any(map(_may_be_mail, batch.requests)):
+                self._urgent = slot
             if self._batches and self._batches[-1].slot != slot - 1:  # it went on from a snapshot
                 self._batches.clear()
                 self._bytes = 0
@@ -171,7 +175,9 @@ class StoredLog(threading.Thread):
 
     def _late(self, seconds: float) -> bool:
         """Whether there may be anything that has waited for so long; 0: whether anybody has to wait for the storage."""
-        return not seconds or (bool(self._batches) and time.monotonic() > self._batches[0].since + seconds)
+        if not seconds or self._stored < self._urgent:
+            return True
+        return bool(self._batches) and time.monotonic() > self._batches[0].since + seconds
 
     # What others call
 
@@ -319,3 +325,10 @@ class StoredLog(threading.Thread):
             if leader is None and isinstance(message, Response):
                 message = Redirect(message.number, self.replica.process.leader())
             self._outbox.send(to, 0, 0, message)
+
+
+def _may_be_mail(request: Request) -> bool:
+    """Whether a courier may wait for its answer. The last part of a long command does not say whose it is."""
+    if isinstance(request, CommandPart):
+        return request.index == request.parts - 1
+    return isinstance(request, Command) and request.method.startswith(MAIL)

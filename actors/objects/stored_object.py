@@ -20,7 +20,8 @@ from rayrdma.model.regions import Record
 from rayrdma.replication.atomic import AtomicMachine
 from rayrdma.replication.entries import LogShape, MemorySet, read_batch
 from rayrdma.replication.epochs import NO_CLAIM, Epochs, Journal, SignOfLife, Steps, Stored, read_about, read_sign
-from rayrdma.replication.machine import ObjectMachine
+from rayrdma.replication.machine import ObjectMachine, join_snapshot, split_snapshot
+from rayrdma.replication.mail import Mail
 from rayrdma.replication.sessions import Sessions
 from rayrdma.transports.storage_files import StorageFiles, files_in, run
 from rayrdma.transports.storage_places import similar_places
@@ -66,12 +67,13 @@ class Snapshot(Record, frozen=True):
     Attributes:
         kind: the name of the object's class.
         code: of the class.
-        first: the object in its first state, by cloudpickle, if this is the epoch's first snapshot.
+        first: the object in its first state, by cloudpickle, and its mail, if this is the epoch's first snapshot.
         state: of the log, else.
         time: of the log, in nanoseconds, at the beginning of the epoch.
         atomic: whether methods that raise change nothing.
         batches: that come after that state, and are in this snapshot, too, for it was in a backup.
         python: the version that has written it. Others may not read the classes of a script, which no module has.
+        origin: by which messages know the object.
     """
 
     kind: str
@@ -82,6 +84,7 @@ class Snapshot(Record, frozen=True):
     atomic: bool = False
     batches: tuple[bytes, ...] = ()
     python: str = PYTHON
+    origin: str = ""
 
 
 _read_description = msgspec.msgpack.Decoder(Description).decode
@@ -119,11 +122,11 @@ def replay(shape: LogShape, stored: Stored) -> Snapshot:
         expect_no_code(snapshot.kind)
     modules = ObjectModules()
     modules.use(snapshot.code)
-    value = (
-        cloudpickle.loads(snapshot.first) if snapshot.first else object.__new__(cloudpickle.loads(snapshot.code.kind))
-    )
+    _, first, mail = split_snapshot(snapshot.first)
+    value = cloudpickle.loads(first) if first else object.__new__(cloudpickle.loads(snapshot.code.kind))
     machine = (AtomicMachine if snapshot.atomic else ObjectMachine)(None, load=loading(modules, snapshot.code))
     machine.value = value  # it can be copied, for it was; to look at that takes long if it is large
+    machine.mail = Mail(mail)
     sessions = Sessions(machine, shape.sessions, MemorySet(0, ()), room=1 << 60, tidy=1 << 60)
     sessions.time = snapshot.time
     if snapshot.state:
@@ -133,7 +136,8 @@ def replay(shape: LogShape, stored: Stored) -> Snapshot:
     code = read_code(machine.version) if machine.version else snapshot.code
     if other_python:
         code = msgspec.structs.replace(code, kind=dumps(type(machine.value)))
-    return Snapshot(snapshot.kind, code, dumps(machine.value), b"", sessions.time)
+    first = join_snapshot(b"", dumps(machine.value), machine.mail.snapshot())
+    return Snapshot(snapshot.kind, code, first, b"", sessions.time, origin=snapshot.origin)
 
 
 def expect_dead(name: str, files: StorageFiles) -> None:

@@ -83,7 +83,7 @@ def begin_epoch(spec: ObjectSpec, storage: Storage, again: bool = False) -> Obje
             begins = Snapshot(spec.kind, spec.code, spec.first, b"", 0)
         else:  # it was to go on with what is stored
             raise EnvironmentProblem(f"{storage.name!r} was stopped; make it anew")
-        begins = msgspec.structs.replace(begins, atomic=spec.atomic)
+        begins = msgspec.structs.replace(begins, atomic=spec.atomic, origin=begins.origin or spec.origin)
         run(files, keep(epoch, 0, ENCODE(begins)))
     except RayrdmaError:
         run(files, give_up(epoch, spec.birth))
@@ -151,13 +151,19 @@ def _restore(spec: ObjectSpec, storage: Storage, stored: Stored) -> Snapshot:
 def _as_stored(spec: ObjectSpec, storage: Storage, epoch: int, begins: Snapshot) -> ObjectSpec:
     storage = replace(storage, epoch=epoch, began=begins.time)
     return replace(
-        spec, first=begins.first, code=begins.code, present=begins.code, reads=begins.code.methods, storage=storage
+        spec,
+        first=begins.first,
+        code=begins.code,
+        present=begins.code,
+        reads=begins.code.methods,
+        storage=storage,
+        origin=begins.origin,
     )
 
 
 def stored_snapshot(spec: ObjectSpec, state: bytes) -> bytes:
     """A snapshot of the log as it is stored."""
-    return ENCODE(Snapshot(spec.kind, spec.code, b"", state, 0, spec.atomic))
+    return ENCODE(Snapshot(spec.kind, spec.code, b"", state, 0, spec.atomic, origin=spec.origin))
 
 
 def end_epoch(storage: Storage) -> None:

@@ -52,6 +52,12 @@ def _facts(status: Status) -> Iterator[tuple[str, str]]:
         yield "state", f"{status.size:,} bytes, and {min(limits):,} at most"
     if status.storage:
         yield "storage", f"{status.storage}, {status.unstored:,} calls not there yet"
+    if (mail := status.messages).due or mail.timers or mail.failed:
+        yield "messages", f"{mail.due:,} on their way, {mail.timers:,} for later, {mail.failed:,} failed"
+    for receiver, count, trouble in mail.receivers:
+        yield "waiting", f"{count:,} for {receiver!r}{trouble and '; '}{trouble}"
+    for failure in mail.failures:
+        yield "failed", failure
     if 2 * status.silent >= status.memories:
         why = "it takes more than half of its memories; if their machines are gone for good, so is its state"
         yield "stalled", f"{why}: stop() it, and make it anew"

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Any
 
 from .copies import load
-from .machine import NEVER, Call, Moment, ObjectMachine
+from .machine import NEVER, Moment, ObjectMachine
 
 KEPT = 64
 """Commands between two copies. More make each command cheaper, and each exception dearer."""
@@ -21,7 +21,7 @@ class AtomicMachine(ObjectMachine):
     def _become(self, value: Any, version: bytes) -> None:
         super()._become(value, version)
         self._copy = b""
-        self._since: list[Call] = []  # commands that were carried out since then
+        self._since: list[tuple[str, bytes, Moment, int]] = []  # commands since then, and how many messages waited
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Call a method of the object, as `ObjectMachine.call`."""
@@ -40,12 +40,13 @@ class AtomicMachine(ObjectMachine):
         except BaseException:
             self._go_back()
             raise
-        self._since.append((method, arguments, self.moment))
+        self._since.append((method, arguments, self.moment, self.waiting))
         return answer
 
     def _go_back(self) -> None:
         copy, since, present = self._copy, self._since, self.moment
         self._become(load(copy), self.version)
-        for method, arguments, self.moment in since:
+        for method, arguments, self.moment, self.waiting in since:
             super().carry_out(method, arguments)
+            self.outgoing = []  # the mail has these already
         self._copy, self._since, self.moment = copy, since, present

@@ -71,6 +71,11 @@ def _exception(kind: type[BaseException], args: tuple[Any, ...]) -> BaseExceptio
     return error
 
 
+def for_pickle(error: BaseException) -> Any:
+    """What to pickle in place of an exception, so that it comes back as it was raised."""
+    return error if isinstance(type(error).__reduce__, FunctionType) else _Exception(error)
+
+
 def dump(value: Any, what: str, plain: bool = False, protocol: int = pickle.HIGHEST_PROTOCOL) -> bytes:
     """A value for other processes: by pickle, or where that does not do, as for classes of a script, by cloudpickle.
 
@@ -83,8 +88,8 @@ def dump(value: Any, what: str, plain: bool = False, protocol: int = pickle.HIGH
     try:
         if plain or type(value) in PLAIN:
             return ENCODE(value)
-        if isinstance(value, BaseException) and not isinstance(type(value).__reduce__, FunctionType):
-            value = _Exception(value)
+        if isinstance(value, BaseException):
+            value = for_pickle(value)
         data = pickle.dumps(value, protocol)
         if data.find(b"__main__") < 0:  # a third of the time that "in" takes
             return data

@@ -36,7 +36,8 @@ from .class_state import expect_same, of_class
 from .conversion import TakenApart
 from .copies import dump, expect_copies, load, parts
 from .digest import cached_names, digest
-from .packing import Raised, pack, raised, unpack, unreadable
+from .mail import MAIL, TOGETHER, Collect, Mail, Message, Receipt, Receive, Timer, read_command
+from .packing import Raised, error_in, pack, raised, unpack, unreadable, with_answer
 
 
 class Moment(Record, frozen=True):
@@ -53,8 +54,8 @@ class Moment(Record, frozen=True):
 
 MOST_RAISED = 1_000
 """Bytes of an exception that is raised on a trial; of a longer one only the beginning of its text is told."""
-VERSIONED = ENCODE((b"", b""))[:1]
-"""The first byte of a snapshot that says its version; no other one begins with it."""
+VERSIONED, WITH_MAIL = ENCODE((b"", b""))[:1], ENCODE((b"", b"", b""))[:1]
+"""The first byte of a snapshot that says its version, and of one that has mail, too; no other one begins with these."""
 NEVER = Moment(0, 0)
 """What a read sees of the world: nothing, for it does not enter the log."""
 
@@ -134,7 +135,7 @@ def now() -> float:
     Raises:
         UsageError: inside a method that only reads, which has no place in the log.
     """
-    return time() if (machine := _running("now()")) is None else machine.moment.time_ns / 1e9
+    return time() if (machine := running("now()")) is None else machine.moment.time_ns / 1e9
 
 
 def random() -> Random:
@@ -143,7 +144,7 @@ def random() -> Random:
     Raises:
         UsageError: inside a method that only reads, which has no place in the log.
     """
-    if (machine := _running("random()")) is None:
+    if (machine := running("random()")) is None:
         return _RANDOM
     if machine.drawn_at != machine.moment:  # commands of one moment draw one after the other
         machine.drawn_at, machine.generator = machine.moment, Random(str(machine.moment))
@@ -160,7 +161,7 @@ def expect_outside(what: str = "replicated actors") -> None:
     if (machine := _MACHINE.get(None)) is not None:
         raise UsageError(
             f"a method of {type(machine.value).__name__} can not call {what}, for each replica would; "
-            "return what is to be done, and have the caller do it"
+            "say rayrdma.send(other.method, ...), or return what is to be done, and have the caller do it"
         )
 
 
@@ -178,6 +179,8 @@ class ObjectMachine:
         version: of the class, as the last upgrade was given it; `NO_STATE` if the machine begins with a snapshot.
     Attributes:
         failure: the exception of an upgrade that could not be carried out here.
+        mail: the object's messages; ``waiting`` is how many there were as the present method began.
+        outgoing: what that method has sent and cancelled so far.
     Raises:
         UsageError: a part of it can not be copied to other replicas; the message names the attribute.
     """
@@ -193,6 +196,7 @@ class ObjectMachine:
         self._signalled, self._load = signalled, load or _only_first
         self.failure = ""
         self._become(value, version)
+        self.mail, self.waiting = Mail(), 0
 
     def _become(self, value: Any, version: bytes) -> None:
         self.value, self.version = value, version
@@ -206,12 +210,15 @@ class ObjectMachine:
             CLASS_VERSION: lambda: self.version,
         }
         self.moment = Moment(0, 0)
+        self.outgoing: list[Timer | str] = []
         self.drawn_at: Moment | None = None
         self.generator = Random(0)
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Call a method of the object with what `pack` made; `unpack` gives what it returned or raised."""
-        self.moment = moment
+        if method.startswith(MAIL):
+            return self._call_mail(arguments, moment)
+        self.moment, self.waiting = moment, self.mail.waiting
         if self._tried is not None and method != UPGRADE and moment is not NEVER:
             self._tried = None
         if self._can_cache and moment is not NEVER:
@@ -229,6 +236,32 @@ class ObjectMachine:
             _MACHINE.reset(before)
             if self._can_cache and moment is not NEVER:
                 self._note_cached()
+            if self.outgoing:
+                self.mail.post(self.outgoing, moment.time_ns)
+                self.outgoing = []
+
+    def _call_mail(self, arguments: bytes, moment: Moment) -> bytes:
+        """Carry out a courier's command."""
+        command = read_command(load(arguments)[0][0])
+        answer: Sequence[Message | Receipt] = ()
+        if isinstance(command, Receive):
+            # Each message has a moment of its own, which no command has.
+            moments = (Moment(moment.time_ns, (1 << 72) + moment.seed * TOGETHER + place) for place in range(TOGETHER))
+            answer = self.mail.receive(command, lambda message: self._receive(message, next(moments)))
+        elif isinstance(command, Collect):
+            answer = self.mail.collect(command, moment.time_ns)
+        else:
+            self.mail.fall_due(moment.time_ns)
+        return dump(ENCODE(answer), "the answer")
+
+    def _receive(self, message: Message, moment: Moment) -> Receipt:
+        try:
+            arguments = with_answer(message.arguments, message.answer) if message.answer else message.arguments
+        except Exception as error:  # since an upgrade they can not be read any more
+            answer = raised(error)
+        else:
+            answer = self.call(message.method, arguments, moment)
+        return Receipt(message.number, answer if message.then else b"", error_in(answer))
 
     def _note_cached(self) -> None:
         """All replicas have in their caches what is there now."""
@@ -274,6 +307,8 @@ class ObjectMachine:
 
     def try_call(self, call: Call, most: int) -> int | bytes:
         """By how much a call makes a copy larger, or why it can not be made: what it makes of that can not be kept."""
+        if call[0] == MAIL:  # it calls no method, and an object that is full gets rid of its messages so
+            return 0
         machine = copy(self)
         try:
             machine.restore(self.snapshot())
@@ -320,7 +355,7 @@ class ObjectMachine:
             (version,), _ = load(arguments)
             value = self._converted(version)
             self._tried = version, value
-            return digest(value)
+            return digest(value) ^ self.mail.digest()
         except OtherCode:  # another process may have it
             raise
         except Exception as error:
@@ -347,8 +382,11 @@ class ObjectMachine:
             self._load(version)
             value = taken.made_anew()
             expect_copies(value)
+            if self.outgoing:
+                raise UsageError("an upgrade can not send or cancel messages; call a method after it that does")
             return value
         finally:
+            self.outgoing = []
             self._load(self.version)
 
     def digest(self) -> int:
@@ -358,15 +396,14 @@ class ObjectMachine:
             UsageError: a method put something into the object that can not be copied; the message names the attribute.
         """
         try:
-            return digest(self.value)
+            return digest(self.value) ^ self.mail.digest()
         except Exception:
             expect_copies(self.value)
             raise
 
     def snapshot(self) -> bytes:
-        """The object, pickled, and after an upgrade with its version. Raises UsageError as `digest` does."""
-        state = self.packed()
-        return ENCODE((self.version, state)) if self.version else state
+        """The object, pickled, with its version and its mail. Raises UsageError as `digest` does."""
+        return join_snapshot(self.version, self.packed(), self.mail.snapshot())
 
     def pieces(self) -> Sequence[bytes]:
         """The snapshot in pieces, of which the long ones are those that the object itself has: so they take no room."""
@@ -379,6 +416,8 @@ class ObjectMachine:
             except Exception:
                 continue
             if pickler is cloudpickle.CloudPickler or all(piece.find(b"__main__") < 0 for piece in pieces):
+                if mail := self.mail.snapshot():
+                    return WITH_MAIL, ENCODE(self.version), *Pieces(pieces).encoded, ENCODE(mail)
                 return (VERSIONED, ENCODE(self.version), *Pieces(pieces).encoded) if self.version else pieces
         return (self.snapshot(),)  # which says why not
 
@@ -397,10 +436,9 @@ class ObjectMachine:
         Raises:
             UsageError: it can not be read, or is of another class.
         """
-        name, version = type(self.value).__name__, b""
+        name = type(self.value).__name__
         try:
-            if data[:1] == VERSIONED:
-                version, data = _read_versioned(data)
+            version, data, mail = split_snapshot(data)
             if version != self.version:
                 name = self._load(version).__name__
             value = load(data)
@@ -411,6 +449,7 @@ class ObjectMachine:
         if type(value).__name__ != name:  # a class that was sent by value is another one in each process
             raise UsageError(f"the snapshot holds a {type(value).__name__}, not a {name}; restore one of this log")
         self._become(value, version)
+        self.mail = Mail(mail)
 
     def retrace(self, before: bytes, commands: Sequence[Call]) -> list[int]:
         """What each of ``commands`` does: a digest of its answer and of the state that it leaves.
@@ -424,7 +463,7 @@ class ObjectMachine:
             said = load(machine.call(*command))
             if isinstance(said, Raised):  # its type counts only: messages often have addresses of objects in them
                 said = said.text.partition(":")[0]
-            trace.append(digest((said, machine.value)))
+            trace.append(digest((said, machine.value)) ^ machine.mail.digest())
         return trace
 
     def blame(self, before: bytes, commands: Sequence[Call], theirs: Sequence[int] | None = None) -> str:
@@ -461,7 +500,7 @@ _RANDOM = Random()
 """For who asks outside of replicated methods."""
 
 
-def _running(what: str) -> ObjectMachine | None:
+def running(what: str) -> ObjectMachine | None:
     """The machine that runs a command here; None: no replicated method is running."""
     machine = _MACHINE.get(None)
     if machine is not None and machine.moment is NEVER:
@@ -482,4 +521,14 @@ def _only_first(version: bytes) -> type:
     raise UsageError("this state machine has no other version of its class")
 
 
-_read_versioned = msgspec.msgpack.Decoder(tuple[bytes, bytes]).decode
+def join_snapshot(version: bytes, state: bytes, mail: bytes) -> bytes:
+    """A snapshot of an `ObjectMachine`. Without an upgrade and without mail it is the pickled object alone."""
+    return ENCODE((version, state, mail)) if mail else ENCODE((version, state)) if version else state
+
+
+def split_snapshot(snapshot: bytes) -> tuple[bytes, bytes, bytes]:
+    """What `join_snapshot` was given."""
+    if snapshot[:1] not in (VERSIONED, WITH_MAIL):
+        return b"", snapshot, b""
+    version, state, *mail = msgspec.msgpack.decode(snapshot, type=list[bytes])
+    return version, state, b"".join(mail)

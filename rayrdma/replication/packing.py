@@ -9,6 +9,7 @@ from __future__ import annotations
 import pickle
 import re
 from collections.abc import Sequence
+from contextlib import suppress
 from traceback import walk_tb
 from types import FrameType
 from typing import Any
@@ -17,7 +18,7 @@ from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from rayrdma.model.place import place
 from rayrdma.model.regions import ENCODE, Record
 
-from .copies import CHANGEABLE, PLAIN, dump, load
+from .copies import CHANGEABLE, PLAIN, dump, for_pickle, load
 
 NO_ARGUMENTS = ENCODE(((), {}))
 """Those of a call that has none. Others begin like that, if they are plain."""
@@ -85,6 +86,24 @@ def unpack(answer: bytes) -> Any:
     except Exception:  # many exceptions can be pickled, but not made anew from that
         error = None
     raise error if isinstance(error, Exception) else MethodError(said.text)
+
+
+def with_answer(arguments: bytes, answer: bytes) -> bytes:
+    """These arguments, and as the last one what another call has returned or raised."""
+    args, kwargs = load(arguments)
+    try:
+        value = unpack(answer)
+    except Exception as error:
+        value = for_pickle(error)
+    return pack((*args, value), kwargs)
+
+
+def error_in(answer: bytes) -> str:
+    """The text of the exception that an answer is; empty if it is none."""
+    with suppress(Exception):  # a value that can not be loaded is no exception either
+        if answer.find(b"Raised", 0, SHORT) >= 0 and isinstance(said := load(answer), Raised):
+            return said.text
+    return ""
 
 
 def unreadable(error: Exception) -> type[Exception]:

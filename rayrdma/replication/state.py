@@ -104,6 +104,10 @@ class ReplicaState:
             requests = self.sessions.tried(slot, time, requests[0], self.limit, self._more)
         return Batch(time, digest, requests)
 
+    def now(self) -> int:
+        """The time that the next slot would have, in nanoseconds."""
+        return max(self._time.time_at(self._clock()), self.sessions.time)
+
     def has_room(self, size: int) -> bool:
         """Whether the state may surely have so many bytes more."""
         return self.sessions.size + size <= self.limit

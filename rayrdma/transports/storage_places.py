@@ -46,6 +46,12 @@ def place_of(storage_path: str | Path, name: str) -> str:
     return _below(storage_path, f"{re.sub(r'[^A-Za-z0-9]', '-', name)[:LONGEST_NAME]}-{checksum}")
 
 
+def storage_path_of(place: str) -> str:
+    """What `place_of` was given."""
+    path, mark, options = place.partition("?") if "://" in place else (place, "", "")
+    return f"{path.rpartition('/')[0] or '/'}{mark}{options}"
+
+
 def places_in(storage_path: str | Path) -> list[str]:
     """Where objects lie that are stored there, also those whose folders have got other names.
 

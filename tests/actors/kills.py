@@ -17,6 +17,7 @@ from typing import Protocol
 from rayrdma.actors.cluster import ray_session
 from tests.actors.decision_kills import DecisionKills
 from tests.actors.log_kills import LogKills
+from tests.actors.message_kills import MessageKills
 from tests.actors.object_kills import ObjectKills
 from tests.actors.storage_kills import StorageKills
 from tests.actors.upgrade_kills import UpgradeKills
@@ -45,6 +46,7 @@ class Kills(Protocol):
 KINDS: dict[str, type[Kills]] = {
     "decisions": DecisionKills,
     "log": LogKills,
+    "messages": MessageKills,
     "objects": ObjectKills,
     "storage": StorageKills,
     "upgrades": UpgradeKills,

@@ -112,7 +112,8 @@ def test_a_method_has_no_effects(shelf: Handle) -> None:
             shelf.do(what)
         assert str(error.value) == (
             f"a method of Shelf can not call {'replicated actors' if 'replicated' in what else 'Ray'}, for each "
-            "replica would; return what is to be done, and have the caller do it"
+            "replica would; say rayrdma.send(other.method, ...), or return what is to be done, "
+            "and have the caller do it"
         )
     assert ray.get(shelf.get().answer.remote()) == 42, "and what is detached can be kept"
     ray.kill(actor)

@@ -17,9 +17,13 @@ from tests.cli.command import ROOT, environment
 EXAMPLES = ROOT / "examples"
 
 
-def run(name: str, folder: Path) -> str:
+def run(name: str, folder: Path, *arguments: str) -> str:
     finished = subprocess.run(
-        [sys.executable, str(EXAMPLES / name)], cwd=folder, env=environment(), capture_output=True, text=True
+        [sys.executable, str(EXAMPLES / name), *arguments],
+        cwd=folder,
+        env=environment(),
+        capture_output=True,
+        text=True,
     )
     assert finished.returncode == 0, finished.stderr
     assert list(folder.iterdir()) == []
@@ -104,6 +108,16 @@ def test_an_object_outlives_its_leader_and_the_program_that_made_it(on_ray: str,
     first = "".join(line for line in first.splitlines(keepends=True) if "(raylet)" not in line)
     assert re.fullmatch(r"apples: 3\nprocess \d+ led, and is dead\napples: 3\n", first)
     assert later == "3\n6\n"
+
+
+@pytest.mark.live
+def test_orders_are_charged_shipped_and_reminded_of(on_ray: str, tmp_path: Path) -> None:
+    (here := tmp_path / "here").mkdir()
+    said = "".join(run("orders.py", here, str(tmp_path / "shop"), *items) for items in (("book", "lamp"), ()))
+    for name in "orders", "account", "news":
+        rayrdma.get_actor(name).stop()
+    news = ["book: how do you like it", "book: shipped as parcel", "lamp: not paid"]
+    assert sorted(re.findall(r"(?m)^(?:book|lamp):(?: [a-z]+)+", said)) == news
 
 
 @pytest.mark.live

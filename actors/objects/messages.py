@@ -1,0 +1,150 @@
+"""What a replicated method says to have a call made elsewhere, or later.
+
+What happens after `rayrdma.send(account.charge, 10)`:
+1. The message enters the object's `Mail` when the method ends, at every replica.
+2. The `Courier` of the replica that leads collects it by a command, and hands it to the receiver by another one.
+3. It takes the receipt back to the sender, which forgets the message then. Until then any courier repeats step 2.
+"""
+
+from __future__ import annotations
+
+import inspect
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import cloudpickle
+from ray.actor import ActorMethod
+from ray.remote_function import RemoteFunction
+
+from rayrdma.actors.objects.finding import NamedMethod, receiver_of
+from rayrdma.actors.objects.replicated import Method
+from rayrdma.actors.objects.shared import Shared
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.machine import ObjectMachine, running
+from rayrdma.replication.mail import ITSELF, MOST, Message, Receiver, Timer
+from rayrdma.replication.packing import pack
+
+SHORTEST, LONGEST = 0.001, 1e9
+"""The least seconds between two repetitions, and the most until a message falls due."""
+
+
+def send(
+    method: Any,
+    /,
+    *args: Any,
+    after: float | None = None,
+    every: float | None = None,
+    then: Callable[..., Any] | None = None,
+    **kwargs: Any,
+) -> str:
+    """Inside a replicated method: have a call made when this one has ended, as ``send(self.account.charge, 10)``.
+
+    A replicated object carries it out exactly once. A function or an actor of Ray does so at least once, and gets the
+    argument ``number``, which is the same each time.
+
+    Args:
+        method: of this object, of a handle or of an actor of Ray; or a function with ``@ray.remote``.
+        after: seconds until it is due. By default it is at once, or with ``every`` after that time.
+        every: seconds after which it is due again, until it is cancelled.
+        then: a method of this object, which gets what the call returned or raised as its last argument.
+            `functools.partial` gives it others before that.
+    Returns:
+        The name that `cancel` takes.
+    Raises:
+        UsageError: this is no replicated method, that one can get no message, or 100,000 messages wait already.
+    """
+    machine = _sender("send()")
+    period = 0 if every is None else _nanoseconds("every", every, SHORTEST)
+    delay = period if after is None else _nanoseconds("after", after, 0)
+    receiver, message = _message(machine, *_unwrapped(method, args, kwargs), _then(machine, then))
+    if machine.waiting + len(machine.outgoing) >= MOST:
+        raise UsageError(f"{MOST:,} messages of this object wait already; rayrdma status says for whom")
+    time, seed = machine.moment.time_ns, machine.moment.seed
+    name = f"{time:016x}-{seed:020x}-{len(machine.outgoing):05x}"
+    machine.outgoing.append(Timer(name, time + delay, period, receiver, message))
+    return name
+
+
+def cancel(name: str) -> None:
+    """Inside a replicated method: do not let a message of this object fall due any more. One that is due still comes.
+
+    Args:
+        name: as `send` returned it.
+    """
+    machine = _sender("cancel()")
+    if not isinstance(name, str):
+        raise UsageError(f"cancel takes what send has returned, not {name!r}")
+    machine.outgoing.append(name)
+
+
+def _sender(what: str) -> ObjectMachine:
+    if (machine := running(what)) is None:
+        raise UsageError(f"{what} works only in a method that is called through a handle, and so not in __init__")
+    return machine
+
+
+def _nanoseconds(option: str, seconds: float, least: float) -> int:
+    if not (isinstance(seconds, int | float) and least <= seconds <= LONGEST):
+        raise UsageError(f"{option} is a number of seconds from {least:g} to {LONGEST:,.0f}, not {seconds!r}")
+    return int(seconds * 1e9)
+
+
+def _unwrapped(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...], Any]:
+    if isinstance(method, partial):
+        return method.func, method.args + args, method.keywords | kwargs
+    return method, args, kwargs
+
+
+def _own(machine: ObjectMachine, method: Any) -> str:
+    """The name of a method of the sender; empty if it is something else."""
+    if not inspect.ismethod(method) or method.__self__ is not machine.value:
+        return ""
+    kind = type(machine.value)
+    for name in method.__name__, *dir(kind):  # a decorator may have given it another name
+        if not name.startswith("_") and getattr(kind, name, None) is method.__func__:
+            return name
+    raise UsageError(f"only public methods get messages; give {method.__name__} a name that does not begin with _")
+
+
+def _then(machine: ObjectMachine, then: Any) -> tuple[str, bytes] | None:
+    if then is None:
+        return None
+    method, args, kwargs = _unwrapped(then, (), {})
+    if not (name := _own(machine, method)):
+        raise UsageError("then is a method of this object, as self.paid or functools.partial(self.paid, order)")
+    return name, pack(args, kwargs)
+
+
+def _message(
+    machine: ObjectMachine, method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], then: tuple[str, bytes] | None
+) -> tuple[Receiver, Message]:
+    if inspect.ismethod(method) and isinstance(method.__self__, Shared):
+        (method, args), kwargs = method.__self__._as_message(method.__name__, args, kwargs), {}
+    callee = b""
+    if name := _own(machine, method):
+        receiver = ITSELF
+    elif isinstance(method, Method):
+        receiver, name = receiver_of(method._handle._info), method._name
+    elif isinstance(method, NamedMethod):
+        receiver, name = Receiver(method.object), method.name
+    elif isinstance(method, RemoteFunction):
+        receiver, callee = Receiver(method._function_name, plain=True), cloudpickle.dumps(method)
+        _expect_number(receiver.name, inspect.signature(method._function).parameters.values(), kwargs)
+    elif isinstance(method, ActorMethod):
+        receiver, name = Receiver(repr(method._actor), plain=True), method._method_name
+        callee = cloudpickle.dumps(method._actor)
+        _expect_number(name, method._signature, kwargs)
+    else:
+        raise UsageError(
+            f"a {type(method).__name__} gets no messages; send to a method as self.remind or account.charge, or to a "
+            "function with @ray.remote, and leave out .remote and .options"
+        )
+    return receiver, Message(name, pack(args, kwargs), then, callee)
+
+
+def _expect_number(name: str, parameters: Any, kwargs: dict[str, Any]) -> None:
+    if "number" in kwargs or not any(each.name == "number" or each.kind is each.VAR_KEYWORD for each in parameters):
+        raise UsageError(
+            f"{name} may get a message twice; give it a last parameter 'number', and leave that to rayrdma to set"
+        )

@@ -1,0 +1,121 @@
+"""Messages between real objects, and to functions and actors of Ray."""
+
+import os
+import random
+import signal
+
+import pytest
+import ray
+
+import rayrdma
+from rayrdma.cli import main
+from tests.actors.leftovers import wait_for
+from tests.actors.message_kills import MessageKills
+from tests.actors.relay import Relay
+from tests.actors.test_storing import lose
+
+pytestmark = pytest.mark.live
+Single = rayrdma.replicated(replicas=1)(Relay)
+
+
+def heard(relay, count):
+    return wait_for(lambda: relay.heard(count), f"{count} notes")
+
+
+def trouble(relay):
+    return wait_for(lambda: "".join(why for *_, why in relay.status().messages.receivers), "a try that fails")
+
+
+@pytest.fixture
+def relay(on_ray):
+    relay = Single.options(name="relay").remote()
+    yield relay
+    relay.stop()
+
+
+def test_a_name_is_waited_for_and_a_handle_means_one_object(relay, capfd):
+    relay.tell("later", "note", "by name")
+    assert "there is no replicated actor 'later'" in trouble(relay)
+    assert main(["status", "relay"]) == 0
+    assert "1 for 'later'; try" in capfd.readouterr().out
+    first = Single.options(name="later").remote()
+    assert (heard(relay, 1), first.heard()) == ([1], ["by name"])
+    relay.tell(first, "typo")
+    assert heard(relay, 2)[1] == "AttributeError"
+    first.stop()
+    second = Single.options(name="later").remote()
+    relay.tell(first, "note", "for the first one")
+    assert (heard(relay, 3)[2], second.heard()) == ("ObjectStopped", [])
+    second.stop()
+
+
+def test_a_message_waits_until_its_receiver_has_room(relay):
+    full = rayrdma.replicated(replicas=1, state_bytes=10_000)(Relay).remote()
+    full.note(bytes(7_000))
+    relay.tell(full, "note", "x" * 7_000)
+    assert "the state would take" in trouble(relay)
+    full.clear()
+    assert heard(relay, 1) == [1]
+    full.stop()
+
+
+def test_a_ready_made_object_gets_messages_from_a_process_that_has_joined(relay):
+    jobs = rayrdma.Queue(maxsize=1)
+    with relay.join(leads=True) as local:
+        wait_for(lambda: local.status().leads, "this process to lead")
+        for job in range(3):
+            local.tell(jobs, "put", job, after=0.01)
+        heard(relay, 3)
+    assert jobs.get_nowait_batch(3) == [0, 1, 2]
+    with pytest.raises(rayrdma.UsageError, match=r"Queue\.get gets no messages; of its methods these do: put"):
+        relay.tell(jobs, "get")
+    jobs.stop()
+
+
+def test_ray_gets_a_message_again_with_the_same_number(relay, tmp_path):
+    @ray.remote(num_cpus=0, max_retries=0)
+    def die_once(folder, number):
+        if not (folder / str(number)).exists():
+            (folder / str(number)).touch()
+            os.kill(os.getpid(), signal.SIGKILL)
+        return "again"
+
+    @ray.remote(num_cpus=0)
+    class Plain:
+        def invert(self, value, number):
+            return 1 / value
+
+    relay.tell(die_once, "", tmp_path)
+    assert (heard(relay, 1), len([*tmp_path.iterdir()])) == (["again"], 1)
+    actor = Plain.options(name="plain", lifetime="detached").remote()
+    for value in 2, 0:
+        relay.tell(actor, "invert", value)
+    heard(relay, 3)
+    ray.kill(actor)
+    relay.tell(actor, "invert", 1)
+    assert heard(relay, 4)[1:] == [0.5, "ZeroDivisionError", "ActorDiedError"]
+    with pytest.raises(rayrdma.UsageError, match="ends with this Ray while the object is stored"):
+        Single.options(name="stored", storage_path=tmp_path).remote(actor)
+
+
+def test_the_next_cluster_has_what_messages_did_and_restores_their_receivers(on_ray, tmp_path):
+    """Nothing else would be stored for an hour."""
+    stored = rayrdma.replicated(replicas=1, storage_path=tmp_path, flush_seconds=3600)(Relay)
+    receiver = stored.options(name="receiver").remote()
+    sender = stored.options(name="sender").remote(receiver)
+    sender.tell("absent", "note", "it has waited")
+    sender.tell(0, "note", "before")
+    heard(sender, 1)
+    for name, handle in ("sender", sender), ("receiver", receiver):
+        lose(name, handle.status().leader.pid)
+    absent, sender = Single.options(name="absent").remote(), rayrdma.get_actor("sender", storage_path=tmp_path)
+    assert (heard(sender, 2), absent.heard()) == ([1, 1], ["it has waited"])
+    sender.tell(0, "note", "after")
+    assert heard(sender, 3)[2] == 2
+    assert rayrdma.get_actor("receiver").heard() == ["before", "after"]
+    for name in "sender", "receiver", "absent":
+        rayrdma.get_actor(name).stop()
+
+
+def test_messages_outlive_their_courier_and_their_receivers_leader(on_ray):
+    MessageKills().run("shm", 0, random.Random(0), kills=2)
