@@ -262,15 +262,15 @@ class LocalReplica:
             self._tell_courier(incarnation)
         if incarnation.process.ready:  # somebody may wait for what this has changed
             self._step()
-        if incarnation.stored is not None:
-            with self._turn:
-                applied = incarnation.replica.state.applied
-            if not incarnation.stored.wait(applied):
-                return AskAgain()
         try:  # memories here answer at once; of others the thread hears that steps the process
-            return answers.get(timeout=0 if self._folder.whole else ASK_AGAIN)
+            answer = answers.get(timeout=0 if self._folder.whole else ASK_AGAIN)
         except Empty:
             return AskAgain()
+        if incarnation.stored is None:
+            return answer
+        with self._turn:  # K1: only now the request's slot is among those that were applied
+            applied = incarnation.replica.state.applied
+        return answer if incarnation.stored.wait(applied) else AskAgain()
 
     def look(self, request: Command | ReadCall) -> bytes | None:
         """The answer by what is in the log now; None: this replica can not tell, or a command is not in it."""

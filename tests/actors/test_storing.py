@@ -16,6 +16,7 @@ from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from queue import SimpleQueue
 from types import SimpleNamespace
 from typing import Any
 
@@ -140,6 +141,26 @@ def test_a_process_that_leads_as_soon_as_it_is_back_stores_what_the_log_holds(tm
             assert result(client.ask(command)) == 3 * number
             replica.leave()
     assert begin(spec_of(tmp_path))[1] == 6
+
+
+def test_who_asks_in_the_leaders_process_hears_only_what_is_stored(tmp_path: Path, monkeypatch: Any) -> None:
+    """With memories on other machines a slot is decided while its caller waits, and not as it is asked for."""
+    first, _ = begin(spec_of(tmp_path))
+    with log_of(first) as folder:
+        local = LocalReplica(folder, first, partial(folder.claim_id, process=0))
+        session, replica = LogClient(folder).open("a"), local._incarnation.replica
+
+        class DecidedLater(SimpleQueue):
+            def get(self, timeout: float) -> Any:
+                with local._turn:
+                    replica.propose()
+                return super().get()
+
+        monkeypatch.setattr(replica, "ask", partial(replica.ask, more=True))
+        monkeypatch.setattr("rayrdma.actors.objects.local_replica.SimpleQueue", DecidedLater)
+        assert result(local.ask(Command(session, 1, 1, "sell", pack((3,))))) == 3
+        local.leave()
+    assert begin(spec_of(tmp_path))[1] == 3
 
 
 def leading(spec: ObjectSpec, slots: Sequence[int]) -> StoredLog:
