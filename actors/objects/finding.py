@@ -12,7 +12,7 @@ import msgspec
 from rayrdma.actors.objects.class_code import NO_CODE, ClassCode
 from rayrdma.actors.objects.courier import Courier
 from rayrdma.actors.objects.inside import inside
-from rayrdma.actors.objects.log_folder import shape_for
+from rayrdma.actors.objects.limits import shape_for
 from rayrdma.actors.objects.memory_placement import choose
 from rayrdma.actors.objects.names import SEPARATOR, full_name, split
 from rayrdma.actors.objects.object_info import ObjectInfo, find, look_up, make

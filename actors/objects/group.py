@@ -22,8 +22,8 @@ from rayrdma.actors.objects.class_code import code_of
 from rayrdma.actors.objects.collections import Agreements
 from rayrdma.actors.objects.group_registers import StoredGroup, in_log, on_memories
 from rayrdma.actors.objects.joined import Joined
+from rayrdma.actors.objects.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.local_replica import LocalReplica
-from rayrdma.actors.objects.log_folder import NO_LIMIT, shape_for
 from rayrdma.actors.objects.memory_placement import choose
 from rayrdma.actors.objects.names import full_name, split
 from rayrdma.actors.objects.object_info import ObjectInfo, make

@@ -17,7 +17,8 @@ import msgspec
 from rayrdma.actors.live_process import TOGETHER, Clockwork, LiveProcess, kill_this_process
 from rayrdma.actors.objects.connecting import connect, connect_pulses
 from rayrdma.actors.objects.elsewhere import elsewhere
-from rayrdma.actors.objects.log_folder import LogFolder, ReplicaId, room
+from rayrdma.actors.objects.limits import room
+from rayrdma.actors.objects.log_folder import LogFolder, ReplicaId
 from rayrdma.actors.objects.object_modules import Modules, ObjectModules
 from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.actors.objects.stored_log import StoredLog

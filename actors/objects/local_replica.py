@@ -28,7 +28,8 @@ from rayrdma.actors.objects.busy_wait import BusyWait
 from rayrdma.actors.objects.effects import refuse_effects
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.incarnation import LONGEST_NAP, NAP, Awaited, Diverged, Incarnation
-from rayrdma.actors.objects.log_folder import LogFolder, ReplicaId, room
+from rayrdma.actors.objects.limits import room
+from rayrdma.actors.objects.log_folder import LogFolder, ReplicaId
 from rayrdma.actors.objects.object_modules import USERS, Modules
 from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
 from rayrdma.actors.objects.status import MailStatus, ReplicaStatus

@@ -45,9 +45,9 @@ from rayrdma.actors.objects.gateway import gateways_of
 from rayrdma.actors.objects.inside import inside
 from rayrdma.actors.objects.joined import Joined
 from rayrdma.actors.objects.lasting import expect_lasting
+from rayrdma.actors.objects.limits import NO_LIMIT, room, shape_for
 from rayrdma.actors.objects.local_replica import LocalReplica
 from rayrdma.actors.objects.log_client import packed, result
-from rayrdma.actors.objects.log_folder import NO_LIMIT, room, shape_for
 from rayrdma.actors.objects.names import SEPARATOR, expect_name, full_name, split
 from rayrdma.actors.objects.object_info import ObjectInfo, make
 from rayrdma.actors.objects.remote_calls import RemoteCalls, references

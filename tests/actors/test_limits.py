@@ -66,7 +66,8 @@ from rayrdma.actors.objects.class_code import code_of
 from rayrdma.actors.objects.collections import Entries
 from rayrdma.actors.objects.joined import Joined
 from rayrdma.actors.objects.local_replica import LocalReplica
-from rayrdma.actors.objects.log_folder import NO_LIMIT, LogFolder, MachineShare, shape_for
+from rayrdma.actors.objects.log_folder import LogFolder, MachineShare
+from rayrdma.actors.objects.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.entries import MemorySet

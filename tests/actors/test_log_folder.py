@@ -12,7 +12,8 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.objects.log_folder import LogFolder, shape_for
+from rayrdma.actors.objects.limits import shape_for
+from rayrdma.actors.objects.log_folder import LogFolder
 from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.actors.omega import goes_on
 from rayrdma.transports.local_socket import LocalSocket

@@ -30,9 +30,10 @@ from ray.experimental.internal_kv import _internal_kv_del
 import rayrdma
 from rayrdma.actors.machines import NAMESPACE
 from rayrdma.actors.objects.class_code import code_of
+from rayrdma.actors.objects.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.local_replica import LocalReplica
 from rayrdma.actors.objects.log_client import LogClient, result
-from rayrdma.actors.objects.log_folder import NO_LIMIT, LogFolder, MachineShare, shape_for
+from rayrdma.actors.objects.log_folder import LogFolder, MachineShare
 from rayrdma.actors.objects.memory_placement import end
 from rayrdma.actors.objects.names import names
 from rayrdma.actors.objects.object_info import find

@@ -12,9 +12,9 @@ import rayrdma
 from rayrdma.actors.objects import stored_log
 from rayrdma.actors.objects.backups import back_up
 from rayrdma.actors.objects.class_code import code_of
+from rayrdma.actors.objects.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.local_replica import LocalReplica
 from rayrdma.actors.objects.log_client import LogClient, result
-from rayrdma.actors.objects.log_folder import NO_LIMIT, shape_for
 from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
 from rayrdma.actors.objects.stored_object import Settings
 from rayrdma.actors.objects.storing import begin_epoch

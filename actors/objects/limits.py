@@ -1,0 +1,43 @@
+"""How large an object may become: by what its user says, and by what its machine has free."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+from pathlib import Path
+
+from rayrdma.model.regions import ANY_SIZE
+from rayrdma.replication.entries import LogShape
+from rayrdma.transports import SHARED_MEMORY
+
+NO_LIMIT = 1 << 19
+"""As the ``state_bytes`` of an object: what its machine has room for. It was a limit once, and still is the default."""
+
+
+def shape_for(state_bytes: int) -> LogShape:
+    """The shape of a log whose state may take so many bytes."""
+    most = ANY_SIZE if state_bytes == NO_LIMIT else state_bytes
+    return LogShape(ring=256, entry_bytes=1 << 16, batch_bytes=1536, chunks=46, chunk_bytes=ANY_SIZE, state_bytes=most)
+
+
+def free_memory() -> int:
+    """Bytes that can be taken on this machine, in /dev/shm as elsewhere."""
+    known = dict(line.split()[:2] for line in Path("/proc/meminfo").read_text().splitlines())
+    free = [1024 * int(known["MemAvailable:"])]
+    shared = os.statvfs(SHARED_MEMORY)
+    if shared.f_blocks:  # else it has no limit
+        free.append(shared.f_bavail * shared.f_frsize)
+    group = Path("/sys/fs/cgroup")  # of a container
+    with contextlib.suppress(OSError, ValueError):
+        most, used = (int((group / name).read_text()) for name in ("memory.max", "memory.current"))
+        kinds = dict(line.split() for line in (group / "memory.stat").read_text().splitlines())
+        free.append(most - used + int(kinds["file"]) - int(kinds["shmem"]))  # files that are cached make room
+    return max(0, min(free))
+
+
+def room(size: int = 0) -> int:
+    """The most bytes that the state of an object may take here, beside what its limit says.
+
+    It is ``size`` bytes large now, and as many are in its snapshot. While there is a new one, that takes as much again.
+    """
+    return (free_memory() + 2 * size) // 4
