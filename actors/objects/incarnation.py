@@ -28,6 +28,7 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import UNREADABLE, Region, Value
 from rayrdma.model.signatures import Identity, Signer, Verifier
 from rayrdma.model.tasks import Completion
+from rayrdma.replication.blame import blame, retrace
 from rayrdma.replication.entries import LOG, Command, LogShape, MemorySet
 from rayrdma.replication.log import Replica
 from rayrdma.replication.machine import NO_STATE, Call, ObjectMachine, OtherCode
@@ -128,8 +129,8 @@ class ObjectProtocol(Protocol):
         if not before:
             why = self.machine.failure or "its state would be another one than at the leader"
             raise OtherCode(f"process {os.getpid()} holds no replica of the new version: {why}")
-        theirs = elsewhere(partial(retrace, self.spec, before, list(calls)))
-        raise Diverged(self.machine.blame(before, calls, None if isinstance(theirs, str) else theirs))
+        theirs = elsewhere(partial(retrace_here, self.spec, before, list(calls)))
+        raise Diverged(blame(self.machine, before, calls, None if isinstance(theirs, str) else theirs))
 
 
 def on_main_thread() -> bool:
@@ -137,9 +138,9 @@ def on_main_thread() -> bool:
     return threading.current_thread() is threading.main_thread()
 
 
-def retrace(spec: ObjectSpec, before: bytes, calls: Sequence[Call]) -> Sequence[int]:
-    """What `ObjectMachine.retrace` gives in this process."""
-    return spec.machine(ObjectModules()).retrace(before, calls)
+def retrace_here(spec: ObjectSpec, before: bytes, calls: Sequence[Call]) -> Sequence[int]:
+    """What `retrace` gives in this process."""
+    return retrace(spec.machine(ObjectModules()), before, calls)
 
 
 class Awaited(threading.Event):

@@ -451,44 +451,6 @@ class ObjectMachine:
         self._become(value, version)
         self.mail = Mail(mail)
 
-    def retrace(self, before: bytes, commands: Sequence[Call]) -> list[int]:
-        """What each of ``commands`` does: a digest of its answer and of the state that it leaves.
-
-        They run on a copy that begins with the snapshot ``before``. Replicas compare these lists by `blame`.
-        """
-        machine = copy(self)
-        machine.restore(before)
-        trace = []
-        for command in commands:
-            said = load(machine.call(*command))
-            if isinstance(said, Raised):  # its type counts only: messages often have addresses of objects in them
-                said = said.text.partition(":")[0]
-            trace.append(digest((said, machine.value)) ^ machine.mail.digest())
-        return trace
-
-    def blame(self, before: bytes, commands: Sequence[Call], theirs: Sequence[int] | None = None) -> str:
-        """Why replicas differ that were equal at the snapshot ``before``: one line that names the method.
-
-        Args:
-            commands: those since then, with the moments that they had.
-            theirs: what `retrace` gave on a replica that differs; it shows what differs between processes only.
-        """
-        ours, name = self.retrace(before, commands), type(self.value).__name__
-        if method := _first_difference(commands, ours, self.retrace(before, commands)):
-            return (
-                f"{name}.{method} is not deterministic: on equal states, with equal arguments, it does two things; "
-                "take time and random numbers from now() and random() of rayrdma.replication.machine"
-            )
-        if theirs is not None and (method := _first_difference(commands, ours, theirs)):
-            return (
-                f"{name}.{method} differs between processes: it may depend on the order of a set (sort it first), "
-                "on a global variable, or on the machine it runs on"
-            )
-        return (
-            f"replicas of {name} differ, but no method that was called since the last snapshot explains it: look for "
-            "time, random numbers, id(), hash() or the order of a set in those that were called before"
-        )
-
 
 GIVES_WAY = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
 """What no command may be: other commands would run before it ends."""
@@ -506,10 +468,6 @@ def running(what: str) -> ObjectMachine | None:
     if machine is not None and machine.moment is NEVER:
         raise UsageError(f"{what} needs a place in the log, which a method with @rayrdma.read has not; leave that out")
     return machine
-
-
-def _first_difference(commands: Sequence[Call], ours: Sequence[int], theirs: Sequence[int]) -> str | None:
-    return next((command[0] for command, a, b in zip(commands, ours, theirs, strict=True) if a != b), None)
 
 
 def is_command(member: Any) -> bool:

@@ -19,6 +19,7 @@ from ray.actor import ActorClass
 from rayrdma.actors import objects
 from rayrdma.actors.objects.shared import Shared
 from rayrdma.replication import machine as replicated
+from rayrdma.replication.blame import retrace
 from rayrdma.replication.entries import Batch, Command, MemorySet, Open
 from rayrdma.replication.machine import Call, Moment, ObjectMachine
 from rayrdma.replication.packing import pack
@@ -81,7 +82,7 @@ def effects(kind: type) -> Iterator[int]:
         name, method = random.choice(methods)
         calls.append((name, pack(arguments(method, random)), Moment(place * 10**9, place)))
     machine = ObjectMachine(value)
-    yield from machine.retrace(machine.snapshot(), calls)
+    yield from retrace(machine, machine.snapshot(), calls)
     sessions, opened = Sessions(machine, 2, MemorySet(0, (0,)), room=100, tidy=3), [0]
     for slot, (name, packed, _) in enumerate(calls, 1):
         command = Command(random.choice(opened[-3:]), random.randrange(1, 4), 1, name, packed)

@@ -20,6 +20,7 @@ import pytest
 from hypothesis import given
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.replication.blame import blame, retrace
 from rayrdma.replication.copies import dump, load
 from rayrdma.replication.machine import NEVER, REFUSE, Call, Moment, ObjectMachine, now, random
 from rayrdma.replication.packing import MethodError, pack, unpack
@@ -498,12 +499,12 @@ def test_a_method_that_reads_the_clock_is_named() -> None:
     machine = ObjectMachine(Account())
     before = machine.snapshot()
     calls = commands(("put", 1), ("draw",), ("when",), ("put", -1), ("clock",), ("put", 2))
-    assert machine.blame(before, calls) == (
+    assert blame(machine, before, calls) == (
         "Account.clock is not deterministic: on equal states, with equal arguments, it does two things; "
         "take time and random numbers from now() and random() of rayrdma.replication.machine"
     )
     assert machine.value.balance == 0, "it runs on copies"
-    assert machine.blame(before, calls[:4]).startswith(
+    assert blame(machine, before, calls[:4]).startswith(
         "replicas of Account differ, but no method that was called since the last snapshot explains it: look for time,"
     )
 
@@ -513,7 +514,8 @@ def test_a_method_that_differs_between_processes_is_named() -> None:
     calls = commands(("put", 1), ("spread", set("abcdefghijklmnop")), ("put", 2))
     script = (
         "import pickle, sys; from tests.replication.test_machine import *\n"
-        "print(*ObjectMachine(Account()).retrace(*pickle.loads(sys.stdin.buffer.read())))"
+        "from rayrdma.replication.blame import retrace; "
+        "print(*retrace(ObjectMachine(Account()), *pickle.loads(sys.stdin.buffer.read())))"
     )
     traces = [
         subprocess.run(
@@ -528,8 +530,8 @@ def test_a_method_that_differs_between_processes_is_named() -> None:
     ]
     theirs = [list(map(int, trace.split())) for trace in traces]
     assert theirs[0][0] == theirs[1][0]
-    different = next(trace for trace in theirs if trace != machine.retrace(machine.snapshot(), calls))
-    assert machine.blame(machine.snapshot(), calls, different) == (
+    different = next(trace for trace in theirs if trace != retrace(machine, machine.snapshot(), calls))
+    assert blame(machine, machine.snapshot(), calls, different) == (
         "Account.spread differs between processes: it may depend on the order of a set (sort it first), "
         "on a global variable, or on the machine it runs on"
     )
