@@ -349,9 +349,22 @@ class _Written:
             if name in self.meaning or name not in defined:
                 continue
             self.meaning[name] = b"".join(map(_meaning, defined[name]))
+            if len(defined[name]) > 1:
+                present = kind if name == kind.__qualname__ else vars(sys.modules[kind.__module__]).get(name)
+                self.meaning[name] += _which(defined[name], _plain_class(present))
             for statement in defined[name]:
                 self.imports += _imports(statement, kind.__module__, False)
                 names += [part.id for part in ast.walk(statement) if isinstance(part, ast.Name)]
+
+
+def _which(statements: list[ast.stmt], value: Any) -> bytes:
+    """What tells apart the values that a script gives to one name, one after the other."""
+    if type(value) in PLAIN:
+        return repr(value).encode()
+    members = vars(value).values() if isinstance(value, type) else [value]
+    functions = (unwrap(member) for member in members if isinstance(member, FunctionType))
+    lines = [function.__code__.co_firstlineno for function in functions if isinstance(function, FunctionType)]
+    return bytes(max(lines, default=0) <= (statement.end_lineno or 0) for statement in statements)
 
 
 def _unwritten(kind: type) -> list[Any]:

@@ -378,3 +378,14 @@ def test_a_deployment_changes_nothing_that_an_object_does(private: tuple[str, Pa
         "owed -126",
         "OtherCode",
     ], ended.stderr
+
+
+@pytest.mark.parametrize("change", ["class Shop:\n def total(self): return 2", "def rate(): return 2", "RATE = 2"])
+def test_what_a_script_defines_again_is_another_version(change: str, tmp_path: Path) -> None:
+    """Else an upgrade to it would do nothing."""
+    first = "RATE = 1\ndef rate(): return RATE\nclass Shop:\n def total(self): return rate()"
+    show = "print(code_of(Shop, {}).version)"
+    lines = "from rayrdma.actors.objects.class_code import code_of", first, show, change, show, show
+    (tmp_path / "script.py").write_text("\n".join(lines))
+    before, after, again = subprocess.check_output([sys.executable, tmp_path / "script.py"]).split()
+    assert before != after == again
