@@ -16,7 +16,7 @@ from functools import partial
 from itertools import count
 from typing import Any, NamedTuple
 
-from rayrdma.actors.objects.log_client import MOST_PATIENCE, PATIENCE, TICK, nothing, read_reply
+from rayrdma.actors.objects.log_client import PATIENCE, TICK, more_patience, nothing, read_reply
 from rayrdma.actors.objects.log_folder import Folder
 from rayrdma.actors.omega import is_ending
 from rayrdma.model.errors import EnvironmentProblem
@@ -54,7 +54,7 @@ class Asked:
     """
 
     def __init__(self, request: ClientRequest, tell: Callable[[Any], None]) -> None:
-        self.request, self.tell, self.sent = request, tell, 0
+        self.request, self.tell, self.sent, self.since = request, tell, 0, time.monotonic()
 
 
 class AsyncCaller:
@@ -213,7 +213,8 @@ class AsyncCaller:
             if self._patience > PATIENCE:  # perhaps there will never be one
                 asking = asyncio.get_running_loop().run_in_executor(None, self._expect_replica)
                 asking.add_done_callback(lambda asked: self._fail(asked.exception()))
-            self._patience = min(3 * self._patience, MOST_PATIENCE)
+            reads = (asked.since for asked in self._under_way.values() if type(asked.request.request) is ReadCall)
+            self._patience = more_patience(self._patience, now - next(reads, now))
             self._until = now + self._patience
             self._lose()
         self._look_later()

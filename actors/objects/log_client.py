@@ -115,7 +115,7 @@ class LogClient:
             if timeout is not None and time.monotonic() > began + timeout:
                 raise GetTimeoutError(f"there was no answer within {timeout} seconds")
             if told is None:
-                patience = min(3 * patience, MOST_PATIENCE)
+                patience = more_patience(patience, time.monotonic() - began if type(request) is ReadCall else 0.0)
                 self._folder.expect()
                 if time.monotonic() > look:
                     self._expect_replica()
@@ -242,6 +242,11 @@ class Teller:
             if self._socket is not None:
                 for command in commands:
                     self._socket.offer(ClientRequest(0, command))
+
+
+def more_patience(patience: float, read_for: float) -> float:
+    """Seconds for the next try. A read begins anew with each, so one that has taken long already gets more."""
+    return min(3 * patience, max(MOST_PATIENCE, read_for / 2))
 
 
 def within(turn: threading.RLock) -> bool:

@@ -28,8 +28,8 @@ MORE, LAST = b"\1", b"\0"
 """What a piece begins with."""
 EVENTS = 32
 """So many connections are heard of at a time; the others come next."""
-BUSY = 2.0
-"""Seconds that a piece of a request waits for a process that does not listen."""
+HELD_UP, BUSY = 0.1, 2.0
+"""Seconds that a process waits for room for the next piece of a long answer, and a caller for that of a request."""
 
 
 class MessageStream:
@@ -71,6 +71,15 @@ class MessageStream:
         except BaseException:  # Ctrl-C, too, after which a piece might be sent twice
             self.break_off()
             raise
+        return True
+
+    def drain(self, patience: float) -> bool:
+        """`flush`, but wait so many seconds for room for each piece."""
+        room = select.poll()
+        room.register(self.socket, select.POLLOUT)
+        while not self.flush():
+            if not room.poll(patience * 1000):
+                return False
         return True
 
     def break_off(self) -> None:
@@ -177,10 +186,14 @@ class LocalSocket:
         self._events.register(caller, select.EPOLLIN)
 
     def send(self, to: int, instance: int, depth: int, message: Record) -> None:
-        """Answer somebody who has connected. The answer waits for a caller that is busy, and this does not."""
+        """Answer somebody who has connected. The answer is kept for a caller that is busy."""
         with self._sending:
             try:
-                if (caller := self._callers.get(to)) is not None and not caller.send(ENCODE(message)):
+                if (caller := self._callers.get(to)) is None:
+                    return
+                data, listened = ENCODE(message), not caller.unsent
+                # A few pieces after each method that others call would take longer than a caller waits.
+                if not (caller.send(data) or (listened and len(data) > PIECE and caller.drain(HELD_UP))):
                     self._events.modify(caller.socket, select.EPOLLIN | select.EPOLLOUT)
             except OSError:
                 pass  # it has gone
@@ -242,13 +255,8 @@ class LocalSocketClient:
     def send(self, message: Record | msgspec.Raw) -> None:
         """Hand over a message. If nobody is there any more, or listens, nobody hears it."""
         try:
-            if self._line.send(ENCODE(message)):
-                return
-            room = select.poll()
-            room.register(self._socket, select.POLLOUT)
-            while not self._line.flush():
-                if not room.poll(BUSY * 1000):
-                    self._line.break_off()
+            if not (self._line.send(ENCODE(message)) or self._line.drain(BUSY)):
+                self._line.break_off()
         except OSError:
             pass
 
