@@ -20,7 +20,7 @@ from weakref import WeakKeyDictionary
 
 import msgspec
 import ray
-from ray.exceptions import GetTimeoutError, RayActorError
+from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 
 from rayrdma.actors.machines import NAMESPACE
 from rayrdma.actors.objects.async_caller import AsyncCaller
@@ -242,7 +242,10 @@ class Callers:
         if self.replica is None and ray.is_initialized() and not forks.ray_stayed:
             with contextlib.suppress(ValueError, RayActorError, GetTimeoutError):  # it may be starting again, too
                 manager = ray.get_actor(self._name, namespace=NAMESPACE)
-                ray.get(manager.expect_replica.remote(), timeout=PATIENCE)
+                try:
+                    ray.get(manager.expect_replica.remote(), timeout=PATIENCE)
+                except RayTaskError as error:
+                    raise error.cause from None
 
     def in_loop(self) -> AsyncCaller:
         """The one that calls from the event loop that runs on this thread."""

@@ -32,7 +32,7 @@ from rayrdma.actors.objects.limits import room
 from rayrdma.actors.objects.log_folder import LogFolder, ReplicaId
 from rayrdma.actors.objects.object_modules import USERS, Modules
 from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
-from rayrdma.actors.objects.status import MailStatus, ReplicaStatus
+from rayrdma.actors.objects.status import MailStatus, ReplicaStatus, running_method
 from rayrdma.actors.objects.stored_log import StoredLog
 from rayrdma.actors.objects.storing import stored_snapshot
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -42,7 +42,7 @@ from rayrdma.replication.entries import Command, Open
 from rayrdma.replication.machine import OtherCode
 from rayrdma.replication.mail import Receiver
 from rayrdma.replication.serving import ReadCall
-from rayrdma.replication.sessions import AskAgain
+from rayrdma.replication.sessions import AskAgain, Sessions
 from rayrdma.transports.local_socket import LocalSocket
 
 ASK_AFTER = 0.02
@@ -63,6 +63,8 @@ MEASURED = 1 << 20
 """Bytes that a state has to be smaller than if the leader is to measure it for its status: callers wait meanwhile."""
 REMEMBERED = 5
 """How many changes of the leader a replica keeps for its status."""
+LONG_METHOD = 0.3
+"""Seconds that the status waits for a method before it names that."""
 RECEIVERS = 10
 """How many receivers of messages its status names."""
 
@@ -325,11 +327,14 @@ class LocalReplica:
         """What this replica knows of itself."""
         incarnation = self._incarnation
         state = incarnation.replica.state
-        now = time.monotonic()
-        if now > self._measures and (state.sessions.size < MEASURED or not self.leads):
-            with self._turn, contextlib.suppress(UsageError):  # a method put something into it that can not be copied
-                state.sessions.measure()
-            self._measures = time.monotonic() + 100 * (time.monotonic() - now)
+        running = ""
+        if self._turn.acquire(timeout=LONG_METHOD):
+            try:
+                self._measure(state.sessions)
+            finally:
+                self._turn.release()
+        else:
+            running = running_method(self._thread)
         memories = state.sessions.memories.memories  # none before it has a snapshot of a log that has moved
         used = state.applied - state.snapshots.covered(memories) if memories else 0
         return ReplicaStatus(
@@ -339,12 +344,19 @@ class LocalReplica:
             state.applied,
             used / state.shape.ring,
             tuple(self._leaders),
-            self._trouble or ("" if incarnation.stored is None else incarnation.stored.trouble),
+            running or self._trouble or ("" if incarnation.stored is None else incarnation.stored.trouble),
             state.sessions.size,
             min(state.shape.limit, room(state.sessions.size)),
             0 if incarnation.stored is None else incarnation.stored.unstored,
             self._mail_status(),
         )
+
+    def _measure(self, sessions: Sessions) -> None:
+        now = time.monotonic()
+        if now > self._measures and (sessions.size < MEASURED or not self.leads):
+            with contextlib.suppress(UsageError):  # a method put something into it that can not be copied
+                sessions.measure()
+            self._measures = time.monotonic() + 100 * (time.monotonic() - now)
 
     def leave(self) -> None:
         """End this replica, and wait until its thread has ended."""

@@ -2,8 +2,15 @@
 
 from __future__ import annotations
 
+import sys
+from itertools import pairwise
+from threading import Thread
+from traceback import walk_stack
+
 import msgspec
 from ray.util.metrics import Counter, Gauge
+
+from rayrdma.replication.machine import ObjectMachine
 
 NO_PART = -1
 """The number of a replica that takes no part in the log."""
@@ -37,7 +44,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
         applied: the last slot of the log that it has carried out.
         ring: how much of the log's ring is in use, from 0 to 1; when all of it is, calls wait for a snapshot.
         leaders: the last changes of the leader that it has seen: the time in seconds since 1970, and the new one.
-        trouble: why it had to begin anew, or takes no part.
+        trouble: why it had to begin anew, takes no part, or has calls wait.
         size: of its state, in bytes; of a large one as it was last measured, and what it was told since.
         limit: the most that its state may take now. A call that would make it larger is refused.
         unstored: so many calls that it has carried out are not in the object's storage yet, if it leads.
@@ -110,6 +117,16 @@ class Status(msgspec.Struct, frozen=True):
         memories = range(self.memories)
         shares = [len(memories[site :: len(self.machines)]) for site in range(len(self.machines))]
         return next(count for count in range(1, 1 + len(shares)) if 2 * sum(shares[:count]) >= self.memories)
+
+
+def running_method(thread: Thread) -> str:
+    """Which replicated method runs now, and where: on this thread, or else on another one. Empty: none does."""
+    frames = sys._current_frames()
+    for ident in sorted(frames, key=lambda ident: ident != thread.ident):
+        for (frame, line), (caller, _) in pairwise(walk_stack(frames[ident])):
+            if caller.f_code is ObjectMachine.carry_out.__code__:
+                return f"all calls wait for {frame.f_code.co_qualname}, at {frame.f_code.co_filename}:{line}"
+    return ""
 
 
 class Metrics:

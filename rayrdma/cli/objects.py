@@ -69,7 +69,7 @@ def _facts(status: Status) -> Iterator[tuple[str, str]]:
         yield "leader", f"process {process} since {time.strftime('%F %T', time.localtime(since))}"
     machines = ", ".join(status.machines)
     lost = f"the machine {machines}" if len(status.machines) == 1 else f"{status.fatal} of the machines {machines}"
-    yield "lost with", lost
+    yield "lost with", f"{lost}, until it is restored from its storage" if status.storage else lost
 
 
 def _tell(status: Status, replica: ReplicaStatus | None) -> str:
@@ -78,5 +78,5 @@ def _tell(status: Status, replica: ReplicaStatus | None) -> str:
     if replica.process < 0:
         return f"takes no part: {replica.trouble}"
     behind = "leads" if replica.leads else f"{status.applied - replica.applied:,} slots behind"
-    trouble = f"; began anew: {replica.trouble}" if replica.trouble else ""
+    trouble = f"; {replica.trouble}" if replica.trouble else ""
     return f"process {replica.process}, pid {replica.pid}, {behind}, {replica.ring:.0%} of the ring in use{trouble}"
