@@ -43,6 +43,10 @@ def find_or_restore(
             if not (similar := similar_names(storage.place)):
                 raise
             raise ValueError(f"{error}; similar ones that are stored: {', '.join(similar)}") from error
+    if stored.name != storage.name:
+        raise EnvironmentProblem(
+            f"{storage.where} has the files of {stored.name!r}; to copy an object use rayrdma backup and restore"
+        )
     if stored.settings is None:
         raise ValueError(f"{name!r} is stored, but not alive; to go on make the {stored.kind} again")
     said_here = msgspec.structs.replace(stored.settings, keep=None)  # if `init` says nothing, that stays as it was
