@@ -163,7 +163,7 @@ def restore(storage_path: str, name: str, file: Path, replace: bool = False) -> 
         where = without_keys(storage_path)
         raise UsageError(f"{name!r} is stored in {where} already; back it up, and say --replace to have this one")
     files, nonce = files_in(place), uuid.uuid4().hex
-    expect_dead(name, files)
+    expect_dead(name, files, "end that one first, stop() the object there, or restore under another name")
     about = msgspec.structs.replace(backup.about, name=name)
     epoch, _ = run(files, claim(nonce, Claim(time.time(), ENCODE(about)), anew=True))
     try:

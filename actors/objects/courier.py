@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import threading
 import time
 from collections.abc import Callable, Sequence
@@ -12,7 +13,18 @@ import cloudpickle
 import msgspec
 import ray
 from ray._private.state import actors
-from ray.exceptions import ActorDiedError, RayTaskError
+from ray.exceptions import (
+    ActorDiedError,
+    LocalRayletDiedError,
+    NodeDiedError,
+    ObjectLostError,
+    OutOfMemoryError,
+    RayActorError,
+    RayError,
+    RaySystemError,
+    RayTaskError,
+    WorkerCrashedError,
+)
 
 from rayrdma.actors.objects.callers import Callers
 from rayrdma.actors.objects.lasting import expect_lasting
@@ -22,9 +34,10 @@ from rayrdma.actors.objects.log_folder import LogFolder, ObjectStopped
 from rayrdma.actors.objects.object_info import ObjectInfo
 from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.actors.objects.remote_calls import RemoteCalls
-from rayrdma.model.errors import UsageError
+from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.copies import dump, load
+from rayrdma.replication.machine import REFUSE, StateTooLarge
 from rayrdma.replication.mail import (
     ITSELF,
     MAIL,
@@ -37,7 +50,7 @@ from rayrdma.replication.mail import (
     carry,
     failure,
 )
-from rayrdma.replication.packing import pack
+from rayrdma.replication.packing import LACKING, may_import, pack, raised
 
 THREADS = 32
 """So many receivers are served at a time."""
@@ -47,6 +60,12 @@ PATIENCE = 5.0
 """Seconds without an object's answer after which the status says so, and the courier begins again."""
 PAUSE, LONGEST_PAUSE = 0.05, 5.0
 """Seconds between two tries; each time twice as many, up to the second number."""
+QUICK = 0.02
+"""If a receiver takes fewer seconds for some messages, it gets twice as many next. Its callers wait meanwhile."""
+HELD = 60.0
+"""Seconds that a restored object has to be upgraded in, before it gets a message that may have ended its last epoch."""
+DEATHS = RayActorError, WorkerCrashedError, NodeDiedError, LocalRayletDiedError, ObjectLostError, OutOfMemoryError
+"""After these a function or an actor is called again."""
 LOOK = 1.0
 """Seconds after which a courier sees at the latest that its replica has left, or that the clock was set."""
 
@@ -84,7 +103,10 @@ class Courier(threading.Thread):
         self._sender = f"{spec.origin} {spec.storage.name if spec.storage else ''}"
         self._found: dict[Receiver, ObjectInfo] = {}
         self._troubles: dict[Receiver, Trouble] = {}
-        self._served: set[Receiver] = set()
+        self._served: dict[Receiver, float] = {}  # since when each has the messages that it has not answered
+        if spec.storage is not None and spec.storage.stuck:
+            why = f"the last cluster never got past this message, so there are {HELD:g} s to upgrade the object"
+            self._troubles[ITSELF] = Trouble(why, 1, time.monotonic() + HELD)
         self._woken = threading.Event()
         self.start()
 
@@ -95,7 +117,8 @@ class Courier(threading.Thread):
     def trouble(self, receiver: Receiver) -> str:
         """Why the messages for a receiver wait; empty if nothing has gone wrong."""
         why, tries, _ = self._troubles.get(receiver, Trouble())
-        return why and f"try {tries} failed: {why}"
+        waited = time.monotonic() - self._served.get(receiver, math.inf)
+        return f"try {tries} failed: {why}" if why else f"no answer for {waited:.0f} s" if waited > PATIENCE else ""
 
     def run(self) -> None:
         """Work until the replica has left."""
@@ -113,22 +136,30 @@ class Courier(threading.Thread):
             except Exception:  # the object is stopped, or waits for its storage, as its status says
                 seconds = PAUSE
         turns = {each: self._troubles.get(each, Trouble()).again for each in receivers if each not in self._served}
-        for receiver in sorted(turns, key=turns.__getitem__)[: THREADS - len(self._served)]:
+        for receiver in sorted(turns, key=turns.__getitem__):
             if (pause := turns[receiver] - time.monotonic()) > 0:
                 return min(seconds, pause, LOOK)
-            self._served.add(receiver)
-            threading.Thread(target=self._serve, args=(receiver,), name="courier", daemon=True).start()
+            if len(self._served) < THREADS or receiver == ITSELF:
+                self._served[receiver] = time.monotonic()
+                threading.Thread(target=self._serve, args=(receiver,), name="courier", daemon=True).start()
         return min(seconds, LOOK)
 
     def _serve(self, receiver: Receiver) -> None:
         """Carry the messages for one receiver until there are none, or something goes wrong."""
         steps = carry(self._sender, receiver)
         try:
+            began = time.monotonic()
             command = steps.send(_read_messages(self._ask(ITSELF, next(steps))))
-            until = time.monotonic() + TURN
-            while self._replica.leads and time.monotonic() < until:
+            bare = time.monotonic() - began  # a command without any method, which may wait for a bucket
+            until, together = time.monotonic() + TURN, dict[str, int]()
+            while self._replica.leads and (began := time.monotonic()) < until:
                 assert isinstance(command, Receive)
-                collect = steps.send(self._deliver(receiver, command))
+                self._served[receiver], method = began, command.messages[0].method
+                messages = command.messages[: together.get(method, 1)]
+                receipts = self._deliver(receiver, Receive(command.sender, messages))
+                quick = time.monotonic() < began + max(QUICK, 2 * bare)
+                together[method] = 2 * len(messages) if quick else max(1, len(messages) // 2)
+                collect = steps.send(list(map(self._readable, messages, receipts)))
                 self._troubles[receiver] = Trouble(again=time.monotonic())
                 command = steps.send(_read_messages(self._ask(ITSELF, collect)))
         except StopIteration:
@@ -139,20 +170,38 @@ class Courier(threading.Thread):
             self._troubles[receiver] = Trouble(str(error).partition("\n")[0] or type(error).__name__, tries + 1, again)
             self._found.pop(receiver, None)
         finally:
-            self._served.discard(receiver)
+            del self._served[receiver]
             self.wake()
 
     def _deliver(self, receiver: Receiver, command: Receive) -> Sequence[Receipt]:
-        """The receipts of the first messages, or of all."""
+        """The receipts of these messages."""
         if receiver.plain:
-            return [_call_ray(command.messages[0], self._spec.storage is not None)]
+            return [_call_ray(command.messages[0])]
         if receiver != ITSELF and receiver not in self._found:
             if (info := self._find(receiver, self._spec)) is None:
                 return [failure(message, ObjectStopped()) for message in command.messages]
+            if not receiver.origin and info.spec.kind.endswith(")"):  # its state has other methods than its users know
+                why = UsageError(f"a {info.spec.kind} gets no messages by its name; give the sender the object itself")
+                return [failure(message, why) for message in command.messages]
             self._found[receiver] = info
-        if self.trouble(receiver):  # it may have room for one
-            command = Receive(command.sender, command.messages[:1])
-        return _read_receipts(self._ask(receiver, command, command.messages[0].method))
+        first, *others = command.messages
+        try:
+            return _read_receipts(self._ask(receiver, command, first.method))
+        except (UsageError, *LACKING) as refusal:
+            if others or (isinstance(refusal, StateTooLarge) and receiver != ITSELF):
+                raise  # the next try begins with one alone, and another object may be emptied
+            # The refusal takes the message's number at the receiver, so that no other courier has it carried out.
+            instead = Message(REFUSE, pack((raised(refusal),)), first.then, number=first.number)
+        return _read_receipts(self._ask(receiver, Receive(command.sender, [instead])))
+
+    def _readable(self, message: Message, receipt: Receipt) -> Receipt:
+        """A receipt, or in its place the reason why the sender can not keep its answer."""
+        try:
+            if may_import(receipt.answer):
+                expect_lasting(load(receipt.answer), receipt.answer, "it", self._spec.storage is not None)
+        except Exception as error:
+            return failure(message, UsageError(f"the message was carried out, but its answer can not be kept: {error}"))
+        return receipt
 
     def _ask(self, receiver: Receiver, command: MailCommand, method: str = "") -> Any:
         """An object's answer to a command, which calls a method of it, or none."""
@@ -163,7 +212,7 @@ class Courier(threading.Thread):
         return result(callers.call(MAIL + method, pack((ENCODE(command),)), False, PATIENCE))
 
 
-def _call_ray(message: Message, stored: bool) -> Receipt:
+def _call_ray(message: Message) -> Receipt:
     """Call a function or an actor of Ray. What it raises is an answer; the death of its process is raised."""
     callee = _load_callee(message.callee)
     try:
@@ -174,16 +223,15 @@ def _call_ray(message: Message, stored: bool) -> Receipt:
         return failure(message, error)
     try:
         value = ray.get(answer)
-        if message.then is None:
-            return Receipt(message.number)
-        data = dump(value, "the answer")
-        expect_lasting(value, data, "the answer", stored)
+        return Receipt(message.number, dump(value, "the answer") if message.then else b"")
     except RayTaskError as error:
+        if isinstance(error.cause, RaySystemError) or "failed to import on the worker" in str(error.cause):
+            why = str(error.cause).strip().splitlines()[-1]  # it has not begun, and may where its modules are
+            raise EnvironmentProblem(f"Ray's workers can not load the call: {why}") from error
         return failure(message, error.cause)
-    except UsageError as error:
-        return failure(message, error)
-    except ActorDiedError:
-        if actors(callee._actor_id.hex())["State"] != "DEAD":  # Ray starts it again
+    except DEATHS:
+        if not message.method or actors(callee._actor_id.hex())["State"] != "DEAD":
             raise
         return failure(message, ActorDiedError())
-    return Receipt(message.number, data)
+    except (RayError, UsageError) as error:  # as for an exception that Ray can not bring here
+        return failure(message, error)

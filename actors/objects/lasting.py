@@ -44,8 +44,8 @@ class Search(cloudpickle.Pickler):  # type: ignore[misc]
             )
         if isinstance(part, ActorHandle) and self._stored:
             raise UsageError(
-                f"{self._where} has the handle of an actor, which ends with this Ray while the object is stored; give "
-                "the actor's name"
+                f"{self._where} has the handle of an actor, which ends with this Ray while a stored object does not; "
+                "give the actor's name"
             )
         if isinstance(part, ActorHandle) and not actors(part._actor_id.hex())["IsDetached"]:
             raise UsageError(

@@ -12,15 +12,20 @@ import inspect
 from collections.abc import Callable
 from functools import partial
 from typing import Any
+from zlib import crc32
 
 import cloudpickle
 from ray.actor import ActorMethod
 from ray.remote_function import RemoteFunction
 
 from rayrdma.actors.objects.finding import NamedMethod, receiver_of
+from rayrdma.actors.objects.lasting import expect_lasting
 from rayrdma.actors.objects.replicated import Method
 from rayrdma.actors.objects.shared import Shared
 from rayrdma.model.errors import UsageError
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.copies import PICKLED, load
+from rayrdma.replication.digest import digest
 from rayrdma.replication.machine import ObjectMachine, running
 from rayrdma.replication.mail import ITSELF, MOST, Message, Receiver, Timer
 from rayrdma.replication.packing import pack
@@ -62,7 +67,7 @@ def send(
         raise UsageError(f"{MOST:,} messages of this object wait already; rayrdma status says for whom")
     time, seed = machine.moment.time_ns, machine.moment.seed
     name = f"{time:016x}-{seed:020x}-{len(machine.outgoing):05x}"
-    machine.outgoing.append(Timer(name, time + delay, period, receiver, message))
+    machine.outgoing.append(Timer(name, time + delay, period, receiver, message, _digest(receiver, message)))
     return name
 
 
@@ -113,7 +118,15 @@ def _then(machine: ObjectMachine, then: Any) -> tuple[str, bytes] | None:
     method, args, kwargs = _unwrapped(then, (), {})
     if not (name := _own(machine, method)):
         raise UsageError("then is a method of this object, as self.paid or functools.partial(self.paid, order)")
+    _expect_fit(method, (*args, None), kwargs, ", of which the answer is the last")
     return name, pack(args, kwargs)
+
+
+def _expect_fit(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], hint: str = "") -> None:
+    try:
+        inspect.signature(method, follow_wrapped=False).bind(*args, **kwargs)
+    except TypeError as error:
+        raise UsageError(f"{method.__qualname__} does not take these arguments{hint}: {error}") from None
 
 
 def _message(
@@ -124,6 +137,7 @@ def _message(
     callee = b""
     if name := _own(machine, method):
         receiver = ITSELF
+        _expect_fit(method, args, kwargs)
     elif isinstance(method, Method):
         receiver, name = receiver_of(method._handle._info), method._name
     elif isinstance(method, NamedMethod):
@@ -140,7 +154,18 @@ def _message(
             f"a {type(method).__name__} gets no messages; send to a method as self.remind or account.charge, or to a "
             "function with @ray.remote, and leave out .remote and .options"
         )
-    return receiver, Message(name, pack(args, kwargs), then, callee)
+    arguments = pack(args, kwargs)
+    if receiver != ITSELF and not receiver.plain:  # which may be stored
+        expect_lasting((args, kwargs), arguments, "a message", stored=True)
+    return receiver, Message(name, arguments, then, callee)
+
+
+def _digest(receiver: Receiver, message: Message) -> int:
+    """Replicas compare these, and so notice a method that sends in the order of a set."""
+    data = message.arguments
+    if data[:1] == PICKLED:  # whose bytes differ between processes, as all that Ray says of a handle does
+        data = b"" if b"ActorHandle" in data else digest(load(data)).to_bytes(8)
+    return crc32(ENCODE((receiver, message.method, data)))
 
 
 def _expect_number(name: str, parameters: Any, kwargs: dict[str, Any]) -> None:

@@ -41,6 +41,7 @@ class Storage:
         take_over: whether another cluster loses it that still lives.
         epoch: that this cluster is there.
         began: the time of the log at the beginning of that, in nanoseconds.
+        stuck: as the first `Snapshot` of that says.
     """
 
     name: str
@@ -51,6 +52,7 @@ class Storage:
     take_over: bool = False
     epoch: int = 0
     began: int = 0
+    stuck: bool = False
 
     @property
     def where(self) -> str:
@@ -122,6 +124,7 @@ class ObjectSpec:
             raise OtherCode(f"process {os.getpid()} holds no replica: rayrdma {VERSION} can not go on with the object")
         load = loading(modules, self.code)
         machine = (AtomicMachine if self.atomic else ObjectMachine)(None, signalled, load, NO_STATE)
+        machine.vetted = True
         try:
             if modules is USERS and self.present.version != self.code.version:
                 load(ENCODE(self.present))

@@ -74,6 +74,7 @@ class Snapshot(Record, frozen=True):
         batches: that come after that state, and are in this snapshot, too, for it was in a backup.
         python: the version that has written it. Others may not read the classes of a script, which no module has.
         origin: by which messages know the object.
+        stuck: whether a message of the object to itself was due all through the last epoch. It may end its process.
     """
 
     kind: str
@@ -85,6 +86,7 @@ class Snapshot(Record, frozen=True):
     batches: tuple[bytes, ...] = ()
     python: str = PYTHON
     origin: str = ""
+    stuck: bool = False
 
 
 _read_description = msgspec.msgpack.Decoder(Description).decode
@@ -127,6 +129,8 @@ def replay(shape: LogShape, stored: Stored) -> Snapshot:
     machine = (AtomicMachine if snapshot.atomic else ObjectMachine)(None, load=loading(modules, snapshot.code))
     machine.value = value  # it can be copied, for it was; to look at that takes long if it is large
     machine.mail = Mail(mail)
+    machine.vetted = bool(snapshot.origin)  # versions that knew no origin stored calls that nobody could read, too
+    waited = machine.mail.next_to_itself
     sessions = Sessions(machine, shape.sessions, MemorySet(0, ()), room=1 << 60, tidy=1 << 60)
     sessions.time = snapshot.time
     if snapshot.state:
@@ -137,11 +141,12 @@ def replay(shape: LogShape, stored: Stored) -> Snapshot:
     if other_python:
         code = msgspec.structs.replace(code, kind=dumps(type(machine.value)))
     first = join_snapshot(b"", dumps(machine.value), machine.mail.snapshot())
-    return Snapshot(snapshot.kind, code, first, b"", sessions.time, origin=snapshot.origin)
+    stuck = 0 < waited == machine.mail.next_to_itself
+    return Snapshot(snapshot.kind, code, first, b"", sessions.time, origin=snapshot.origin, stuck=stuck)
 
 
-def expect_dead(name: str, files: StorageFiles) -> None:
-    """See that no other cluster has the object now."""
+def expect_dead(name: str, files: StorageFiles, advice: str = "") -> None:
+    """See that no other cluster has the object now. The error ends with ``advice``, or with that for a cluster."""
     seen = last_sign(files)
     if seen is None or seen.time < time.time() - LONG_DEAD:
         return
@@ -151,10 +156,11 @@ def expect_dead(name: str, files: StorageFiles) -> None:
             return
         time.sleep(ALIVE / 10)
         if last_sign(files) != seen:
-            raise EnvironmentProblem(
-                f"{name!r} is alive on {seen.host}, in a Ray that has the same storage; end that one first, take its "
-                f"object away by rayrdma.get_actor({name!r}, take_over=True), or take another name or storage_path"
+            advice = advice or (
+                f"end that one first, take its object away by rayrdma.get_actor({name!r}, take_over=True), or take "
+                "another name or storage_path"
             )
+            raise EnvironmentProblem(f"{name!r} is alive on {seen.host}, in a Ray that has the same storage; {advice}")
 
 
 def sign_of_life(journal: Journal) -> Steps[None]:

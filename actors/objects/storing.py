@@ -149,7 +149,7 @@ def _restore(spec: ObjectSpec, storage: Storage, stored: Stored) -> Snapshot:
 
 
 def _as_stored(spec: ObjectSpec, storage: Storage, epoch: int, begins: Snapshot) -> ObjectSpec:
-    storage = replace(storage, epoch=epoch, began=begins.time)
+    storage = replace(storage, epoch=epoch, began=begins.time, stuck=begins.stuck)
     return replace(
         spec,
         first=begins.first,

@@ -37,7 +37,7 @@ from .conversion import TakenApart
 from .copies import dump, expect_copies, load, parts
 from .digest import cached_names, digest
 from .mail import MAIL, TOGETHER, Collect, Mail, Message, Receipt, Receive, Timer, read_command
-from .packing import Raised, error_in, pack, raised, unpack, unreadable, with_answer
+from .packing import LACKING, Raised, error_in, may_import, pack, raised, unpack, unreadable, with_answer
 
 
 class Moment(Record, frozen=True):
@@ -112,6 +112,10 @@ class StateMachine(Protocol):
         """Why a read can not be made, as the arguments of `REFUSE`: it changes something. Nothing: it can."""
         return b""
 
+    def try_arguments(self, method: str, arguments: bytes) -> bytes:
+        """Why the arguments of a call can not be read, as those of `REFUSE`. Nothing: they can."""
+        return b""
+
     def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
         """What the command `UPGRADE` would do now: the digest that follows, or the arguments of `REFUSE`."""
 
@@ -179,6 +183,7 @@ class ObjectMachine:
         version: of the class, as the last upgrade was given it; `NO_STATE` if the machine begins with a snapshot.
     Attributes:
         failure: the exception of an upgrade that could not be carried out here.
+        vetted: whether a leader has seen by `try_arguments` that the arguments of each command can be read.
         mail: the object's messages; ``waiting`` is how many there were as the present method began.
         outgoing: what that method has sent and cancelled so far.
     Raises:
@@ -194,7 +199,7 @@ class ObjectMachine:
     ) -> None:
         expect_copies(value)
         self._signalled, self._load = signalled, load or _only_first
-        self.failure = ""
+        self.failure, self.vetted = "", False
         self._become(value, version)
         self.mail, self.waiting = Mail(), 0
 
@@ -255,9 +260,13 @@ class ObjectMachine:
         return dump(ENCODE(answer), "the answer")
 
     def _receive(self, message: Message, moment: Moment) -> Receipt:
+        arguments = message.arguments
         try:
-            arguments = with_answer(message.arguments, message.answer) if message.answer else message.arguments
-        except Exception as error:  # since an upgrade they can not be read any more
+            if message.answer:
+                arguments = with_answer(self._read(arguments, self.vetted), self._read(message.answer, self.vetted))
+        except OtherCode:
+            raise
+        except Exception as error:
             answer = raised(error)
         else:
             answer = self.call(message.method, arguments, moment)
@@ -274,16 +283,40 @@ class ObjectMachine:
 
     def carry_out(self, method: str, arguments: bytes) -> bytes:
         """What a method returns, packed. What it raises is raised."""
+        args, kwargs = self._read(arguments, self.vetted and self.moment is not NEVER)
+        if self.version and self.moment is NEVER:
+            self._expect_read(method)
+        return dump((self._methods.get(method) or self._find(method))(*args, **kwargs), "the answer")
+
+    def _read(self, arguments: bytes, vetted: bool) -> Any:
         try:
-            args, kwargs = load(arguments)
+            return load(arguments)
         except Exception as error:
+            if vetted and isinstance(error, LACKING):  # to go on without the call would take back its answer
+                raise OtherCode(
+                    f"the arguments of a call that was carried out can not be read here: {error}; install that again"
+                ) from None
             raise unreadable(error)(
                 f"the call was not carried out, for replicas can not read its arguments: {error}; import that where "
                 "the class is written, and upgrade the object"
             ) from None
-        if self.version and self.moment is NEVER:
-            self._expect_read(method)
-        return dump((self._methods.get(method) or self._find(method))(*args, **kwargs), "the answer")
+
+    def try_arguments(self, method: str, arguments: bytes) -> bytes:
+        """Why the arguments of a call can not be read here: a module or a class is missing."""
+        packed = [arguments]
+        if method.startswith(MAIL) and isinstance(command := read_command(load(arguments)[0][0]), Receive):
+            packed = [data for message in command.messages for data in (message.arguments, message.answer)]
+        for data in filter(may_import, packed):
+            self.moment, before = NEVER, _MACHINE.set(self)
+            try:
+                self._read(data, vetted=False)
+            except LACKING as error:
+                return pack((raised(error, MOST_RAISED),))
+            except (Exception, SystemExit):
+                pass  # each replica answers with that
+            finally:
+                _MACHINE.reset(before)
+        return b""
 
     def _expect_read(self, method: str) -> None:
         """See to it that whoever knows an older version changes nothing outside of the log."""
@@ -309,6 +342,8 @@ class ObjectMachine:
         """By how much a call makes a copy larger, or why it can not be made: what it makes of that can not be kept."""
         if call[0] == MAIL:  # it calls no method, and an object that is full gets rid of its messages so
             return 0
+        if call[0].startswith(MAIL) and getattr(read_command(load(call[1])[0][0]), "sender", None) == "":
+            most += len(call[1])  # these messages are in its own state, and leave it next
         machine = copy(self)
         try:
             machine.restore(self.snapshot())
@@ -377,6 +412,10 @@ class ObjectMachine:
         """The object as another version of its class has it. That is loaded for the time being."""
         try:
             kind = self._load(version)
+            if lacking := sorted(self.mail.own_methods() - {*dir(kind)}):
+                raise UsageError(
+                    f"messages still wait for {kind.__name__}.{lacking[0]}; keep that method in this version"
+                )
             self._load(self.version)
             taken = TakenApart(self.value, kind)
             self._load(version)

@@ -30,7 +30,7 @@ from msgspec.structs import replace
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
 
-from .packing import raised
+from .packing import error_in, raised
 
 MAIL = "the mail: "
 """The commands of couriers begin with this in place of a method's name."""
@@ -86,6 +86,7 @@ class Timer(Record, frozen=True):
         name: by which it is cancelled. Timers of one moment fall due in the order of their names.
         due: the time of the log, in nanoseconds.
         every: after so many nanoseconds it falls due again; 0: never.
+        digest: of the call. Equal arguments may be other bytes.
     """
 
     name: str
@@ -93,6 +94,7 @@ class Timer(Record, frozen=True):
     every: int
     receiver: Receiver
     message: Message
+    digest: int = 0
 
 
 class Receipt(Record, frozen=True):
@@ -115,7 +117,11 @@ class Collect(Record, frozen=True):
 
 
 class Receive(Record, frozen=True):
-    """A command to the receiver: carry out those of the messages that are new, and answer with all receipts."""
+    """A command to the receiver: carry out those of the messages that are new, and answer with all receipts.
+
+    Attributes:
+        sender: as the receiver knows it; empty for itself.
+    """
 
     sender: str
     messages: Sequence[Message]
@@ -126,7 +132,8 @@ MailCommand = FallDue | Collect | Receive
 
 def failure(message: Message, error: BaseException) -> Receipt:
     """The receipt of a message whose answer is an exception."""
-    return Receipt(message.number, raised(error) if message.then else b"", f"{type(error).__name__}: {error}")
+    answer = raised(error)
+    return Receipt(message.number, answer if message.then else b"", error_in(answer))
 
 
 def carry(sender: str, receiver: Receiver) -> Generator[Collect | Receive, Any, None]:
@@ -139,7 +146,7 @@ def carry(sender: str, receiver: Receiver) -> Generator[Collect | Receive, Any, 
     known_as = f"{sender} to {receiver.name} {receiver.origin} {receiver.storage_path}"
     receipts: Sequence[Receipt] = ()
     while messages := (yield Collect(receiver, receipts)):
-        receipts = yield Receive(known_as, messages)
+        receipts = yield Receive("" if receiver == ITSELF else known_as, messages)
 
 
 class Mail:
@@ -156,7 +163,7 @@ class Mail:
     """
 
     def __init__(self, snapshot: bytes = b"") -> None:
-        self._last, due, timers, self._heard, self.failed, self.failures = _decode(snapshot or _EMPTY)
+        self._last, self._sent, due, timers, self._heard, self.failed, self.failures = _decode(snapshot or _EMPTY)
         self.due = {receiver: deque(messages) for receiver, messages in due}
         self.timers = {timer.name: timer for timer in timers}
         self.waiting = self.news = len(timers) + sum(map(len, self.due.values()))
@@ -171,7 +178,9 @@ class Mail:
         for timer in outgoing:
             if isinstance(timer, str):
                 self.waiting -= self.timers.pop(timer, None) is not None
-            elif timer.due <= time:
+                continue
+            self._sent = (31 * self._sent + timer.digest + timer.due) % (1 << 61)
+            if timer.due <= time:
                 self._ring(timer, time)
             else:
                 self._set(timer)
@@ -188,6 +197,18 @@ class Mail:
     def next_time(self) -> int | None:
         """No timer falls due before this time; None: there is no timer."""
         return self._times[0][0] if self._times else None
+
+    @property
+    def next_to_itself(self) -> int:
+        """The number of the first message that is due for the object itself; 0: there is none."""
+        return self.due[ITSELF][0].number if ITSELF in self.due else 0
+
+    def own_methods(self) -> set[str]:
+        """The methods of the object itself that its messages are going to call."""
+        waiting = [(timer.receiver, timer.message) for timer in self.timers.values()]
+        waiting += [(receiver, message) for receiver, messages in self.due.items() for message in messages]
+        called = {message.method for receiver, message in waiting if receiver == ITSELF}
+        return called | {message.then[0] for _, message in waiting if message.then}
 
     def fall_due(self, time: int) -> None:
         """Carry out `FallDue`."""
@@ -237,7 +258,8 @@ class Mail:
         elif receipt.error:
             called = ".".join(filter(None, (receiver.name or "self", message.method)))
             self.failed += 1
-            self.failures = [*self.failures, f"{called}: {receipt.error[:300]}"][-FAILURES:]
+            told = f"{called}: {receipt.error[:300]}"
+            self.failures = [*(other for other in self.failures if other != told), told][-FAILURES:]
 
     def receive(self, command: Receive, call: Callable[[Message], Receipt]) -> list[Receipt]:
         """Carry out `Receive`; ``call`` carries out a message."""
@@ -251,14 +273,14 @@ class Mail:
 
     def snapshot(self) -> bytes:
         """All of it; nothing if there never was a message."""
-        if not (self._last or self.timers or self._heard):
+        if not (self._last or self._sent or self.timers or self._heard):
             return b""
         due = [(receiver, list(messages)) for receiver, messages in self.due.items()]
-        return ENCODE((self._last, due, list(self.timers.values()), self._heard, self.failed, self.failures))
+        return ENCODE((self._last, self._sent, due, [*self.timers.values()], self._heard, self.failed, self.failures))
 
     def digest(self) -> int:
-        """Equal on replicas that have sent as many messages; 0: none. Equal arguments may be other bytes."""
-        return self._last + self.waiting
+        """Equal on replicas that have sent the same in the same order; 0: they have sent nothing."""
+        return self._sent + self._last + self.waiting
 
 
 def _forgotten(message: Message) -> Receipt:
@@ -268,8 +290,8 @@ def _forgotten(message: Message) -> Receipt:
     return failure(message, EnvironmentProblem("the message was carried out before, and its answer is not kept"))
 
 
-_EMPTY = ENCODE((0, [], [], {}, 0, []))
+_EMPTY = ENCODE((0, 0, [], [], {}, 0, []))
 _decode = msgspec.msgpack.Decoder(
-    tuple[int, list[tuple[Receiver, list[Message]]], list[Timer], dict[str, list[Receipt]], int, list[str]]
+    tuple[int, int, list[tuple[Receiver, list[Message]]], list[Timer], dict[str, list[Receipt]], int, list[str]]
 ).decode
 read_command: Callable[[bytes], MailCommand] = msgspec.msgpack.Decoder(MailCommand).decode

@@ -18,7 +18,7 @@ from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from rayrdma.model.place import place
 from rayrdma.model.regions import ENCODE, Record
 
-from .copies import CHANGEABLE, PLAIN, dump, for_pickle, load
+from .copies import CHANGEABLE, PICKLED, PLAIN, dump, for_pickle, load
 
 NO_ARGUMENTS = ENCODE(((), {}))
 """Those of a call that has none. Others begin like that, if they are plain."""
@@ -28,6 +28,8 @@ SHORT = 100
 """Bytes at the beginning of arguments in which large numbers are looked for. Longer ones are large themselves."""
 LONGEST = 1 << 48
 """Bytes of anything in memory: what is larger is a time in nanoseconds, or the like."""
+LACKING = ImportError, AttributeError
+"""What pickle raises where a module or a class is missing."""
 
 
 class Raised(Record, frozen=True):
@@ -79,23 +81,28 @@ def unpack(answer: bytes) -> Any:
             f"the call was carried out, but its answer can not be read here: {lacking}; install that here, or have the "
             "method return plain values"
         ) from None
-    if not isinstance(said, Raised):
-        return said
+    if isinstance(said, Raised):
+        raise _exception(said)
+    return said
+
+
+def _exception(said: Raised) -> Exception:
     try:
         error = pickle.loads(said.error)
     except Exception:  # many exceptions can be pickled, but not made anew from that
         error = None
-    raise error if isinstance(error, Exception) else MethodError(said.text)
+    return error if isinstance(error, Exception) else MethodError(said.text)
 
 
-def with_answer(arguments: bytes, answer: bytes) -> bytes:
-    """These arguments, and as the last one what another call has returned or raised."""
-    args, kwargs = load(arguments)
-    try:
-        value = unpack(answer)
-    except Exception as error:
-        value = for_pickle(error)
-    return pack((*args, value), kwargs)
+def may_import(data: bytes) -> bool:
+    """Whether it may take a module to load something."""
+    return data[:1] == PICKLED and data.find(pickle.STACK_GLOBAL) >= 0
+
+
+def with_answer(arguments: tuple[Sequence[Any], dict[str, Any]], said: Any) -> bytes:
+    """Arguments, packed with one more: what another call has returned, or the exception that it has `Raised`."""
+    args, kwargs = arguments
+    return pack((*args, for_pickle(_exception(said)) if isinstance(said, Raised) else said), kwargs)
 
 
 def error_in(answer: bytes) -> str:
@@ -108,7 +115,7 @@ def error_in(answer: bytes) -> str:
 
 def unreadable(error: Exception) -> type[Exception]:
     """What to raise: an error of a class that has another version there looks as if the method had raised it."""
-    return type(error) if isinstance(error, ImportError | AttributeError) else EnvironmentProblem
+    return type(error) if isinstance(error, LACKING) else EnvironmentProblem
 
 
 def _is_own(frame: FrameType) -> bool:
@@ -119,7 +126,7 @@ def _is_own(frame: FrameType) -> bool:
 def raised(error: BaseException, most: int | None = None) -> bytes:
     """The answer to a call that raised an exception, in at most so many bytes."""
     try:
-        text = f"{type(error).__name__}: {error}"
+        text = f"{type(error).__name__}: {error}".encode(errors="backslashreplace").decode()
     except Exception:
         text = type(error).__name__
     own = [line for line in walk_tb(error.__traceback__) if not _is_own(line[0])]

@@ -241,6 +241,19 @@ class Sessions:
             return UNKNOWN
         return len(arguments) + known.each
 
+    def vetted(self, request: Request) -> Request:
+        """A request, or its refusal if the leader can not read its arguments.
+
+        So the log says which calls were carried out, and that does not depend on what a machine has installed later.
+        """
+        if type(request) is Command:
+            refusal = self.machine.try_arguments(request.method, request.arguments)
+        elif type(request) is CommandPart and (call := self.call_of(request)) is not None:
+            refusal = self.machine.try_arguments(*call)
+        else:
+            return request
+        return Command(request.session, request.number, request.done_below, REFUSE, refusal) if refusal else request
+
     def tried(self, slot: int, time: int, request: Request, most: int, more: int) -> tuple[Request, ...]:
         """What a leader proposes for its next slot, to which this request alone belongs.
 

@@ -100,6 +100,7 @@ class ReplicaState:
         if slot % self.shape.digest_every == 0 and clock >= self._next_digest:
             digest = self._digest()
             self._next_digest = clock + DIGESTS * (self._clock() - clock)
+        requests = tuple(map(self.sessions.vetted, requests))
         if len(requests) == 1:
             requests = self.sessions.tried(slot, time, requests[0], self.limit, self._more)
         return Batch(time, digest, requests)

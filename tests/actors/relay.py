@@ -1,5 +1,7 @@
 """An object that sends what it is told to, and notes what it hears."""
 
+import threading
+
 import rayrdma
 
 
@@ -15,6 +17,9 @@ class Relay:
     def note(self, word):
         self.notes.append(type(word).__name__ if isinstance(word, Exception) else word)
         return len(self.notes)
+
+    def lock(self):
+        self.kept = threading.Lock()
 
     def clear(self):
         self.notes = []

@@ -1,5 +1,6 @@
 """Messages between real objects, and to functions and actors of Ray."""
 
+import importlib
 import os
 import random
 import signal
@@ -23,7 +24,9 @@ def heard(relay, count):
 
 
 def trouble(relay):
-    return wait_for(lambda: "".join(why for *_, why in relay.status().messages.receivers), "a try that fails")
+    return wait_for(
+        lambda: "".join(why for *_, why in relay.status().messages.receivers if "failed" in why), "a try that fails"
+    )
 
 
 @pytest.fixture
@@ -55,12 +58,14 @@ def test_a_message_waits_until_its_receiver_has_room(relay):
     relay.tell(full, "note", "x" * 7_000)
     assert "the state would take" in trouble(relay)
     full.clear()
-    assert heard(relay, 1) == [1]
+    relay.tell(full, "lock")
+    relay.tell(full, "note", "what is refused for good holds up nothing")
+    assert heard(relay, 3) == [1, "UsageError", 2]
     full.stop()
 
 
 def test_a_ready_made_object_gets_messages_from_a_process_that_has_joined(relay):
-    jobs = rayrdma.Queue(maxsize=1)
+    jobs = rayrdma.Queue(maxsize=1, name="jobs")
     with relay.join(leads=True) as local:
         wait_for(lambda: local.status().leads, "this process to lead")
         for job in range(3):
@@ -69,6 +74,8 @@ def test_a_ready_made_object_gets_messages_from_a_process_that_has_joined(relay)
     assert jobs.get_nowait_batch(3) == [0, 1, 2]
     with pytest.raises(rayrdma.UsageError, match=r"Queue\.get gets no messages; of its methods these do: put"):
         relay.tell(jobs, "get")
+    relay.tell("jobs", "put", "by name")
+    assert (heard(relay, 4)[3], jobs.empty()) == ("UsageError", True)
     jobs.stop()
 
 
@@ -94,8 +101,34 @@ def test_ray_gets_a_message_again_with_the_same_number(relay, tmp_path):
     ray.kill(actor)
     relay.tell(actor, "invert", 1)
     assert heard(relay, 4)[1:] == [0.5, "ZeroDivisionError", "ActorDiedError"]
-    with pytest.raises(rayrdma.UsageError, match="ends with this Ray while the object is stored"):
+    with pytest.raises(rayrdma.UsageError, match="ends with this Ray while a stored object does not"):
         Single.options(name="stored", storage_path=tmp_path).remote(actor)
+    with pytest.raises(rayrdma.UsageError, match="a message has the handle of an actor"):
+        relay.tell("stored", "note", actor)
+
+
+def test_an_exception_that_ray_can_not_bring_back_is_an_answer(relay):
+    class Declined(Exception):
+        def __init__(self, code, why):
+            super().__init__(why)
+
+    @ray.remote(num_cpus=0)
+    def charge(number):
+        raise Declined(402, "no money")
+
+    relay.tell(charge, "")
+    assert heard(relay, 1) == ["UnserializableException"]
+
+
+def test_a_message_waits_while_rays_workers_lack_its_module(on_ray, tmp_path, monkeypatch):
+    (tmp_path / "parcels.py").write_text("class Parcel: pass")
+    monkeypatch.syspath_prepend(tmp_path)
+    parcel = importlib.import_module("parcels").Parcel()
+    relay = Single.remote(parcel)  # with which the module travels to the replica
+    relay.tell(ray.remote(num_cpus=0)(lambda parcel, number: 1), "", parcel)
+    why, notes = trouble(relay), relay.heard()
+    relay.stop()
+    assert ("No module named 'parcels'" in why, notes) == (True, [])
 
 
 def test_the_next_cluster_has_what_messages_did_and_restores_their_receivers(on_ray, tmp_path):

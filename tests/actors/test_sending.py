@@ -50,7 +50,7 @@ class Post:
         self.time += seconds
         receipts = self.ask(FallDue())
         while due := self.ask(Collect(ITSELF, receipts)):
-            receipts = self.ask(Receive("itself", due), Receipt)
+            receipts = self.ask(Receive("", due), Receipt)
         return self.machine.value.notes
 
 
@@ -122,6 +122,8 @@ def test_messages_do_not_multiply_for_ever(monkeypatch):
         (lambda self: rayrdma.send(Diary().note), "a method gets no messages"),
         (lambda self: rayrdma.send(ray.remote(lambda: 1)), "give it a last parameter 'number'"),
         (lambda self: rayrdma.send(self.note, (each for each in ())), "the arguments can not be sent"),
+        (lambda self: rayrdma.send(self.note, delay=5), "Diary.note does not take these arguments: .* 'delay'"),
+        (lambda self: rayrdma.send(self.note, then=partial(self.do, 1)), "the answer is the last: too many"),
         (lambda self: rayrdma.cancel(None), "cancel takes what send has returned"),
     ],
 )
@@ -143,3 +145,29 @@ def test_only_commands_send():
         unpack(Post().machine.call("do", pack([lambda self: rayrdma.send(self.note)]), NEVER))
     with pytest.raises(UsageError, match="an upgrade can not send"):
         Post(upgraded=Sending).call(UPGRADE, b"2")
+
+
+@pytest.mark.parametrize("words", [["a", "b"], [{"to": "a"}, {"to": "b"}]])
+def test_replicas_that_send_in_another_order_differ(words):
+    def digest(words):
+        (post := Post()).call("do", lambda self: [rayrdma.send(self.note, word) for word in words])
+        return post.machine.digest()
+
+    assert digest(words) == digest(words) != digest(words[::-1])
+
+
+def test_the_text_of_an_exception_need_not_be_utf_8():
+    def fail(self):
+        raise ValueError("caf\udce9")
+
+    (post := Post()).call("do", lambda self: rayrdma.send(self.do, fail))
+    assert (post.after(0), post.machine.mail.failures) == ([], [r"self.do: ValueError: caf\udce9"])
+
+
+def test_an_upgrade_keeps_the_methods_that_messages_wait_for():
+    post = Post(upgraded=type("Diary", (), {"do": Diary.do}))
+    post.call("do", lambda self: rayrdma.send(self.do, bool, then=self.note, after=1))
+    with pytest.raises(UsageError, match=r"messages still wait for Diary\.note"):
+        post.call(UPGRADE, b"2")
+    assert post.after(1) == [True]
+    post.call(UPGRADE, b"2")
