@@ -318,6 +318,11 @@ class LocalReplica:
         """The version of the class that this replica runs, as `ObjectMachine` has it."""
         return self._incarnation.machine.version
 
+    @property
+    def size(self) -> int:
+        """The bytes of its state, as `ReplicaStatus` has them."""
+        return self._incarnation.replica.state.sessions.size
+
     def snapshot(self) -> bytes:
         """The state that this replica has now."""
         with self._turn:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import contextlib
 import threading
+import time
 from functools import partial
 
 import ray
@@ -31,6 +32,8 @@ from rayrdma.replication.entries import MemorySet
 
 TENDED = 5.0
 """Seconds between two looks at the object's health."""
+GLANCE = 0.5
+"""Seconds between two looks at its size, which may grow by 100 MB a second."""
 ENOUGH, LARGE = 2, 1 << 26
 """So many replicas on one machine hold a state of so many bytes. Ray starts one again that is lost."""
 PATIENCE = 1.0
@@ -100,7 +103,7 @@ class ObjectManager(Gateway):
             if self._placement is not None:
                 with contextlib.suppress(RayError, EnvironmentProblem):  # more is being lost; the next time it is known
                     self._mend(self._placement)
-            if self._stopped.wait(TENDED):
+            if self._rest():
                 return
             if self._folder.left:
                 self._give_way()
@@ -111,6 +114,17 @@ class ObjectManager(Gateway):
                 metrics.take(status)
                 if self._placement is None:
                     self._spare(status)
+
+    def _rest(self) -> bool:
+        """Wait for the next look, or until the state has become large. Return whether the object was stopped."""
+        until, small = time.monotonic() + TENDED, self._size() <= 1.25 * LARGE  # by then followers know it, too
+        while time.monotonic() < until and not (small and self._size() > 1.25 * LARGE):
+            if self._stopped.wait(GLANCE):
+                return True
+        return False
+
+    def _size(self) -> int:
+        return 0 if self._replica is None else self._replica.size
 
     def _spare(self, status: Status) -> None:
         """Have no more replicas hold a large state than it takes to go on at once when one is gone."""

@@ -56,6 +56,8 @@ MOST_RAISED = 1_000
 """Bytes of an exception that is raised on a trial; of a longer one only the beginning of its text is told."""
 VERSIONED, WITH_MAIL = ENCODE((b"", b""))[:1], ENCODE((b"", b"", b""))[:1]
 """The first byte of a snapshot that says its version, and of one that has mail, too; no other one begins with these."""
+HUGE = 1 << 24
+"""Bytes of a snapshot that is restored without a copy, and after the old state has made room."""
 NEVER = Moment(0, 0)
 """What a read sees of the world: nothing, for it does not enter the log."""
 
@@ -480,6 +482,8 @@ class ObjectMachine:
             version, data, mail = split_snapshot(data)
             if version != self.version:
                 name = self._load(version).__name__
+            if len(data) > HUGE:
+                self._become(None, version)
             value = load(data)
         except Exception as error:
             raise UsageError(

@@ -17,7 +17,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import Pieces, Record, Value
 
 from .entries import Batch, Command, CommandPart, Configure, MemorySet, Open, Request, Upgraded
-from .machine import NEVER, REFUSE, UPGRADE, Call, Moment, StateMachine
+from .machine import HUGE, NEVER, REFUSE, UPGRADE, Call, Moment, StateMachine
 from .packing import NO_ARGUMENTS, SHORT, largest_number, may_have_large
 
 POSITIONS = 1 << 20
@@ -366,13 +366,13 @@ class Sessions:
     def restore(self, data: bytes) -> None:
         """Go on from a snapshot."""
         self.memories, self._open, machine, self.time = _decode(data)
-        self.machine.restore(machine)
+        self.machine.restore(machine if len(machine) > HUGE else bytes(machine))  # a view takes no room
         self.size = len(machine)
 
 
 def machine_in(snapshot: bytes) -> bytes:
     """The snapshot of the state machine in one of `Sessions`."""
-    return _decode(snapshot)[2]
+    return bytes(_decode(snapshot)[2])
 
 
 def split(command: Command, size: int) -> Iterator[CommandPart]:
@@ -386,4 +386,6 @@ def split(command: Command, size: int) -> Iterator[CommandPart]:
 
 _decode_call = msgspec.msgpack.Decoder(tuple[str, bytes]).decode
 _encode: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
-_decode = msgspec.msgpack.Decoder(tuple[MemorySet, dict[int, Session], bytes, int]).decode
+_decode: Callable[[bytes], tuple[MemorySet, dict[int, Session], Any, int]] = msgspec.msgpack.Decoder(
+    tuple[MemorySet, dict[int, Session], memoryview, int]
+).decode
