@@ -21,7 +21,9 @@ from rayrdma.actors.objects.storing import begin_epoch
 from rayrdma.replication.entries import Command
 from rayrdma.replication.packing import pack
 from rayrdma.transports.storage_places import place_of
-from tests.actors.test_storing import log_of
+from tests.actors.leftovers import wait_for
+from tests.actors.relay import Relay
+from tests.actors.test_storing import log_of, lose
 from tests.released.shop import Shop
 
 SOLD = 40
@@ -49,8 +51,20 @@ def store_shop(folder: Path) -> None:
             replica.leave()
 
 
+def store_relay(folder: Path) -> None:
+    """An object that keeps a handle, and has a message that was answered, one that waits, and a timer."""
+    relay = rayrdma.replicated(replicas=1, storage_path=folder)(Relay)
+    sender = relay.options(name="sender").remote(relay.options(name="receiver").remote())
+    sender.tell(0, "note", "before")
+    sender.tell("today", "note", "it has waited")
+    sender.tell(0, "note", "in thirty years", after=1e9)
+    wait_for(lambda: sender.heard(1), "an answer")
+    lose("sender", sender.status().leader.pid)
+    rayrdma.get_actor("sender", storage_path=folder)  # whose first snapshot has all that
+
+
 def store(folder: Path) -> None:
-    """An object of one's own, a ready-made one, and a backup of another one."""
+    """An object of one's own, a ready-made one, a backup of another one, and one with messages."""
     store_shop(folder)
     rayrdma.init(storage_path=folder)
     jobs, settings = rayrdma.Queue(name="jobs"), rayrdma.Dict("settings")
@@ -58,6 +72,7 @@ def store(folder: Path) -> None:
     settings.update(rate=0.1, names=["a", "b"])
     back_up(str(folder), "settings", folder / "settings.backup")
     settings.stop()
+    store_relay(folder)
 
 
 if __name__ == "__main__":

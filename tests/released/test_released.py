@@ -8,10 +8,12 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma import Dict, Queue, get_actor, replay
+from rayrdma import Dict, Queue, get_actor, replay, replicated
 from rayrdma.actors.objects.backups import restore
 from rayrdma.replication.machine import ObjectMachine
 from rayrdma.transports.storage import SnapshotFolder
+from tests.actors.leftovers import wait_for
+from tests.actors.relay import Relay
 from tests.cli.command import Command
 
 from .store import SOLD
@@ -84,5 +86,10 @@ def test_stored_objects_are_as_they_were(on_ray: str, tmp_path: Path, monkeypatc
     settings, jobs, shop = Dict("settings"), Queue(name="jobs"), get_actor("shop")
     assert (dict(settings), jobs.get()) == ({"rate": 0.1, "names": ["a", "b"]}, ("first", b"job"))
     assert shop.sell("apple", 1) == 2 * SOLD + 1
-    for one in (settings, jobs, shop):
+    sender = get_actor("sender")
+    today = replicated(replicas=1)(Relay).options(name="today").remote()
+    assert wait_for(lambda: sender.heard(2), "the answer to the message that has waited") == [1, 1]
+    sender.tell(0, "note", "after")
+    assert (wait_for(lambda: sender.heard(3), "its receiver")[2], sender.status().messages.timers) == (2, 1)
+    for one in (settings, jobs, shop, sender, today, get_actor("receiver")):
         one.stop()
