@@ -41,6 +41,8 @@ FEW = 64
 TOGETHER, SOON = 8, 0.0001
 """So many calls are handed to the leader together if no more than so many seconds are between them: it decides them at
 once, and wakes up once. Ray's actor asks for those that come last."""
+LONG = 1 << 16
+"""Ray may send longer arguments through its object store, and has to resolve them: later calls overtake them then."""
 FRESH = 1.0
 """Seconds without a call after which the log may have forgotten the session, if very many others have called."""
 LATE, LATER = 0.02, 0.5
@@ -115,7 +117,7 @@ class RemoteCalls:
             try:
                 done_below = self._under_way[0].command.number if self._under_way else number
                 command = Command(self._session, number, done_below, method, arguments)
-                if resolves:
+                if resolves or len(arguments) > LONG:
                     self._resolves = number
                 if callers is None or done_below <= self._resolves:
                     answer = gateway.call_in_turn.remote(ENCODE((command, names)), *apart)

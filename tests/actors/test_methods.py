@@ -147,3 +147,9 @@ def test_an_array_is_the_objects_own(shelf: Handle) -> None:
         shelf.keep(given)
         assert shelf.add(ray.put(np.ones(10_000))) == 10_000
     assert not ray.get(numbers).any()
+
+
+def test_a_read_does_not_overtake_calls_with_long_arguments(shelf: Handle) -> None:
+    for turn in range(10):
+        kept = [shelf.keep.remote([turn, place, bytes(300_000)]) for place in range(2)]
+        assert ray.get([shelf.get.remote(), *kept])[0][:2] == [turn, 1]
