@@ -332,16 +332,16 @@ class LocalReplica:
         """What this replica knows of itself."""
         incarnation = self._incarnation
         state = incarnation.replica.state
-        running = ""
+        running, applied = "", state.applied
         if self._turn.acquire(timeout=LONG_METHOD):
             try:
                 self._measure(state.sessions)
             finally:
                 self._turn.release()
-        else:
+        elif state.applied == applied > 0:  # else it is catching up
             running = running_method(self._thread)
         memories = state.sessions.memories.memories  # none before it has a snapshot of a log that has moved
-        used = state.applied - state.snapshots.covered(memories) if memories else 0
+        used = max(0, state.applied - state.snapshots.covered(memories)) if memories else 0
         return ReplicaStatus(
             incarnation.replica_id.process,
             os.getpid(),

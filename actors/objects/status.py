@@ -11,6 +11,7 @@ import msgspec
 from ray.util.metrics import Counter, Gauge
 
 from rayrdma.replication.machine import ObjectMachine
+from rayrdma.replication.state import ReplicaState
 
 NO_PART = -1
 """The number of a replica that takes no part in the log."""
@@ -123,8 +124,12 @@ def running_method(thread: Thread) -> str:
     """Which replicated method runs now, and where: on this thread, or else on another one. Empty: none does."""
     frames = sys._current_frames()
     for ident in sorted(frames, key=lambda ident: ident != thread.ident):
-        for (frame, line), (caller, _) in pairwise(walk_stack(frames[ident])):
-            if caller.f_code is ObjectMachine.carry_out.__code__:
+        stack = list(walk_stack(frames[ident]))
+        if any(frame.f_code is ReplicaState.install.__code__ for frame, _ in stack):  # it is catching up
+            continue
+        for (frame, line), (caller, _) in pairwise(stack):
+            ours = frame.f_globals.get("__package__") == "rayrdma.replication"
+            if caller.f_code is ObjectMachine.carry_out.__code__ and not ours:
                 return f"all calls wait for {frame.f_code.co_qualname}, at {frame.f_code.co_filename}:{line}"
     return ""
 

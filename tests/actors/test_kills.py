@@ -130,8 +130,10 @@ def test_a_planned_pause(on_ray: str) -> None:
     assert firsts[-1] == 0, "and leads again"
 
 
-# `test_storing.py` kills those that belong to a storage: one cluster after the other.
-KILLED = [(kind, by) for kind in KINDS.keys() - {"storage"} for by in KINDS[kind].transports if by != "verbs"]
+# `test_storing.py` kills one cluster after the other, and `test_messages.py` kills couriers.
+KILLED = [
+    (kind, by) for kind in KINDS.keys() - {"storage", "messages"} for by in KINDS[kind].transports if by != "verbs"
+]
 
 
 @pytest.mark.parametrize(("kind", "transport"), sorted(KILLED))
