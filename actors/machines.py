@@ -26,6 +26,11 @@ def this_machine() -> str:
     return ray.get_runtime_context().get_node_id()  # type: ignore[no-any-return]
 
 
+def this_job() -> str:
+    """Ray's name of it."""
+    return ray.get_runtime_context().get_job_id()  # type: ignore[no-any-return]
+
+
 def connection() -> tuple[str, str] | None:
     """What this process's connection to Ray is told from earlier ones by: their ObjectRefs and handles are of no use.
 

@@ -18,8 +18,9 @@ if TYPE_CHECKING:
     from rayrdma.actors.objects.messages import cancel, send
     from rayrdma.actors.objects.queues import Queue
     from rayrdma.actors.objects.replicated import Handle, ReplicatedClass, get_actor, read, replicated
-    from rayrdma.actors.objects.status import MailStatus, ReplicaStatus, Status
+    from rayrdma.actors.objects.status import MailStatus, PoolStatus, ReplicaStatus, Status
     from rayrdma.actors.objects.storage_options import init
+    from rayrdma.actors.objects.together import together
     from rayrdma.checks.observation import Check, Observation, Violation
     from rayrdma.clusters.topology import Topology, make_topology
     from rayrdma.experiment import Experiment, RunConfig, ScalingConfig, replay
@@ -54,7 +55,8 @@ _MODULES = {
     "actors.objects.collections": "Agreement Counter Dict",
     "actors.objects.queues": "Queue",
     "actors.objects.replicated": "Handle ReplicatedClass get_actor read replicated",
-    "actors.objects.status": "MailStatus ReplicaStatus Status",
+    "actors.objects.status": "MailStatus PoolStatus ReplicaStatus Status",
+    "actors.objects.together": "together",
     "actors.objects.messages": "cancel send",
     "actors.objects.storage_options": "init",
     "checks.observation": "Check Observation Violation",
@@ -141,6 +143,8 @@ __all__ = [
     "cancel",
     "send",
     "MailStatus",
+    "PoolStatus",
+    "together",
 ]
 
 

@@ -68,7 +68,7 @@ def test_the_code_for_ray_runs(on_ray: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.live
-@pytest.mark.parametrize("page", ["objects.md", "messages.md", "reference/python.md"])
+@pytest.mark.parametrize("page", ["objects.md", "pools.md", "messages.md", "reference/python.md"])
 def test_python_answers_as_the_page_says(on_ray: str, page: str) -> None:
     command = [sys.executable, "-m", "tests.page_examples", f"docs/{page}"]
     ran = subprocess.run(command, cwd=ROOT, env=environment(), capture_output=True, text=True)

@@ -4,10 +4,14 @@ from __future__ import annotations
 
 import time
 import uuid
+from collections.abc import Callable
+from functools import partial
 from pathlib import Path
 
 import msgspec
 
+from rayrdma.actors.objects.elsewhere import elsewhere
+from rayrdma.actors.objects.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.stored_object import (
     Description,
     Snapshot,
@@ -16,12 +20,22 @@ from rayrdma.actors.objects.stored_object import (
     read_description,
     read_snapshot,
 )
+from rayrdma.actors.objects.stored_pool import (
+    POOL,
+    PREFIX,
+    alone,
+    in_stored,
+    listed,
+    read_last,
+    read_names,
+    replay_pool,
+    stored_pools,
+)
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.entries import read_batch
 from rayrdma.replication.epochs import (
     Claim,
-    Epochs,
     Get,
     Incomplete,
     Put,
@@ -31,7 +45,6 @@ from rayrdma.replication.epochs import (
     give_up,
     keep,
     read_at,
-    read_newest,
 )
 from rayrdma.transports.storage_files import Folder, StorageProblem, files_in, run
 from rayrdma.transports.storage_places import place_of, places_in, without_keys
@@ -75,7 +88,20 @@ def stored_objects(storage_path: str) -> list[StoredObject]:
     Raises:
         UsageError: there is no such folder.
     """
-    return [found for place in places_in(storage_path) if (found := _look_at(place)) is not None]
+    found = []
+    for place in places_in(storage_path):
+        if (one := _look_at(place)) is not None:
+            found += _with_members(one, place) if one.kind == POOL and not one.trouble else [one]
+    return found
+
+
+def _with_members(pool: StoredObject, place: str) -> list[StoredObject]:
+    """A pool, and the objects in it."""
+    try:
+        members = sorted(read_names(place).items())
+    except EnvironmentProblem as error:
+        return [msgspec.structs.replace(pool, trouble=str(error))]
+    return [pool, *(msgspec.structs.replace(pool, name=name, kind=kind) for name, kind in members)]
 
 
 def _look_at(place: str) -> StoredObject | None:
@@ -89,16 +115,10 @@ def _look_at(place: str) -> StoredObject | None:
             trouble = f"nobody finds {about.name!r} in a folder of this name; call it {own[1:]}"
             return msgspec.structs.replace(found, kind=about.kind, seen=sign.time, host=sign.host, trouble=trouble)
         found = StoredObject(about.name, about.kind, sign.time, sign.host)
-        _read_last(place)
+        read_last(place)
     except EnvironmentProblem as error:
         found = msgspec.structs.replace(found, trouble=str(error))
     return found
-
-
-def _read_last(place: str) -> Stored | None:
-    """What an object has come to."""
-    files = files_in(place)
-    return run(files, read_newest(sorted(files.carry_out(Epochs()), reverse=True)))
 
 
 def back_up(storage_path: str, name: str, file: Path, at: float | None = None, force: bool = False) -> None:
@@ -118,28 +138,46 @@ def back_up(storage_path: str, name: str, file: Path, at: float | None = None, f
         raise NotWritten(f"can not write {file}: it is no file")
     if file.exists() and not force:
         raise UsageError(f"{file} is there already; take another name, or say --force to replace it")
-    place = place_of(storage_path, name)
-    about = read_description(place)
-    if about is None:
-        there = ", ".join(stored.name for stored in stored_objects(storage_path))
-        raise UsageError(f"there is no object {name!r} in {without_keys(storage_path)}; there are {there or 'none'}")
     try:
-        if at is None:
-            stored = _read_last(place)
-        else:
-            stored = run(files_in(place), read_at(at, lambda batch: read_batch(batch).time / 1e9))
+        backup = _own_backup(storage_path, name, at) or _member_backup(storage_path, name, at)
     except Incomplete as error:
         older = "" if at else "; what it was before may be there: say --at with a time"
         raise EnvironmentProblem(f"{name!r} can not be copied: {error}{older}") from error
-    if stored is None:
-        raise UsageError(f"{name!r} was not there at that time, or that is not kept any more")
-    snapshot = read_snapshot(stored.state)
-    snapshot = msgspec.structs.replace(snapshot, batches=(*snapshot.batches, *stored.batches))
-    content = ENCODE(Backup(about, stored.slot + len(stored.batches), snapshot))
+    if backup is None:
+        if name in (there := [stored.name for stored in stored_objects(storage_path)]):
+            raise UsageError(f"{name!r} was not there at that time, or that is not kept any more")
+        raise UsageError(f"there is no object {name!r} in {without_keys(storage_path)}; there are {listed(there)}")
+    content = ENCODE(backup)
     try:
         Folder(file.absolute().parent).carry_out(Put(file.name, content))
     except StorageProblem as error:
         raise NotWritten(f"can not write {file}: {error}") from error
+
+
+def _read(place: str, at: float | None) -> Stored | None:
+    if at is None:
+        return read_last(place)
+    return run(files_in(place), read_at(at, lambda batch: read_batch(batch).time / 1e9))
+
+
+def _own_backup(storage_path: str, name: str, at: float | None) -> Backup | None:
+    """That of an object which has a folder of its own."""
+    place = place_of(storage_path, name)
+    if (about := read_description(place)) is None or (stored := _read(place, at)) is None:
+        return None
+    snapshot = read_snapshot(stored.state)
+    snapshot = msgspec.structs.replace(snapshot, batches=(*snapshot.batches, *stored.batches))
+    return Backup(about, stored.slot + len(stored.batches), snapshot)
+
+
+def _member_backup(storage_path: str, name: str, at: float | None) -> Backup | None:
+    """That of an object in a pool. It has the object as if that were alone."""
+    for place in stored_pools(storage_path).values():
+        if (about := read_description(place)) is not None and (stored := _read(place, at)) is not None:
+            found = in_stored(place, stored, partial(alone, name=name, settings=about.settings))
+            if found is not None:
+                return Backup(found[0], 0, found[1])
+    return None
 
 
 def restore(storage_path: str, name: str, file: Path, replace: bool = False) -> None:
@@ -159,15 +197,39 @@ def restore(storage_path: str, name: str, file: Path, replace: bool = False) -> 
     except (TypeError, ValueError, msgspec.DecodeError) as error:
         raise EnvironmentProblem(f"{file} is no whole backup; take another copy of it") from error
     place = place_of(storage_path, name)
-    if not replace and read_description(place) is not None:
+    if (backup.about.kind == POOL) != name.startswith(PREFIX):
+        raise UsageError(f"the names of pools begin with {PREFIX}, and no others; {file} has a {backup.about.kind}")
+    pools = [pool for pool in stored_pools(storage_path).values() if name in read_names(pool)]
+    if not replace and (pools or read_description(place) is not None):
         where = without_keys(storage_path)
         raise UsageError(f"{name!r} is stored in {where} already; back it up, and say --replace to have this one")
+    for each in place, *pools:
+        expect_dead(name, files_in(each), "end that one first, stop() the object there, or restore under another name")
+    _begin_with(place, msgspec.structs.replace(backup.about, name=name), lambda _: (backup.slot, backup.snapshot), True)
+    for pool in pools:  # where it would be found first
+        about = read_description(pool)
+        assert about is not None
+        _begin_with(pool, about, partial(_without, pool, name), False)
+
+
+def _without(place: str, name: str, stored: Stored | None) -> tuple[int, Snapshot]:
+    """A stored pool without one of its members."""
+    assert stored is not None
+    told = elsewhere(partial(replay_pool, shape_for(NO_LIMIT), stored, [name]))
+    if isinstance(told, str):
+        raise EnvironmentProblem(f"{name!r} can not be taken out of {without_keys(place)}: {told}")
+    return 0, told
+
+
+def _begin_with(
+    place: str, about: Description, first: Callable[[Stored | None], tuple[int, Snapshot]], anew: bool
+) -> None:
+    """Store another epoch, for which ``first`` gives a slot and a snapshot. It gets what is stored, unless ``anew``."""
     files, nonce = files_in(place), uuid.uuid4().hex
-    expect_dead(name, files, "end that one first, stop() the object there, or restore under another name")
-    about = msgspec.structs.replace(backup.about, name=name)
-    epoch, _ = run(files, claim(nonce, Claim(time.time(), ENCODE(about)), anew=True))
+    epoch, stored = run(files, claim(nonce, Claim(time.time(), ENCODE(about)), anew))
     try:
-        run(files, keep(epoch, backup.slot, ENCODE(backup.snapshot)))
+        slot, snapshot = first(stored)
+        run(files, keep(epoch, slot, ENCODE(snapshot)))
     except EnvironmentProblem:
         run(files, give_up(epoch, nonce))
         raise

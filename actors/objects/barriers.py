@@ -8,15 +8,16 @@ from collections import deque
 from collections.abc import Callable
 from pathlib import Path
 from threading import BrokenBarrierError
+from typing import Unpack
 
 import ray
 
 from rayrdma.actors.objects.forks import forks
+from rayrdma.actors.objects.ready_made import Options, ReadyMade, end_of, until_true
 from rayrdma.actors.objects.renewals import Renewals
 from rayrdma.actors.objects.replicated import read
-from rayrdma.actors.objects.shared import Shared, end_of, until_true
 from rayrdma.model.errors import whole
-from rayrdma.replication.machine import now
+from rayrdma.replication.machine import expect_outside, now
 
 PRESENCE = 3.0
 """Seconds after its last sign of life for which somebody counts who waits at a barrier."""
@@ -114,7 +115,7 @@ class Gate:
         return len(self.waiting), self.broken
 
 
-class Barrier(Shared):
+class Barrier(ReadyMade):
     """As `threading.Barrier`, for processes of a cluster. Who dies while it waits has not arrived.
 
     Args:
@@ -132,9 +133,10 @@ class Barrier(Shared):
         timeout: float | None = None,
         namespace: str | None = None,
         storage_path: str | Path | None = None,
+        **options: Unpack[Options],
     ) -> None:
         parties = whole(parties, "the number of parties of a Barrier", least=1)
-        self._make(name, namespace, storage_path, parties)
+        self._make(name, namespace, storage_path, options, parties)
         self.parties, self._action, self._timeout = parties, action, timeout
 
     def wait(self, timeout: float | None = None) -> int:
@@ -146,6 +148,7 @@ class Barrier(Shared):
             BrokenBarrierError: somebody waited for longer than its ``timeout``, in seconds; or there was an `abort` or
                 a `reset`; or the action raised an error.
         """
+        expect_outside("what has to wait")
         task, end = _this_task(), end_of(self._timeout if timeout is None else timeout)
         party = task or uuid.uuid4().hex
         acts = () if self._action is None else (True,)
@@ -166,8 +169,8 @@ class Barrier(Shared):
         def stay(party: str, _: float) -> bool:
             return self._ask("stay", party, round, place, True) is None
 
-        presence = Renewals(stay)
-        presence.begin(party, PRESENCE)
+        presence = Renewals()
+        presence.begin(party, PRESENCE, stay)
         try:
             action()
         except BaseException:

@@ -14,8 +14,11 @@ from ray.exceptions import RayError
 
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.log_client import result
+from rayrdma.actors.objects.member_info import TICK, MemberInfo
 from rayrdma.actors.objects.object_info import ObjectInfo
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.packing import error_in
+from rayrdma.replication.roster import NotHere
 from rayrdma.replication.waits import WaitCall, digest_of
 
 logger = logging.getLogger(__name__)
@@ -75,5 +78,10 @@ class Changes:
     async def _next(self) -> bytes:
         """The next answer; at first the present one."""
         answer: bytes = await self._info.wait_in_loop(self._call)
+        while isinstance(info := self._info, MemberInfo) and error_in(answer).startswith(NotHere.__name__):
+            self._info = await asyncio.to_thread(info.follow)
+            if self._info is info:  # the pool's leader can not load it now
+                await asyncio.sleep(TICK)
+            answer = await self._info.wait_in_loop(self._call)
         self._call = msgspec.structs.replace(self._call, seen=digest_of(answer))
         return answer

@@ -10,6 +10,7 @@ from __future__ import annotations
 import ast
 import linecache
 import os
+import re
 import sys
 import time
 import zlib
@@ -104,6 +105,14 @@ def code_of(kind: type, methods: Mapping[str, bool], value: Any = None, others: 
         dict(methods),
         zlib.compress(ENCODE(modules)),
     )
+
+
+def modules_in(pickled: bytes, kind: type) -> tuple[str, ...]:
+    """The modules of the user's that it may take to load something, beside an object of a class."""
+    words = set(re.findall(rb"[\w.]+", pickled))
+    # The byte before a name says how long that is, and may look like a letter.
+    named = {name.decode() for word in words for name in (word, word[1:])} & sys.modules.keys()
+    return tuple(sorted(name for name in named if _travels(name, _package(kind.__module__))))
 
 
 def expect_same(code: ClassCode) -> None:

@@ -8,8 +8,8 @@ from typing import Any, ClassVar
 # Stored objects have the classes of queues under the name of this module.
 from rayrdma.actors.objects.queues import Items as Items
 from rayrdma.actors.objects.queues import Queue as Queue
+from rayrdma.actors.objects.ready_made import ReadyMade
 from rayrdma.actors.objects.replicated import read
-from rayrdma.actors.objects.shared import Shared
 
 
 class Agreements:
@@ -27,7 +27,7 @@ class Agreements:
         self.values.pop(name, None)
 
 
-class Agreement(Shared):
+class Agreement(ReadyMade):
     """What many propose, and all get the same of."""
 
     _replicated = Agreements
@@ -65,11 +65,11 @@ class Count:
         return self.value
 
 
-class Counter(Shared):
+class Counter(ReadyMade):
     """A sum, to which each call adds exactly once."""
 
     _replicated = Count
-    _messages: ClassVar = {"add": lambda amount=1, once=None: ("add", amount, once)}
+    _messages: ClassVar = {"add": lambda amount=1, once=None: ("add", amount, once), "value": lambda: ("get",)}
 
     def add(self, amount: int = 1, once: Any = None) -> int:
         """Add, and return the sum.
@@ -131,7 +131,7 @@ class Entries:
         self.entries.clear()
 
 
-class Dict(Shared, MutableMapping[Any, Any]):
+class Dict(ReadyMade, MutableMapping[Any, Any]):
     """A dict. Each of its methods is one step, that nobody sees half of."""
 
     _replicated = Entries
@@ -140,6 +140,7 @@ class Dict(Shared, MutableMapping[Any, Any]):
         "setdefault": lambda key, default=None: ("setdefault", key, default),
         "pop": lambda key: ("pop", key),
         "clear": lambda: ("clear",),
+        "copy": lambda: ("copy",),
     }
 
     def __getitem__(self, key: Any) -> Any:

@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import time
+from collections.abc import Collection
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
@@ -9,21 +12,39 @@ from typing import Any
 
 import msgspec
 
+from rayrdma.actors.machines import named, this_job
 from rayrdma.actors.objects.class_code import NO_CODE, ClassCode
 from rayrdma.actors.objects.courier import Courier
 from rayrdma.actors.objects.inside import inside
-from rayrdma.actors.objects.limits import shape_for
+from rayrdma.actors.objects.limits import POOL_SHAPE, shape_for
+from rayrdma.actors.objects.member_info import ORIGIN, MemberInfo, PoolInfo, pool_of
 from rayrdma.actors.objects.memory_placement import choose
 from rayrdma.actors.objects.names import SEPARATOR, full_name, split
-from rayrdma.actors.objects.object_info import ObjectInfo, find, look_up, make
+from rayrdma.actors.objects.object_info import ObjectInfo, find, make, of_all
 from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
+from rayrdma.actors.objects.pool_keeper import PoolKeeper
+from rayrdma.actors.objects.pools import (
+    ENDED,
+    ENDS,
+    find_member,
+    forget,
+    give_up,
+    known_origin,
+    known_pool,
+    pool_name,
+    pools_among,
+    remember,
+    some_names,
+)
 from rayrdma.actors.objects.storage_options import storage_of
 from rayrdma.actors.objects.stored_object import Settings, read_description, similar_names
+from rayrdma.actors.objects.stored_pool import POOL, PREFIX, USUAL, is_stored, stored_names, stored_pools
 from rayrdma.clusters.needs import Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.epochs import Epochs
 from rayrdma.replication.machine import expect_outside
 from rayrdma.replication.mail import Receiver
+from rayrdma.replication.pool import EMPTY
 from rayrdma.transports.storage_files import files_in
 from rayrdma.transports.storage_places import place_of, storage_path_of, without_keys
 
@@ -31,18 +52,41 @@ from rayrdma.transports.storage_places import place_of, storage_path_of, without
 def find_or_restore(
     name: str, namespace: str | None, storage_path: str | Path | None, take_over: bool = False
 ) -> ObjectInfo:
-    """The object that `rayrdma.get_actor` gives a handle of."""
-    try:
-        return look_up(name, namespace)
-    except ValueError as error:
-        space, name = split(name, namespace)
-        storage = storage_of(full_name(space, name), storage_path)
-        if storage is None:
-            raise
-        if (stored := read_description(storage.place)) is None:
-            if not (similar := similar_names(storage.place)):
-                raise
-            raise ValueError(f"{error}; similar ones that are stored: {', '.join(similar)}") from error
+    """The object that `rayrdma.get_actor` gives a handle of.
+
+    Raises:
+        UsageError: no object can have that name.
+        ValueError: there is none, as `ray.get_actor` says it.
+    """
+    space, short = split(name, namespace)
+    name = full_name(space, short)
+    if (info := _alive(name, short)) is not None:
+        return info
+    storage = storage_of(name, storage_path)
+    if storage is not None and (info := inside(_restore, short, space, storage_path, storage, take_over)) is not None:
+        return info
+    similar = [] if storage is None else [each for each in similar_names(storage.place) if not each.startswith(PREFIX)]
+    stored = f"; similar ones that are stored: {', '.join(similar)}" if similar else ""
+    raise ValueError(f"there is no replicated actor {name!r}; there are {some_names()}{stored}")
+
+
+def _alive(name: str, short: str) -> ObjectInfo | None:
+    """The object of this Ray that has a full name, or its ``short`` form in all namespaces."""
+    there = named()
+    if (member := find_member(name, short, there)) is not None:  # N2: it is in its pool until it has arrived
+        return member
+    with suppress(ValueError):  # it has just been stopped
+        return find(name) if name in there else of_all(short, there)
+    return None
+
+
+def _restore(
+    name: str, space: str, storage_path: str | Path | None, storage: Storage, take_over: bool
+) -> ObjectInfo | None:
+    """The object that is stored under a name, and does not run here; None: there is none."""
+    storage = replace(storage, take_over=take_over)
+    if (stored := read_description(storage.place)) is None:
+        return _restore_member(storage.name, name, storage)
     if stored.name != storage.name:
         raise EnvironmentProblem(
             f"{storage.where} has the files of {stored.name!r}; to copy an object use rayrdma backup and restore"
@@ -50,10 +94,74 @@ def find_or_restore(
     if stored.settings is None:
         raise ValueError(f"{name!r} is stored, but not alive; to go on make the {stored.kind} again")
     said_here = msgspec.structs.replace(stored.settings, keep=None)  # if `init` says nothing, that stays as it was
-    storage = storage_of(stored.name, storage_path, said_here)
-    assert storage is not None
-    storage = replace(storage, take_over=take_over)
-    return inside(make, name, spec_of(stored.kind, b"", NO_CODE, stored.settings, storage, space), True)
+    said = storage_of(stored.name, storage_path, said_here)
+    assert said is not None
+    storage = replace(said, take_over=take_over)
+    if stored.kind == POOL:
+        forget(pool_name(stored.name.removeprefix(PREFIX), storage))
+        return open_pool(stored.name.removeprefix(PREFIX), storage).info
+    return make(name, spec_of(stored.kind, b"", NO_CODE, stored.settings, storage, space), True)
+
+
+def _restore_member(
+    name: str, short: str, storage: Storage, shares: str = "", asked: Collection[str] = ()
+) -> MemberInfo | None:
+    """The member of a stored pool. Unless that runs here, or is that of ``shares``, it is only read at first.
+
+    Args:
+        asked: pools of this Ray that have said that they have none.
+    """
+    until = time.monotonic() + ENDS
+    while True:
+        try:
+            for pool, place in stored_pools(storage_path_of(storage.place), ended=True).items():
+                its = pool.removeprefix(PREFIX)
+                if (running := pool_name(its, storage)) in asked or not is_stored(place):
+                    continue
+                if its == shares or running in named() or name in stored_names(place):
+                    found = open_pool(its, storage).find(name, short)
+                    if isinstance(found, MemberInfo):
+                        return found
+            return None
+        except ENDED as error:
+            give_up(running, error, until)
+
+
+def pooled(name: str, short: str, storage: Storage | None, shares: str = "") -> MemberInfo | bool:
+    """The member that has a full name, alive or stored; else whether an object with processes of its own has it.
+
+    Args:
+        short: the name without its namespace.
+        storage: where an object of this name would be stored.
+        shares: the pool that it would be in.
+    """
+    there = named()
+    if (member := find_member(name, short, there)) is not None:
+        return member
+    asked = [pool for pool in pools_among(there) if known_pool(pool)]
+    if name in there or of_all(short, there) is not None:
+        return True
+    return storage is not None and (
+        is_stored(storage.place) or _restore_member(name, short, storage, shares, asked) or False
+    )
+
+
+def open_pool(shares: str, beside: Storage | None) -> PoolInfo:
+    """The pool of a name, which is made or restored if it does not run.
+
+    Args:
+        beside: the storage of an object that is to be in it.
+    """
+    name = pool_name(shares, beside)
+    if (known := known_pool(name)) is not None:
+        return known
+    storage, settings = None, USUAL
+    if beside is not None:
+        said = beside.settings or USUAL
+        settings = msgspec.structs.replace(USUAL, flush_seconds=said.flush_seconds, keep=said.keep)
+        storage = replace(beside.of(PREFIX + shares, settings), take_over=beside.take_over)
+    spec = replace(spec_of(POOL, EMPTY, NO_CODE, settings, storage, None), keeper=partial(PoolKeeper, spec_of))
+    return remember(pool_of(make(name, spec, True)))
 
 
 def spec_of(
@@ -67,7 +175,7 @@ def spec_of(
         first,
         settings.replicas,
         settings.memories,
-        shape_for(settings.state_bytes),
+        POOL_SHAPE if kind == POOL else shape_for(settings.state_bytes),
         inside(choose, settings.memories, settings.machines, needs),
         needs=needs,
         code=code,
@@ -76,6 +184,8 @@ def spec_of(
         atomic=settings.atomic,
         namespace=namespace,
         courier=partial(Courier, find_receiver),
+        ttl=settings.ttl,
+        job=this_job(),
     )
 
 
@@ -127,20 +237,23 @@ def find_receiver(receiver: Receiver, sender: ObjectSpec) -> ObjectInfo | None:
     space, said, name = receiver.name.rpartition(SEPARATOR)
     if not receiver.origin:
         return find_or_restore(name, space if said else _namespace(sender), _storage_path(sender) or None)
-    try:
-        info = find(receiver.name)
-    except ValueError:
-        if not receiver.storage_path:
-            return None
+    info = known_origin(receiver.name, receiver.origin) or _alive(receiver.name, receiver.name)
+    if info is None and receiver.storage_path:
         # Both may have been copied to another folder since.
-        paths = filter(None, (_storage_path(sender), receiver.storage_path))
-        path = next((path for path in paths if files_in(place_of(path, receiver.name)).carry_out(Epochs())), None)
-        if path is None:
-            raise EnvironmentProblem(f"it is neither alive nor in {without_keys(receiver.storage_path)}") from None
-        if read_description(place_of(path, receiver.name)) is None:
-            return None
-        info = find_or_restore(name, space, path)
-    return info if info.spec.origin == receiver.origin else None  # M2
+        paths = [path for path in dict.fromkeys((_storage_path(sender), receiver.storage_path)) if path]
+        for path in paths:
+            if info is None and (storage := storage_of(receiver.name, path)) is not None:
+                info = _restore(name, space, path, storage, False)
+        if info is None and not _was_stored(receiver, paths):
+            raise EnvironmentProblem(f"it is neither alive nor in {without_keys(receiver.storage_path)}")
+    return info if info is not None and info.spec.origin == receiver.origin else None  # M2
+
+
+def _was_stored(receiver: Receiver, paths: list[str]) -> bool:
+    """Whether a receiver that is not stored was stopped. Else its storage may only be away."""
+    if len(receiver.origin) == ORIGIN and stored_pools(receiver.storage_path, ended=True):  # it was made in a pool
+        return True
+    return any(files_in(place_of(path, receiver.name)).carry_out(Epochs()) for path in paths)
 
 
 def _namespace(spec: ObjectSpec) -> str | None:

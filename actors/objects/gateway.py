@@ -26,21 +26,26 @@ from ray.util.metrics import Histogram
 
 import rayrdma.version
 from rayrdma.actors.machines import actors_of, addresses, this_machine
+from rayrdma.actors.objects.callers import Callers
 from rayrdma.actors.objects.forks import forks
+from rayrdma.actors.objects.forwarding import Forwarder
 from rayrdma.actors.objects.local_replica import LocalReplica
 from rayrdma.actors.objects.log_client import LogClient, result
 from rayrdma.actors.objects.log_folder import LogFolder, MachineShares, MajorityLost, ReplicaId
+from rayrdma.actors.objects.notes import Watchdog
 from rayrdma.actors.objects.object_modules import ObjectModules
 from rayrdma.actors.objects.object_spec import NotRestored, ObjectSpec
 from rayrdma.actors.objects.reachable import closed
-from rayrdma.actors.objects.status import NO_PART, ReplicaStatus, Status
+from rayrdma.actors.objects.status import ALL, NO_PART, ReplicaStatus, Status
 from rayrdma.actors.objects.storing import expect_stored_here
 from rayrdma.actors.objects.turns import Turns
 from rayrdma.actors.objects.upgrade_trial import try_upgrade
 from rayrdma.actors.omega import is_ending
+from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.entries import Command
 from rayrdma.replication.machine import OtherCode
+from rayrdma.replication.roster import NotHere
 from rayrdma.replication.serving import ReadCall
 from rayrdma.replication.sessions import AskAgain
 from rayrdma.replication.waits import WaitCall
@@ -100,6 +105,7 @@ class Gateway:
         self._clients = threading.local()  # each thread asks by itself
         self._turns = Turns(self._ask_now, WAITING, TURN)
         self._server: TcpServer | None = None
+        self._watchdog: Watchdog | None = None
 
     @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
     def describe(self, format: int, begins: bool = False) -> tuple[ObjectSpec | NotRestored | str, str, int]:
@@ -160,7 +166,17 @@ class Gateway:
         began = time.perf_counter()
         answer = self._turns.answer(request) if isinstance(request, Command) else self._ask_now(request)
         self._seconds.observe(time.perf_counter() - began)
-        return result(answer)
+        try:
+            return result(answer)
+        except NotHere as moved:
+            if not (isinstance(request, Command) and "@" in request.method):
+                raise
+            ticket = moved.ticket
+        return result(self._forwarder.answer(request, ticket))
+
+    @cached_property
+    def _forwarder(self) -> Forwarder:
+        return Forwarder(Callers(self._name, self._folder), self._spec.birth)
 
     def _ask_now(self, request: Command | ReadCall) -> Any:
         with self._moving():
@@ -191,6 +207,8 @@ class Gateway:
 
     def _hold(self, claim_id: Callable[[], ReplicaId]) -> None:
         """Hold a replica here, unless this machine lacks something that the object's class needs."""
+        if self._spec.is_pool and self._folder.whole:  # else the actor that has the memories here has one
+            self._watchdog = self._watchdog or Watchdog(self._folder.path)
         try:
             if self._spec.storage is not None and len(self._spec.machines) > 1:
                 expect_stored_here(self._spec.storage)
@@ -216,18 +234,18 @@ class Gateway:
         return os.getpid(), VERSION, runpy.run_path(rayrdma.version.__file__)["VERSION"]
 
     @method(concurrency_group=CALLS, max_task_retries=0)  # type: ignore[untyped-decorator]
-    def replicas(self) -> list[ReplicaStatus]:
+    def replicas(self, members: str = "") -> list[ReplicaStatus]:
         """What the replica here knows of itself, if there is one."""
         if self._excluded:
             return [ReplicaStatus(NO_PART, os.getpid(), False, 0, 0.0, (), self._excluded)]
         replica = self._replica
-        return [] if replica is None else [replica.status()]
+        return [] if replica is None else [replica.status(members)]
 
     @method(concurrency_group=OVERVIEW)  # type: ignore[untyped-decorator]
-    def status(self) -> Status:
-        """How the object is, as far as its actors answer."""
+    def status(self, members: str = "") -> Status:
+        """How the object is, as far as its actors answer; and these ``members`` of a pool: see `pool_status`."""
         folder, here = self._folder.anew(), addresses()
-        told = self._ask_all()
+        told = self._ask_all(members)
         known = [replica for said in told.values() for replica in said or ()]
         pids = {folder.pid(process) or 0 for process in folder.appeared()} - {replica.pid for replica in known}
         return Status(
@@ -241,12 +259,17 @@ class Gateway:
             joined=tuple(sorted(pid for pid in pids if not is_ending(pid))),
             leaders=max((replica.leaders for replica in known), key=lambda leaders: leaders[-1:], default=()),
             storage="" if self._spec.storage is None else self._spec.storage.where,
+            moved=self._spec.moved,
         )
 
-    def _ask_all(self) -> dict[str, list[ReplicaStatus] | None]:
+    def _ask_all(self, members: str = "") -> dict[str, list[ReplicaStatus] | None]:
         """What each of the object's actors says of its replica; None: it does not answer."""
-        asked = {actor: gateway.replicas.remote() for actor, gateway in gateways_of(self._name).items()}
-        ray.wait(list(asked.values()), num_returns=len(asked), timeout=ANSWERS)
+        asked = {actor: gateway.replicas.remote(members) for actor, gateway in gateways_of(self._name).items()}
+        ray.wait(
+            list(asked.values()),
+            num_returns=len(asked),
+            timeout=ANSWERS * (5 if members == ALL and self._spec.is_pool else 1),
+        )
         return {actor: _said(call) for actor, call in asked.items()}
 
     @method(concurrency_group=OVERVIEW)  # type: ignore[untyped-decorator]

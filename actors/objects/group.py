@@ -26,8 +26,9 @@ from rayrdma.actors.objects.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.local_replica import LocalReplica
 from rayrdma.actors.objects.memory_placement import choose
 from rayrdma.actors.objects.names import full_name, split
-from rayrdma.actors.objects.object_info import ObjectInfo, make
+from rayrdma.actors.objects.object_info import ObjectInfo
 from rayrdma.actors.objects.object_spec import ObjectSpec
+from rayrdma.actors.objects.pooling import make_alone
 from rayrdma.actors.objects.ranks import Ranks
 from rayrdma.actors.objects.storage_options import expect_folder, storage_of
 from rayrdma.model.errors import UsageError
@@ -91,7 +92,7 @@ class Group:
             storage=storage,
             namespace=space,
         )
-        self._info = make(name, spec, get_if_exists=True, meant_to_end=storage_path == "")
+        self._info = make_alone(name, spec, get_if_exists=True, meant_to_end=storage_path == "")
         self._ranks = Ranks(processes, len(self._info.spec.machines))
 
     def join(self, rank: int) -> Membership:

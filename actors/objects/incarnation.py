@@ -19,6 +19,7 @@ from rayrdma.actors.objects.connecting import connect, connect_pulses
 from rayrdma.actors.objects.elsewhere import elsewhere
 from rayrdma.actors.objects.limits import room
 from rayrdma.actors.objects.log_folder import LogFolder, ReplicaId
+from rayrdma.actors.objects.notes import SharedNotes
 from rayrdma.actors.objects.object_modules import Modules, ObjectModules
 from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.actors.objects.stored_log import StoredLog
@@ -31,7 +32,8 @@ from rayrdma.model.tasks import Completion
 from rayrdma.replication.blame import blame, retrace
 from rayrdma.replication.entries import LOG, Command, LogShape, MemorySet
 from rayrdma.replication.log import Replica
-from rayrdma.replication.machine import NO_STATE, Call, ObjectMachine, OtherCode
+from rayrdma.replication.machine import NO_STATE, Call, ObjectMachine, OtherCode, StateMachine
+from rayrdma.replication.pool import Pool
 from rayrdma.replication.serving import ClientRequest, ReadCall, Redirect, Response, Server
 from rayrdma.replication.state import NOT_KEPT
 from rayrdma.transports.local_socket import LocalSocket
@@ -78,6 +80,7 @@ class ObjectProtocol(Protocol):
         memories: those that the log is on.
         life: the number of this incarnation.
         socket: at which it is asked.
+        notes: of this process, if the object is a pool.
     """
 
     name = "replicated object"
@@ -89,6 +92,7 @@ class ObjectProtocol(Protocol):
     memories: ClassVar[MemorySet]
     life: ClassVar[int]
     socket: ClassVar[LocalSocket]
+    notes: ClassVar[SharedNotes | None]
 
     @classmethod
     def regions(cls, n: int) -> list[Region]:
@@ -96,10 +100,10 @@ class ObjectProtocol(Protocol):
 
     async def propose(self, value: Value) -> None:
         process = self.process
-        self.machine = self.spec.machine(self.modules, signalled=on_main_thread)
+        self.machine = self.spec.machine(self.modules, on_main_thread, self.notes)
         self.replica = Replica(
             process,
-            self.machine,
+            cast(StateMachine, self.machine),
             self.shape,
             self.memories,
             time.time_ns,
@@ -124,6 +128,8 @@ class ObjectProtocol(Protocol):
 
     def diverged(self, slot: int, before: bytes, calls: Sequence[Call]) -> None:
         """End this incarnation, and name the method that is not deterministic, or what an upgrade lacks here."""
+        if isinstance(self.machine, Pool):  # whose other members need this replica
+            return self.machine.notes.accuse(self.machine.last, "its replicas differ, so a method is not deterministic")
         if before == NOT_KEPT:
             raise Diverged("a method is not deterministic; the state is too large to keep what it takes to name it")
         if not before:
@@ -140,7 +146,7 @@ def on_main_thread() -> bool:
 
 def retrace_here(spec: ObjectSpec, before: bytes, calls: Sequence[Call]) -> Sequence[int]:
     """What `retrace` gives in this process."""
-    return retrace(spec.machine(ObjectModules()), before, calls)
+    return retrace(cast(ObjectMachine, spec.machine(ObjectModules())), before, calls)
 
 
 class Awaited(threading.Event):
@@ -194,7 +200,7 @@ class Incarnation:
             patience=PATIENCE if folder.whole else FAR_PATIENCE,
             mutex=folder.mutex,
         )
-        signer = Signer(id)
+        signer, notes = Signer(id), SharedNotes(folder.path) if spec.is_pool else None
         served = {"spec": spec, "modules": modules, "shape": shape, "memories": folder.present, "socket": socket}
         self.process = ObjectProcess(
             id,
@@ -204,7 +210,7 @@ class Incarnation:
             str(id),
             instance=0,
             epoch_ns=0,
-            protocol=type("Served", (ObjectProtocol,), served | {"life": replica_id.life}),
+            protocol=type("Served", (ObjectProtocol,), served | {"life": replica_id.life, "notes": notes}),
             inbox=socket,
             outbox=outbox,
             omega=self.omega,
@@ -234,7 +240,7 @@ class Incarnation:
         return self._served.replica
 
     @property
-    def machine(self) -> ObjectMachine:
+    def machine(self) -> ObjectMachine | Pool:
         """The object."""
         return self._served.machine
 

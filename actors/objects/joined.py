@@ -22,7 +22,7 @@ class Joined:
         self._callers = Callers(name, folder, replica)
 
     def __getattr__(self, method: str) -> Callable[..., Any]:
-        reads = self._spec.only_reads(method)
+        reads = self._spec.skips_log(method)
 
         def call(*args: Any, **kwargs: Any) -> Any:
             return result(self._callers.call(method, self._spec.pack(args, kwargs), reads))

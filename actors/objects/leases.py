@@ -13,14 +13,14 @@ import time
 import uuid
 from datetime import datetime
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Unpack
 
 from rayrdma.actors.objects.forks import forks
+from rayrdma.actors.objects.ready_made import Options, ReadyMade, end_of, expect_lease, until_true
 from rayrdma.actors.objects.renewals import Renewals
 from rayrdma.actors.objects.replicated import read
-from rayrdma.actors.objects.shared import Shared, end_of, expect_lease, until_true
 from rayrdma.model.errors import UsageError, whole
-from rayrdma.replication.machine import now
+from rayrdma.replication.machine import expect_outside, now
 
 
 class Leases:
@@ -74,6 +74,9 @@ class Leases:
         self._expire()
         return [(since, says) for _, _, since, says in self.held.values()]
 
+    def _held_until(self) -> float:
+        return max((until for _, until, *_ in self.held.values()), default=0.0)
+
     def _expire(self) -> None:
         self.held = {holder: held for holder, held in self.held.items() if held[1] > now()}
 
@@ -87,13 +90,15 @@ class Permit(NamedTuple):
     Attributes:
         holder: its name in `Leases`.
         thread: that has acquired it.
+        renewals: that renew it.
     """
 
     holder: str
     thread: int
+    renewals: Renewals
 
 
-class Leased(Shared):
+class Leased(ReadyMade):
     """What is held for ``lease`` seconds at a time.
 
     Attributes:
@@ -103,10 +108,16 @@ class Leased(Shared):
     _replicated = Leases
 
     def __init__(
-        self, permits: int, name: str | None, lease: float, namespace: str | None, storage_path: str | Path | None
+        self,
+        permits: int,
+        name: str | None,
+        lease: float,
+        namespace: str | None,
+        storage_path: str | Path | None,
+        options: Options,
     ) -> None:
         expect_lease(lease)
-        self._make(name, namespace, storage_path, permits)
+        self._make(name, namespace, storage_path, options, permits)
         self.lease = lease
         self.forked()
         forks.tell(self)
@@ -114,16 +125,19 @@ class Leased(Shared):
     def forked(self) -> None:
         """Hold nothing: what the parent holds is the parent's."""
         self._held: list[Permit] = []
-        self._renewals = Renewals(self._renew)
         self._changing = threading.Lock()
 
     def __getstate__(self) -> dict[str, Any]:
-        return {name: value for name, value in vars(self).items() if name not in ("_held", "_renewals", "_changing")}
+        return {name: value for name, value in vars(self).items() if name not in ("_held", "_changing")}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         vars(self).update(state)
         self.forked()  # who gets a copy holds nothing
         forks.tell(self)
+
+    def _ask(self, method: str, *args: Any) -> Any:
+        expect_outside("what a process holds")
+        return super()._ask(method, *args)
 
     def _take(self, says: Any, timeout: float | None) -> int:
         holder, end = uuid.uuid4().hex, end_of(timeout)
@@ -137,8 +151,7 @@ class Leased(Shared):
 
     def _keep(self, holder: str) -> None:
         """Hold it until it is given back, or this process ends."""
-        self._held.append(Permit(holder, threading.get_ident()))
-        self._renewals.begin(holder, self.lease)
+        self._held.append(Permit(holder, threading.get_ident(), self._hold(holder, self.lease)))
 
     def _give_back(self, count: int = 1) -> None:
         with self._changing:
@@ -148,7 +161,7 @@ class Leased(Shared):
             mine = sorted(self._held, key=lambda permit: permit.thread == threading.get_ident())[-count:]
             self._held = [permit for permit in self._held if permit not in mine]
         for permit in mine:
-            self._renewals.end(permit.holder)
+            permit.renewals.end(permit.holder)
         if [permit for permit in mine if not self._ask("release", permit.holder)]:
             raise RuntimeError(
                 f"it was taken over by another process, or taken back {self.lease:g} s after the last sign of life of "
@@ -170,11 +183,12 @@ class Semaphore(Leased):
         lease: float = 10.0,
         namespace: str | None = None,
         storage_path: str | Path | None = None,
+        **options: Unpack[Options],
     ) -> None:
         value = whole(value, "the value of a Semaphore, which comes before its name,")
         if value < 1:
             raise UsageError(f"a Semaphore is for 1 holder or more, not {value}: only who holds it can release it")
-        super().__init__(value, name, lease, namespace, storage_path)
+        super().__init__(value, name, lease, namespace, storage_path, options)
         self.value = value
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> int:
@@ -224,8 +238,9 @@ class Lock(Semaphore):
         lease: float = 10.0,
         namespace: str | None = None,
         storage_path: str | Path | None = None,
+        **options: Unpack[Options],
     ) -> None:
-        super().__init__(1, name, lease, namespace, storage_path)
+        super().__init__(1, name, lease, namespace, storage_path, **options)
 
     def locked(self) -> bool:
         """Whether somebody holds it."""
@@ -249,8 +264,9 @@ class Election(Leased):
         lease: float = 10.0,
         namespace: str | None = None,
         storage_path: str | Path | None = None,
+        **options: Unpack[Options],
     ) -> None:
-        super().__init__(1, name, lease, namespace, storage_path)
+        super().__init__(1, name, lease, namespace, storage_path, options)
 
     def campaign(self, says: Any, timeout: float | None = None) -> int:
         """Wait to be elected: the fencing token, or 0 if another one leads after ``timeout`` seconds.

@@ -6,6 +6,8 @@ import contextlib
 import os
 from pathlib import Path
 
+from msgspec.structs import replace
+
 from rayrdma.model.regions import ANY_SIZE
 from rayrdma.replication.entries import LogShape
 from rayrdma.transports import SHARED_MEMORY
@@ -20,13 +22,17 @@ def shape_for(state_bytes: int) -> LogShape:
     return LogShape(ring=256, entry_bytes=1 << 16, batch_bytes=1536, chunks=46, chunk_bytes=ANY_SIZE, state_bytes=most)
 
 
-def free_memory() -> int:
-    """Bytes that can be taken on this machine, in /dev/shm as elsewhere."""
+POOL_SHAPE = replace(shape_for(NO_LIMIT), ring=2048)
+"""That of a pool. Its ring lasts while a follower writes a snapshot of thousands of members."""
+
+
+def free_memory(shared: bool = True) -> int:
+    """Bytes that can be taken on this machine; if they are ``shared``, in /dev/shm as elsewhere."""
     known = dict(line.split()[:2] for line in Path("/proc/meminfo").read_text().splitlines())
     free = [1024 * int(known["MemAvailable:"])]
-    shared = os.statvfs(SHARED_MEMORY)
-    if shared.f_blocks:  # else it has no limit
-        free.append(shared.f_bavail * shared.f_frsize)
+    folder = os.statvfs(SHARED_MEMORY)
+    if shared and folder.f_blocks:  # else it has no limit
+        free.append(folder.f_bavail * folder.f_frsize)
     group = Path("/sys/fs/cgroup")  # of a container
     with contextlib.suppress(OSError, ValueError):
         most, used = (int((group / name).read_text()) for name in ("memory.max", "memory.current"))

@@ -19,8 +19,6 @@ import time
 from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
-from heapq import nlargest
-from operator import itemgetter
 from queue import Empty, SimpleQueue
 from typing import Any
 
@@ -32,15 +30,17 @@ from rayrdma.actors.objects.limits import room
 from rayrdma.actors.objects.log_folder import LogFolder, ReplicaId
 from rayrdma.actors.objects.object_modules import USERS, Modules
 from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
-from rayrdma.actors.objects.status import MailStatus, ReplicaStatus, running_method
+from rayrdma.actors.objects.status import ReplicaStatus, mail_status, pool_status, running_method
 from rayrdma.actors.objects.stored_log import StoredLog
 from rayrdma.actors.objects.storing import stored_snapshot
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Region
 from rayrdma.model.tasks import Task
 from rayrdma.replication.entries import Command, Open
-from rayrdma.replication.machine import OtherCode
+from rayrdma.replication.machine import ObjectMachine, OtherCode
 from rayrdma.replication.mail import Receiver
+from rayrdma.replication.pool import Pool
+from rayrdma.replication.roster import held_until
 from rayrdma.replication.serving import ReadCall
 from rayrdma.replication.sessions import AskAgain, Sessions
 from rayrdma.transports.local_socket import LocalSocket
@@ -65,8 +65,6 @@ REMEMBERED = 5
 """How many changes of the leader a replica keeps for its status."""
 LONG_METHOD = 0.3
 """Seconds that the status waits for a method before it names that."""
-RECEIVERS = 10
-"""How many receivers of messages its status names."""
 
 logger = logging.getLogger(__name__)
 
@@ -206,26 +204,52 @@ class LocalReplica:
 
     def _tell_courier(self, incarnation: Incarnation) -> None:
         """Wake it if there is something new to do, for the thread that has the turn."""
-        mail, leader = incarnation.machine.mail, incarnation.replica.leader
-        if mail.waiting and leader is not None and self._told != (leader, mail.news) and self._spec.courier:
-            self._told = leader, mail.news
-            self._courier = self._courier or self._spec.courier(self, self._folder, self._spec)
-            self._courier.wake()
+        machine, leader = incarnation.machine, incarnation.replica.leader
+        if machine.news and leader is not None and self._told != (leader, machine.news) and self._spec.courier:
+            self._told = leader, machine.news
+            if machine.mails:
+                self._courier = self._courier or self._spec.courier(self, self._folder, self._spec)
+                self._courier.wake()
 
-    def mail_due(self) -> tuple[list[Receiver], float]:
-        """For whom messages wait, and in how many seconds the next timer falls due."""
+    def mail_due(self) -> tuple[list[tuple[str, Receiver]], list[str], float]:
+        """Which senders have messages for whom, whose timers are due, and in how many seconds the next one is.
+
+        A sender is the origin of a member of a pool, or empty for an object that is alone.
+        """
         with self._turn:
-            mail, now = self._incarnation.machine.mail, self._incarnation.replica.state.now()
-            return list(mail.due), math.inf if mail.next_time is None else (mail.next_time - now) / 1e9
+            mails, now = self._incarnation.machine.mails, self._incarnation.replica.state.now()
+            routes = [(sender, receiver) for sender, mail in mails.items() for receiver in mail.due]
+            times = {sender: time for sender, mail in mails.items() if (time := mail.next_time) is not None}
+        later = min((time for time in times.values() if time > now), default=math.inf)
+        return routes, [sender for sender, time in times.items() if time <= now], (later - now) / 1e9
 
-    def _mail_status(self) -> MailStatus:
-        mail = self._incarnation.machine.mail  # without the turn, which a method may keep for long
-        due = [(receiver, len(messages)) for receiver, messages in mail.due.copy().items()]
-        waiting = [
-            (receiver.name or "self", count, self._courier.trouble(receiver) if self._courier else "")
-            for receiver, count in nlargest(RECEIVERS, due, key=itemgetter(1))
-        ]
-        return MailStatus(sum(count for _, count in due), len(mail.timers), waiting, mail.failed, mail.failures)
+    def spec_of(self, sender: str) -> ObjectSpec:
+        """That of a sender. Raises KeyError if it has left its pool."""
+        machine = self._incarnation.machine
+        return self._spec.of_member(machine.facts(machine.records[sender])) if isinstance(machine, Pool) else self._spec
+
+    def has_member(self, origin: str) -> bool:
+        """Whether the object is a pool, and has this member."""
+        machine = self._incarnation.machine
+        return isinstance(machine, Pool) and origin in machine.records
+
+    def _trouble_of(self, sender: str, receiver: Receiver) -> str:
+        return self._courier.trouble((sender, receiver)) if self._courier else ""
+
+    def is_over(self, since: float) -> bool:
+        """Whether the object's ttl is over, which began no earlier than this. Then nothing is answered any more."""
+        if not self._turn.acquire(timeout=LONG_METHOD):
+            return False
+        try:
+            machine, state = self._incarnation.machine, self._incarnation.replica.state
+            assert not isinstance(machine, Pool)
+            now, called = state.now() / 1e9, max(since, state.sessions.time / 1e9)
+            if now < max(called + self._spec.ttl, held_until(machine.value)) or machine.mail.waiting:
+                return False
+            self._folder.remove()
+            return True
+        finally:
+            self._turn.release()
 
     @property
     def left(self) -> bool:
@@ -277,7 +301,8 @@ class LocalReplica:
 
     def look(self, request: Command | ReadCall) -> bytes | None:
         """The answer by what is in the log now; None: this replica can not tell, or a command is not in it."""
-        if self.outdated or self._spec.storage is not None:  # only the leader knows what is stored
+        # Only the leader knows what is stored, and only the leader of a pool runs what nobody has rehearsed.
+        if self.outdated or self._spec.storage is not None or self._spec.is_pool:
             return None
         with self._turn:
             incarnation = self._now()
@@ -328,14 +353,14 @@ class LocalReplica:
         with self._turn:
             return self._now().machine.snapshot()
 
-    def status(self) -> ReplicaStatus:
-        """What this replica knows of itself."""
+    def status(self, members: str = "") -> ReplicaStatus:
+        """What this replica knows of itself, and of these ``members`` of a pool: see `pool_status`."""
         incarnation = self._incarnation
-        state = incarnation.replica.state
+        state, machine = incarnation.replica.state, incarnation.machine
         running, applied = "", state.applied
         if self._turn.acquire(timeout=LONG_METHOD):
             try:
-                self._measure(state.sessions)
+                self._measure(state.sessions, machine, members)
             finally:
                 self._turn.release()
         elif state.applied == applied > 0:  # else it is catching up
@@ -353,12 +378,16 @@ class LocalReplica:
             state.sessions.size,
             min(state.shape.limit, room(state.sessions.size)),
             0 if incarnation.stored is None else incarnation.stored.unstored,
-            self._mail_status(),
+            mail_status(machine.mails, self._trouble_of),  # without the turn, which a method may keep for long
+            pool_status(machine, members, self._trouble_of) if isinstance(machine, Pool) else None,
         )
 
-    def _measure(self, sessions: Sessions) -> None:
+    def _measure(self, sessions: Sessions, machine: ObjectMachine | Pool, member: str) -> None:
         now = time.monotonic()
-        if now > self._measures and (sessions.size < MEASURED or not self.leads):
+        if isinstance(machine, Pool):  # which knows its size
+            if member in machine.awake:
+                machine.pack(machine.awake[member])
+        elif now > self._measures and (sessions.size < MEASURED or not self.leads):
             with contextlib.suppress(UsageError):  # a method put something into it that can not be copied
                 sessions.measure()
             self._measures = time.monotonic() + 100 * (time.monotonic() - now)

@@ -71,12 +71,9 @@ class MajorityLost(EnvironmentProblem):
 class ObjectStopped(EnvironmentProblem, ActorDiedError):  # type: ignore[misc]
     """The object was stopped, or Ray has ended on this machine; for Ray, its actor has died."""
 
-    def __init__(self) -> None:
+    def __init__(self, why: str = "the object was stopped, or Ray has ended on this machine") -> None:
         ActorDiedError.__init__(self)
-        self.error_msg = (
-            "the object was stopped, or Ray has ended on this machine; if there is another one by now, get that by its "
-            "name"
-        )
+        self.error_msg = f"{why}; if there is another one by now, get that by its name"
 
 
 class MachineShare(Record, frozen=True):

@@ -5,12 +5,14 @@ from __future__ import annotations
 import os
 import secrets
 from collections.abc import Sequence
+from functools import partial
 from typing import Any
 
 import ray
 
-from rayrdma.actors.machines import raylet, this_machine, was_here
+from rayrdma.actors.machines import actors_of, raylet, this_machine, was_here
 from rayrdma.actors.objects.log_folder import LogFolder, MachineShares
+from rayrdma.actors.objects.notes import Watchdog, add_strike
 from rayrdma.actors.omega import heartbeat_region
 from rayrdma.model.operations import READ_REGION
 from rayrdma.model.regions import Region
@@ -21,6 +23,9 @@ from rayrdma.transports.service import MemoryService, as_bytes
 from rayrdma.transports.shm import ShmConnection
 from rayrdma.transports.tcp import TcpServer
 
+TOLD = 0.1
+"""Seconds that other machines have to hear of a strike."""
+
 
 class ObjectMemoryHost:
     """Made into an actor by `ObjectMemoryActor`. When it dies, Ray starts it again; its memories are still there.
@@ -30,9 +35,10 @@ class ObjectMemoryHost:
         shape: of the log.
         processes: the most that there are at a time, on all machines.
         own: more regions of the memories than those of the log.
+        pool: the name of the object, if it is a pool.
     """
 
-    def __init__(self, name: str, shape: LogShape, processes: int, own: Sequence[Region]) -> None:
+    def __init__(self, name: str, shape: LogShape, processes: int, own: Sequence[Region], pool: str) -> None:
         self._folder = folder = LogFolder(name)
         if was_here():
             folder.expect()
@@ -48,6 +54,13 @@ class ObjectMemoryHost:
         self._address = f"{self._server.address}|{secret}"
         endpoint, _, _ = self._address.partition("|")
         place.write_text(f"{endpoint}|{key}|{secret}")  # where those look for it who know it from before
+        if pool:
+            Watchdog(folder.path, partial(_tell_all, pool))
+
+    def strike(self, name: str, strike: bytes) -> None:
+        """Another machine has a strike against a member of the pool."""
+        if self._folder.path.name not in name:  # else this one has it
+            add_strike(self._folder.path, name, strike)
 
     def _serve(self, share: int, process: int) -> MemoryService:
         memory = max(share, -1 - share)
@@ -102,6 +115,12 @@ class ObjectMemoryHost:
     def stop(self) -> None:
         """End the memories here, for ever."""
         self._folder.remove()
+
+
+def _tell_all(pool: str, name: str, strike: bytes) -> None:
+    """Tell all machines of a strike, and give them a moment to hear of it before one of them leads."""
+    told = [host.strike.remote(name, strike) for host in actors_of(pool, r"/memory-\d+").values()]
+    ray.wait(told, num_returns=len(told), timeout=TOLD)
 
 
 ObjectMemoryActor = ray.remote(num_cpus=0, max_restarts=-1, max_task_retries=-1)(ObjectMemoryHost)

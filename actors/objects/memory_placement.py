@@ -97,7 +97,7 @@ class MemoryPlacement:
         """The actor that has the memories of a machine, which is made if there is none."""
         spec = self._spec
         return ObjectMemoryActor.options(name=f"{self._name}/memory-{host}", **on(machine)).remote(
-            spec.folder(self._name, machine), spec.shape, spec.processes, spec.regions
+            spec.folder(self._name, machine), spec.shape, spec.processes, spec.regions, self._name * spec.is_pool
         )
 
     def _on(self, shares: Sequence[MachineShare], method: str, *args: Any) -> list[Any]:

@@ -19,9 +19,9 @@ from ray.actor import ActorMethod
 from ray.remote_function import RemoteFunction
 
 from rayrdma.actors.objects.finding import NamedMethod, receiver_of
+from rayrdma.actors.objects.handle import Method
 from rayrdma.actors.objects.lasting import expect_lasting
-from rayrdma.actors.objects.replicated import Method
-from rayrdma.actors.objects.shared import Shared
+from rayrdma.actors.objects.ready_made import as_call
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.copies import PICKLED, load
@@ -62,7 +62,7 @@ def send(
     machine = _sender("send()")
     period = 0 if every is None else _nanoseconds("every", every, SHORTEST)
     delay = period if after is None else _nanoseconds("after", after, 0)
-    receiver, message = _message(machine, *_unwrapped(method, args, kwargs), _then(machine, then))
+    receiver, message = _message(machine, *as_call(method, args, kwargs), _then(machine, then))
     if machine.waiting + len(machine.outgoing) >= MOST:
         raise UsageError(f"{MOST:,} messages of this object wait already; rayrdma status says for whom")
     time, seed = machine.moment.time_ns, machine.moment.seed
@@ -95,12 +95,6 @@ def _nanoseconds(option: str, seconds: float, least: float) -> int:
     return int(seconds * 1e9)
 
 
-def _unwrapped(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...], Any]:
-    if isinstance(method, partial):
-        return method.func, method.args + args, method.keywords | kwargs
-    return method, args, kwargs
-
-
 def _own(machine: ObjectMachine, method: Any) -> str:
     """The name of a method of the sender; empty if it is something else."""
     if not inspect.ismethod(method) or method.__self__ is not machine.value:
@@ -115,7 +109,7 @@ def _own(machine: ObjectMachine, method: Any) -> str:
 def _then(machine: ObjectMachine, then: Any) -> tuple[str, bytes] | None:
     if then is None:
         return None
-    method, args, kwargs = _unwrapped(then, (), {})
+    method, args, kwargs = (then.func, then.args, then.keywords) if isinstance(then, partial) else (then, (), {})
     if not (name := _own(machine, method)):
         raise UsageError("then is a method of this object, as self.paid or functools.partial(self.paid, order)")
     _expect_fit(method, (*args, None), kwargs, ", of which the answer is the last")
@@ -132,8 +126,6 @@ def _expect_fit(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], hint
 def _message(
     machine: ObjectMachine, method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], then: tuple[str, bytes] | None
 ) -> tuple[Receiver, Message]:
-    if inspect.ismethod(method) and isinstance(method.__self__, Shared):
-        (method, args), kwargs = method.__self__._as_message(method.__name__, args, kwargs), {}
     callee = b""
     if name := _own(machine, method):
         receiver = ITSELF

@@ -15,6 +15,8 @@ from rayrdma.actors.objects.forks import forks
 from rayrdma.model.errors import UsageError
 
 SEPARATOR = "::"
+LONGEST = 4_096
+"""Characters of a name."""
 ANONYMOUS = re.compile(r"\w{8}(-\w{4}){3}-\w{12}")
 """What Ray calls the namespace of a job that has none; each has another one."""
 
@@ -28,6 +30,8 @@ def expect_name(name: str, namespace: str | None = None) -> None:
     """Raise UsageError if no object can have this name."""
     if not isinstance(name, str):
         raise UsageError(f"the name of an object is a text, not {name!r}")
+    if len(name) > LONGEST:
+        raise UsageError(f"the name {name[:20]!r}... has {len(name):,} characters; take one of {LONGEST:,} at most")
     if re.search("[\ud800-\udfff]", name):
         raise UsageError(f"the name {name!r} is not text in UTF-8, as Ray needs it")
     if not isinstance(namespace, str | None):

@@ -19,9 +19,10 @@ from rayrdma.actors.objects.class_code import NO_CODE
 from rayrdma.actors.objects.far_folder import FarFolder
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.gateways import Gateways
+from rayrdma.actors.objects.large_specs import drop, hand_in
 from rayrdma.actors.objects.log_folder import LogFolder, ObjectStopped
 from rayrdma.actors.objects.memory_placement import ENDED, end
-from rayrdma.actors.objects.names import full_name, names, split
+from rayrdma.actors.objects.names import full_name
 from rayrdma.actors.objects.object_manager import ObjectManagerActor
 from rayrdma.actors.objects.object_spec import NotRestored, ObjectSpec, expect_spec
 from rayrdma.actors.objects.reachable import expect_open
@@ -47,7 +48,10 @@ class ObjectInfo:
         gateways: the actors that take its calls; None: they are found when they are needed.
     Attributes:
         spec: what the object is made of; where it was sent to, without the first state and the code.
+        address: what its log needs behind the name of a method to know that this object is meant.
     """
+
+    address = ""
 
     def __init__(self, name: str, spec: ObjectSpec, home: str, gateways: Gateways | None = None) -> None:
         self.name, self.spec, self._said_home, self._known = name, spec, home, gateways
@@ -55,7 +59,7 @@ class ObjectInfo:
             vars(self)["_home"] = home
 
     def __reduce__(self) -> Any:
-        spec = replace(self.spec, first=b"", code=NO_CODE, present=NO_CODE, regions=(), courier=None)
+        spec = replace(self.spec, first=b"", code=NO_CODE, present=NO_CODE, regions=(), courier=None, keeper=None)
         return ObjectInfo, (self.name, spec, vars(self).get("_home", self._said_home))
 
     @cached_property
@@ -131,6 +135,10 @@ class ObjectInfo:
         told, *_ = ray.get(self.expect().present().describe.remote(FORMAT, True))
         return expect_spec(self.name, told)
 
+    def addressed(self, call: WaitCall) -> WaitCall:
+        """A call as the object's log takes it."""
+        return call
+
     def wait(self, call: WaitCall, timeout: float) -> Any:
         """The answer to a read, as soon as it is not the one that was seen.
 
@@ -138,7 +146,7 @@ class ObjectInfo:
             GetTimeoutError: there is none after so many seconds.
         """
         if self.callers is not None:
-            return self.callers.wait(call, timeout)
+            return self.callers.wait(self.addressed(call), timeout)
         until, answer = time.monotonic() + timeout, None
         while answer is None:  # it has taken long, so this is to be asked again
             left = max(0.0, until - time.monotonic())
@@ -148,13 +156,13 @@ class ObjectInfo:
     async def wait_in_loop(self, call: WaitCall) -> Any:
         """The same for an event loop, which goes on meanwhile."""
         if self.callers is not None:
-            return await self.callers.wait_in_loop(call)
+            return await self.callers.wait_in_loop(self.addressed(call))
         while (answer := await self._wait_by_ray(call)) is None:
             pass
         return answer
 
     def _wait_by_ray(self, call: WaitCall) -> ray.ObjectRef:
-        return self.gateways.present().wait.remote(ENCODE(call))
+        return self.gateways.present().wait.remote(ENCODE(self.addressed(call)))
 
     def status(self) -> Status:
         """How it is."""
@@ -175,29 +183,14 @@ class ObjectInfo:
                 if ray.get_actor(self.name, namespace=NAMESPACE) != manager:  # it was stopped before, and made anew
                     return
             end(self.name)
+            drop(self.spec)
             if (storage := self.gateways.spec.storage) is not None:
                 end_epoch(storage)
         ray.kill(manager)
         LogFolder(self._home).remove()
 
 
-def look_up(name: str, namespace: str | None = None) -> ObjectInfo:
-    """The object that this job means by a name: see `split`.
-
-    Raises:
-        UsageError: no object can have that name; or as `find` does.
-        ValueError: as `find` does.
-    """
-    space, name = split(name, namespace)
-    try:
-        return find(full_name(space, name))
-    except ValueError:
-        if space and (info := _of_all(name, named())) is not None:
-            return info
-        raise
-
-
-def _of_all(name: str, there: Collection[str]) -> ObjectInfo | None:
+def of_all(name: str, there: Collection[str]) -> ObjectInfo | None:
     """The object of this name that every job finds: it was made without a name, or before there were namespaces."""
     info = find(name) if name in there else None
     return info if info is not None and info.spec.namespace is None else None
@@ -215,7 +208,7 @@ def find(name: str) -> ObjectInfo:
     try:
         manager = ray.get_actor(name, namespace=NAMESPACE)
     except ValueError as error:
-        raise ValueError(f"there is no replicated actor {name!r}; there are {', '.join(names()) or 'none'}") from error
+        raise ValueError(f"there is no replicated actor {name!r}") from error
     return _info(name, Gateways(name, manager))
 
 
@@ -249,29 +242,16 @@ def make(name: str, spec: ObjectSpec, get_if_exists: bool, meant_to_end: bool = 
     """
     there, short, name = named(), name, full_name(spec.namespace or "", name)
     new = name not in there
-    if new and get_if_exists and (older := _of_all(short, there)) is not None:
-        return _expect_kind(older, spec)
-    options = on(spec.machines[0]) | {"get_if_exists": get_if_exists}
-    if len(spec.machines) > 1:  # when this machine is lost, it goes on elsewhere
-        # An actor that needs nothing would come to any machine at first, whatever its strategy: this needs one byte.
-        options |= {"scheduling_strategy": NodeAffinitySchedulingStrategy(spec.machines[0], soft=True), "memory": 1}
+    if new and get_if_exists and (older := of_all(short, there)) is not None:
+        return expect_kind(older, spec.kind)
     try:
-        manager = ObjectManagerActor.options(name=name, **options).remote(name, spec)
-    except ValueError as error:
-        raise ValueError(f"there is a replicated actor {name!r} already; say get_if_exists=True to get it") from error
-    if new and spec.storage is None:  # they start while it does; what is stored may not come
-        make_replicas(name, spec.replicas, dict(enumerate(spec.machines)), spec.machines[0])
-    try:
-        info = _info(name, Gateways(name, manager))
-    except (RayActorError, ActorUnschedulableError):
-        if new:  # it could not be made; one that was there keeps what it has
-            end(name)
-        with naming_lost(spec.machines, f"{name!r} was made"):
-            raise
-    except NotRestored:
-        ray.kill(manager)
+        info = _start(name, spec, get_if_exists, new)
+    except Exception:
+        drop(spec)
         raise
-    _expect_kind(info, spec)
+    if info.spec.birth != spec.birth:
+        drop(spec)
+    expect_kind(info, spec.kind)
     if new and info.spec.machines[0] == this_machine():
         try:
             expect_open(info.folder().shares)
@@ -285,10 +265,39 @@ def make(name: str, spec: ObjectSpec, get_if_exists: bool, meant_to_end: bool = 
     return info
 
 
-def _expect_kind(info: ObjectInfo, spec: ObjectSpec) -> ObjectInfo:
-    if info.spec.kind != spec.kind:
+def _start(name: str, spec: ObjectSpec, get_if_exists: bool, new: bool) -> ObjectInfo:
+    """Have Ray start the actors of an object, unless there are some; ``new``: there were none a moment ago."""
+    options = on(spec.machines[0]) | {"get_if_exists": get_if_exists}
+    if len(spec.machines) > 1:  # when this machine is lost, it goes on elsewhere
+        # An actor that needs nothing would come to any machine at first, whatever its strategy: this needs one byte.
+        options |= {"scheduling_strategy": NodeAffinitySchedulingStrategy(spec.machines[0], soft=True), "memory": 1}
+    try:
+        manager = ObjectManagerActor.options(name=name, **options).remote(name, hand_in(spec))
+    except ValueError as error:
+        raise taken(name) from error
+    if new and spec.storage is None:  # they start while it does; what is stored may not come
+        make_replicas(name, spec.replicas, dict(enumerate(spec.machines)), spec.machines[0])
+    try:
+        return _info(name, Gateways(name, manager))
+    except (RayActorError, ActorUnschedulableError):
+        if new:  # it could not be made; one that was there keeps what it has
+            end(name)
+        with naming_lost(spec.machines, f"{name!r} was made"):
+            raise
+    except NotRestored:
+        ray.kill(manager)
+        raise
+
+
+def taken(name: str) -> ValueError:
+    """The error of a name that is taken, as Ray's own actors say it."""
+    return ValueError(f"there is a replicated actor {name!r} already; say get_if_exists=True to get it")
+
+
+def expect_kind(info: ObjectInfo, kind: str) -> ObjectInfo:
+    """An object, if it is of this kind. Else this raises UsageError."""
+    if info.spec.kind != kind:
         raise UsageError(
-            f"{info.name!r} is the name of a {info.spec.kind}, not of a {spec.kind}; take another name, "
-            "or ask for that one"
+            f"{info.name!r} is the name of a {info.spec.kind}, not of a {kind}; take another name, or ask for that one"
         )
     return info

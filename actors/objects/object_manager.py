@@ -20,6 +20,7 @@ from ray.exceptions import RayError
 
 from rayrdma.actors.machines import raylet, this_machine, was_here
 from rayrdma.actors.objects.gateway import TAKES_CALLS, Gateway, gateways_of
+from rayrdma.actors.objects.large_specs import drop, take_out
 from rayrdma.actors.objects.log_folder import LogFolder, MachineShare
 from rayrdma.actors.objects.memory_placement import MemoryPlacement, end
 from rayrdma.actors.objects.object_spec import NotRestored, ObjectSpec
@@ -45,9 +46,11 @@ class ObjectManager(Gateway):
 
     Args:
         name: of the object.
+        given: what it is made of, by `hand_in`.
     """
 
-    def __init__(self, name: str, spec: ObjectSpec) -> None:
+    def __init__(self, name: str, given: ObjectSpec | str) -> None:
+        spec = take_out(given)
         folder = LogFolder(spec.folder(name, this_machine()))
         if spec.storage is not None:
             try:
@@ -76,8 +79,10 @@ class ObjectManager(Gateway):
         give_back_memory()
         self._fill()
         self._join()
-        self._stopped = threading.Event()
+        self._stopped, self._began = threading.Event(), time.time()
         threading.Thread(target=self._tend, name="object manager", daemon=True).start()
+        if spec.keeper is not None:
+            spec.keeper(name, spec, self._folder.path.name, self._end)
 
     def _follow(self, placement: MemoryPlacement) -> None:
         """Note where the log is, also if none of its memories is on this machine."""
@@ -121,6 +126,8 @@ class ObjectManager(Gateway):
         while time.monotonic() < until and not (small and self._size() > 1.25 * LARGE):
             if self._stopped.wait(GLANCE):
                 return True
+            if self._spec.ttl and self._replica is not None and self._replica.is_over(self._began):
+                self._end()
         return False
 
     def _size(self) -> int:
@@ -149,6 +156,12 @@ class ObjectManager(Gateway):
         """End it here, for another cluster has it. Who asks for it by its name gets it from the storage again."""
         end(self._name)
         self._folder.remove()
+        drop(self._spec)
+        ray.kill(ray.get_runtime_context().current_actor)
+
+    def _end(self) -> None:
+        """End the object, and this actor."""
+        self.stop()
         ray.kill(ray.get_runtime_context().current_actor)
 
     def stop(self) -> None:
@@ -156,6 +169,7 @@ class ObjectManager(Gateway):
         self._stopped.set()
         end(self._name)
         self._folder.remove()
+        drop(self._spec)
         if self._spec.storage is not None:
             end_epoch(self._spec.storage)
 

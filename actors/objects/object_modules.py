@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Callable, Mapping, Sequence
+from functools import lru_cache
 from importlib.abc import MetaPathFinder
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from importlib.util import spec_from_file_location
@@ -15,6 +16,10 @@ from types import CodeType, ModuleType
 import cloudpickle
 
 from rayrdma.actors.objects.class_code import ClassCode, ModuleSource, expect_same, read_code
+from rayrdma.replication.members import Load
+
+CLASSES = 1_024
+"""So many classes of a pool stay loaded."""
 
 
 class SourceLoader(SourceFileLoader):
@@ -31,32 +36,53 @@ class SourceLoader(SourceFileLoader):
         return compile(self._text, self.path, "exec", dont_inherit=True)
 
 
+class ModuleSet:
+    """The modules that travel with one class.
+
+    Attributes:
+        left: those that were imported, while another set has their names.
+    """
+
+    def __init__(self, sources: Mapping[str, ModuleSource]) -> None:
+        self.sources = sources
+        self.left: dict[str, ModuleType] = {}
+
+
 class ObjectModules(MetaPathFinder):
-    """Those of one object, for a process that does nothing else."""
+    """Those of one object or of the members of one pool, for a process that does nothing else."""
 
     def __init__(self) -> None:
-        self._version = ""
-        self._sources: Mapping[str, ModuleSource] = {}
-        self._left: tuple[str, dict[str, ModuleType]] = "", {}  # the version before, and what was imported of it
+        self._sets: dict[bytes, ModuleSet] = {}
+        self._owners: dict[str, ModuleSet] = {}  # of each name
+        self._last: ModuleSet | None = None
 
-    def use(self, code: ClassCode) -> None:
-        """Have these modules from now on. Those of the version before come back as they were, if that does."""
-        if code.version == self._version:
+    def use(self, code: ClassCode, alone: bool = True) -> None:
+        """Have these modules from now on, as they were when they were last used.
+
+        Args:
+            alone: whether to have no others. Else those of other classes stay, unless they have the same names.
+        """
+        used = self._sets.get(code.packed) or self._sets.setdefault(code.packed, ModuleSet(code.modules))
+        if used is self._last and not alone:
             return
         if self not in sys.meta_path:
             sys.meta_path.insert(0, self)
-        sources = code.modules
-        left = {name: sys.modules.pop(name) for name in {*self._sources, *sources} if name in sys.modules}
-        version, back = self._left
-        self._left = self._version, left
-        self._version, self._sources = code.version, sources
-        if version == code.version:
-            sys.modules.update(back)
+        for name in {*used.sources, *(self._owners if alone else ())}:
+            if (
+                (owner := self._owners.pop(name, None)) is not used
+                and (module := sys.modules.pop(name, None))
+                and owner
+            ):
+                owner.left[name] = module
+            if name in used.sources:
+                self._owners[name] = used
+        sys.modules.update(used.left)
+        used.left, self._last = {}, used
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        source = self._sources.get(name)
-        if source is None:
+        if (owner := self._owners.get(name)) is None:
             return None
+        source = owner.sources[name]
         if not source.file:
             spec = ModuleSpec(name, None, is_package=True)
             spec.submodule_search_locations = list(source.folders or ())
@@ -93,5 +119,17 @@ def loading(modules: Modules, first: ClassCode) -> Callable[[bytes], type]:
         code = read_code(version) if version else first
         modules.use(code)
         return cloudpickle.loads(code.kind)  # type: ignore[no-any-return]
+
+    return load
+
+
+def pool_loading(modules: ObjectModules) -> Load:
+    """What a `Pool` loads the classes of its members by."""
+    code_of = lru_cache(maxsize=CLASSES)(read_code)
+    kind_of = lru_cache(maxsize=CLASSES)(lambda code: cloudpickle.loads(code_of(code).kind))
+
+    def load(code: bytes, alone: bool) -> type:
+        modules.use(code_of(code), alone)
+        return kind_of(code)  # type: ignore[no-any-return]
 
     return load

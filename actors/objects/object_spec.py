@@ -4,15 +4,19 @@ from __future__ import annotations
 
 import hashlib
 import os
+import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+import msgspec
+
 from rayrdma.actors.objects.class_code import NO_CODE, ClassCode, read_code
 from rayrdma.actors.objects.log_client import packed
-from rayrdma.actors.objects.object_modules import USERS, Modules, loading
+from rayrdma.actors.objects.object_modules import USERS, Modules, ObjectModules, loading, pool_loading
 from rayrdma.actors.objects.stored_object import Settings
+from rayrdma.actors.objects.stored_pool import POOL
 from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE, Region
@@ -20,7 +24,9 @@ from rayrdma.replication.atomic import AtomicMachine
 from rayrdma.replication.entries import LogShape
 from rayrdma.replication.machine import CLASS_VERSION, NO_STATE, UPGRADE, ObjectMachine, OtherCode
 from rayrdma.replication.mail import MAIL
-from rayrdma.transports.storage_places import without_keys
+from rayrdma.replication.pool import OWN_READS, MemberFacts, Pool
+from rayrdma.replication.roster import Notes
+from rayrdma.transports.storage_places import beside, without_keys
 from rayrdma.version import FORMAT, VERSION
 
 
@@ -59,6 +65,10 @@ class Storage:
         """The place for people to read."""
         return without_keys(self.place)
 
+    def of(self, name: str, settings: Settings | None) -> Storage:
+        """That of another object beside this one, which is kept as long, and loses as little."""
+        return Storage(name, beside(self.place, name), settings, self.flush_seconds, self.keep)
+
 
 @dataclass(frozen=True)
 class ObjectSpec:
@@ -83,6 +93,10 @@ class ObjectSpec:
         birth: what no other object has: the next one of this name does not find the memories of this one.
         origin: the same, but a stored object keeps it from cluster to cluster.
         courier: makes the `Courier` of a replica. That finds and makes objects, so no replica can import it.
+        keeper: makes the `PoolKeeper` of a pool, for the same reason.
+        ttl: seconds after its last call at which it ends; 0: never.
+        job: that has made it, and whose modules its processes have.
+        moved: why it has left its pool, if it was in one.
     """
 
     kind: str
@@ -104,12 +118,38 @@ class ObjectSpec:
     birth: str = field(default_factory=lambda: uuid.uuid4().hex)
     origin: str = field(default_factory=lambda: uuid.uuid4().hex)
     courier: Callable[..., Any] | None = None
+    keeper: Callable[..., Any] | None = None
+    ttl: float = 0.0
+    job: str = ""
+    moved: str = ""
+
+    @property
+    def is_pool(self) -> bool:
+        """Whether its state is many objects."""
+        return self.kind == POOL
+
+    def of_member(self, facts: MemberFacts) -> ObjectSpec:
+        """What a member of this pool is made of, as far as its callers and its courier have to know."""
+        storage = None if self.storage is None else self.storage.of(facts.name, self.storage.settings)
+        return replace(
+            self,
+            kind=facts.kind,
+            reads=facts.methods,
+            shape=msgspec.structs.replace(self.shape, state_bytes=facts.state_bytes),
+            present=msgspec.structs.replace(NO_CODE, version=facts.version),
+            storage=storage,
+            namespace=facts.namespace,
+            origin=facts.origin,
+            ttl=facts.ttl,
+        )
 
     def folder(self, name: str, machine: str) -> str:
         """The name of the folder that the object ``name`` has on a machine."""
         return f"rayrdma-{hashlib.blake2b(f'{machine}/{name}/{self.birth}'.encode(), digest_size=8).hexdigest()}"
 
-    def machine(self, modules: Modules, signalled: Callable[[], bool] = lambda: True) -> ObjectMachine:
+    def machine(
+        self, modules: Modules, signalled: Callable[[], bool] = lambda: True, notes: Notes | None = None
+    ) -> ObjectMachine | Pool:
         """The object in its first state, as the state machine of a replica.
 
         A process whose modules stay as they are can not run what came before an upgrade, and begins with a snapshot.
@@ -117,11 +157,18 @@ class ObjectSpec:
         Args:
             modules: what this process imports.
             signalled: as `ObjectMachine` takes it.
+            notes: as a `Pool` takes them.
         Raises:
             OtherCode: this process can not run the object's version.
         """
         if self.format != FORMAT:
             raise OtherCode(f"process {os.getpid()} holds no replica: rayrdma {VERSION} can not go on with the object")
+        if self.is_pool:
+            if not isinstance(modules, ObjectModules):
+                raise UsageError("a pool can not be joined; join one of its objects")
+            pool = Pool(pool_loading(modules), signalled, notes, time.monotonic_ns)
+            pool.restore(self.first)
+            return pool
         load = loading(modules, self.code)
         machine = (AtomicMachine if self.atomic else ObjectMachine)(None, signalled, load, NO_STATE)
         machine.vetted = True
@@ -173,6 +220,12 @@ class ObjectSpec:
                 return method == CLASS_VERSION
             raise AttributeError(f"{self.kind} has no method {method!r}; it has {', '.join(self.reads)}")
         return self.reads[method]
+
+    def skips_log(self, method: str) -> bool:
+        """Whether a call is made as a read. Where there is a ttl the log has to know of reads, too."""
+        if self.kind == POOL:
+            return method in OWN_READS or method.startswith(CLASS_VERSION)
+        return self.only_reads(method) and (not self.ttl or method == CLASS_VERSION)
 
 
 def expect_spec(name: str, told: ObjectSpec | NotRestored | str) -> ObjectSpec:

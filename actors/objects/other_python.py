@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import wraps
 from importlib import import_module
 from types import CodeType, FunctionType
@@ -12,19 +13,24 @@ from cloudpickle import cloudpickle
 REFUSED = "classes and functions of a script, and functions without a name, run only under the Python that stored them"
 
 
-def expect_no_code(own: str) -> None:
+def expect_no_code(own: str | None) -> None:
     """From now on have no code of pickles but what modules have.
 
     Other code ends this process when it is called, or when `dumps` finds it.
 
     Args:
         own: the full name of the object's class. It was pickled whole if `replicated` hides it from its module.
+            None: any class that is hidden so.
     """
     make_class, fill_class = cloudpickle._make_skeleton_class, cloudpickle._class_setstate
     make_function = cloudpickle._make_function
 
     def is_own(module: str, name: str) -> bool:
-        return module != "__main__" and f"{module}.{name}" == own
+        if module == "__main__" or own is not None:
+            return module != "__main__" and f"{module}.{name}" == own
+        with suppress(ImportError):
+            return hasattr(getattr(import_module(module), name, None), "_kind")
+        return False
 
     @wraps(make_class)
     def find_class(kind: type, name: str, bases: Any, members: dict[str, Any], *others: Any) -> Any:
@@ -48,7 +54,11 @@ def expect_no_code(own: str) -> None:
 
 def dumps(value: Any) -> bytes:
     """A value by cloudpickle, whose code is all of this version of Python."""
-    data: bytes = cloudpickle.dumps(value)
+    return without_code(cloudpickle.dumps(value))
+
+
+def without_code(data: bytes) -> bytes:
+    """A pickle, if it has no code of another version of Python. Else this process ends."""
     if data.find(_stored_by_another_python.__name__.encode()) >= 0:
         raise SystemExit(REFUSED)
     return data

@@ -10,17 +10,15 @@ import uuid
 from collections import deque
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any, ClassVar
+from typing import Any, ClassVar, Unpack
 
 from ray.util.queue import Empty, Full
 
 from rayrdma.actors.objects.log_client import packed, result, returned
-from rayrdma.actors.objects.renewals import Renewals
-from rayrdma.actors.objects.replicated import read
-from rayrdma.actors.objects.shared import Shared, end_of, expect_lease, until_true
-from rayrdma.model.cached import cached_property
+from rayrdma.actors.objects.ready_made import Options, ReadyMade, end_of, expect_lease, until_true
+from rayrdma.actors.objects.replicated import Handle, read
 from rayrdma.model.errors import whole
-from rayrdma.replication.machine import now
+from rayrdma.replication.machine import expect_outside, is_inside, now
 from rayrdma.replication.waits import WaitCall
 
 
@@ -81,6 +79,9 @@ class Items:
         """Seconds until one comes back, if no holder gives a sign of life."""
         return min((until for _, until in self.lent.values()), default=math.inf) - now()
 
+    def _held_until(self) -> float:
+        return max((until for _, until in self.lent.values()), default=0.0)
+
     def _take_back(self) -> None:
         late = [holder for holder, (_, until) in self.lent.items() if until <= now()]
         self.items.extendleft(self.lent.pop(holder)[0] for holder in reversed(late))
@@ -104,7 +105,7 @@ class Items:
 HAS_ITEMS, HAS_ROOM = until_true("has_items"), until_true("has_room")
 
 
-class Queue(Shared):
+class Queue(ReadyMade):
     """As `ray.util.queue.Queue`, but that what is in it outlives every process."""
 
     _replicated = Items
@@ -116,9 +117,10 @@ class Queue(Shared):
         name: str | None = None,
         namespace: str | None = None,
         storage_path: str | Path | None = None,
+        **options: Unpack[Options],
     ) -> None:
         self.maxsize = whole(maxsize, "the maxsize of a Queue, which comes before its name,")
-        self._make(name, namespace, storage_path, self.maxsize)
+        self._make(name, namespace, storage_path, options, self.maxsize)
 
     def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
         """Add an item; wait up to ``timeout`` seconds for room, or for ever.
@@ -155,28 +157,21 @@ class Queue(Shared):
             RuntimeError: at the end of the block: this process gave no sign of life for so long that the item was taken
                 back, and another one may have it.
         """
+        expect_outside("what a process holds")
         expect_lease(lease)
         until, holder = _end(block, timeout), uuid.uuid4().hex
         items = self._ask("lend", holder, lease)
         while not items:
             items = self._call_when(HAS_ITEMS, self._next_item(until), "lend", holder, lease)
-        self._renewals.begin(holder, lease)
-        well = False
+        renewals, well = self._hold(holder, lease), False
         try:
             yield items[0]
             well = True
         finally:
-            self._renewals.end(holder)
+            renewals.end(holder)
             held = self._ask("done", holder, well)
         if not held:
             raise RuntimeError(f"the item was taken back, {lease:g} s after the last sign of life of this process")
-
-    @cached_property
-    def _renewals(self) -> Renewals:
-        return Renewals(self._renew)
-
-    def __getstate__(self) -> dict[str, Any]:
-        return {name: value for name, value in vars(self).items() if name != "_renewals"}
 
     def _next_item(self, until: float) -> float:
         """When to look for an item, though none was put."""
@@ -189,17 +184,22 @@ class Queue(Shared):
 
         Who is interrupted gives back what the log had given him.
         """
-        callers = self._actor._info.callers
-        if callers is None:
+        if is_inside() or self._actor._info.callers is None:
             return self._ask("get", count) if at is None else self._call_when(HAS_ITEMS, at, "get", count)  # type: ignore[no-any-return]
-        with callers.one() as caller:
-            event = None if at is None else HAS_ITEMS
-            try:
-                return result(caller.command("get", packed((count,), {}), event=event, until=at or 0.0))  # type: ignore[no-any-return]
-            except KeyboardInterrupt:
-                if items := returned(caller.settle()):
-                    caller.command("give_back", packed((items,), {}))
-                raise
+
+        def take(home: Handle) -> list[Any]:
+            info = home._info
+            assert info.callers is not None
+            with info.callers.one() as caller:
+                event, until = (None, 0.0) if at is None else (info.addressed(HAS_ITEMS), self._sooner(at))
+                try:
+                    return result(caller.command("get" + info.address, packed((count,), {}), None, event, until))  # type: ignore[no-any-return]
+                except KeyboardInterrupt:
+                    if items := returned(caller.settle()):
+                        self._ask("give_back", items)
+                    raise
+
+        return self._actor._anywhere(take)
 
     async def put_async(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
         """`put`, for code that awaits. If that is cancelled just then, the item may be there or not."""
@@ -220,18 +220,13 @@ class Queue(Shared):
         return items[0]
 
     async def _take_async(self) -> list[Any]:
-        callers, cancelled = self._actor._info.callers, None
-        taking: asyncio.Future[Any] = (
-            asyncio.ensure_future(self._actor.get.call_async(1))
-            if callers is None
-            else callers.in_loop().call("get", packed((1,), {}), reads=False, stale=False)
-        )
+        taking, cancelled = asyncio.ensure_future(self._actor.get.call_async(1)), None
         while not taking.done():  # however often this is cancelled: else the item would be lost
             try:
                 await asyncio.shield(taking)
             except asyncio.CancelledError as error:
                 cancelled = error
-        items: list[Any] = taking.result() if callers is None else result(taking.result())
+        items: list[Any] = taking.result()
         if cancelled is None:
             return items
         if items:
@@ -240,14 +235,19 @@ class Queue(Shared):
 
     async def _call_when_async(self, event: WaitCall, until: float, method: str, *args: Any, undo: str = "") -> Any:
         """`_call_when`, for code that awaits."""
-        info = self._actor._info
-        if info.callers is None:
-            with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(None if until == math.inf else until - time.monotonic()):
-                    await info.wait_in_loop(event)
-            return await (self._take_async() if undo else getattr(self._actor, method).call_async(*args))
-        with info.callers.one_in_loop() as waiter:
-            return result(await waiter.command(method, packed(args, {}), event, until, undo))
+
+        async def call(home: Handle, again: bool) -> Any:
+            info, at = home._info, self._sooner(until)
+            if info.callers is None:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(None if at == math.inf else at - time.monotonic()):
+                        await info.wait_in_loop(event)
+                return await (self._take_async() if undo else getattr(self._actor, method).call_async(*args))
+            called, undone = method + info.address, undo and undo + info.address
+            with info.callers.one_in_loop() as waiter:
+                return result(await waiter.command(called, packed(args, {}), info.addressed(event), at, undone))
+
+        return await self._actor._anywhere_in_loop(call)
 
     def put_nowait(self, item: Any) -> None:
         """`put`, if there is room now."""

@@ -22,7 +22,7 @@ from weakref import WeakSet
 
 import msgspec
 import ray
-from ray.exceptions import GetTimeoutError, RayError
+from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
 from rayrdma.actors.machines import connection
 from rayrdma.actors.objects.callers import Callers
@@ -104,8 +104,8 @@ class RemoteCalls:
         apart = apart if resolves else ()
         gateways, callers = self._info.gateways, self._info.callers
         gateway = gateways.present()
-        if self._info.spec.only_reads(method) and not self._some_wait:  # else it has its place in the log, behind them
-            take = gateway.call_in_turn if resolves or callers is None else gateway.call
+        if self._info.spec.skips_log(method) and not self._some_wait:  # else it has its place in the log, behind them
+            take = gateway.call_in_turn if resolves or callers is None or self._info.spec.is_pool else gateway.call
             return take.remote(ENCODE((ReadCall(method, arguments), names)), *apart)
         with self._turn:
             self._forget_disconnected(gateways.connection)
@@ -117,7 +117,8 @@ class RemoteCalls:
             try:
                 done_below = self._under_way[0].command.number if self._under_way else number
                 command = Command(self._session, number, done_below, method, arguments)
-                if resolves or len(arguments) > LONG:
+                # A call of a pool may have to follow its object, and must not hold up the others meanwhile.
+                if resolves or len(arguments) > LONG or self._info.spec.is_pool:
                     self._resolves = number
                 if callers is None or done_below <= self._resolves:
                     answer = gateway.call_in_turn.remote(ENCODE((command, names)), *apart)
@@ -235,6 +236,10 @@ class RemoteCalls:
             self._forget_answered()
             return bool(self._under_way)
 
+    def is_answered(self, answer: ray.ObjectRef) -> bool:
+        """Whether one of these calls has been answered, or never will be."""
+        return self._connection != connection() or bool(ray.wait([answer], timeout=0)[0])
+
     @property
     def _some_wait(self) -> bool:
         """Whether a call under way may come into the log after a read that is made now."""
@@ -249,6 +254,14 @@ class RemoteCalls:
     def _inner(self) -> RemoteCalls:
         """Those that a signal handler or a ``__del__`` makes in the midst of another one, which can not wait for it."""
         return RemoteCalls(self._info)
+
+
+def answer_of(call: ray.ObjectRef, timeout: float | None = None) -> Any:
+    """What a method has returned that was called through Ray. What it has raised is raised here."""
+    try:
+        return ray.get(call, timeout=timeout)
+    except RayTaskError as error:
+        raise error.cause from error
 
 
 def references(args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:

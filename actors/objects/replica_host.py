@@ -23,6 +23,7 @@ MMAP_THRESHOLD, THRESHOLD = -3, 1 << 20
 def give_back_memory() -> None:
     """Have this process keep no more memory than it needs. Else each copy of a large state would leave as much."""
     gc.collect()
+    gc.freeze()  # else each collection goes through all of Ray, while callers wait
     with contextlib.suppress(AttributeError):  # another C library
         ctypes.CDLL(None).mallopt(MMAP_THRESHOLD, THRESHOLD)
         ctypes.CDLL(None).malloc_trim(0)

@@ -21,59 +21,65 @@ Each call is carried out exactly once, and those of one handle in their order, w
 
 from __future__ import annotations
 
-import asyncio
-import contextlib
 import copy
-import inspect
 import logging
+import math
+import secrets
 import uuid
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from functools import partial
+from functools import lru_cache
 from pathlib import Path
 from typing import Any, NoReturn, TypeVar, cast, overload
 
 import cloudpickle
 import msgspec
-import ray
-from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
-from rayrdma.actors.objects.changes import Changes
-from rayrdma.actors.objects.class_code import code_of, read_code
+from rayrdma.actors.objects.class_code import code_of, modules_in
 from rayrdma.actors.objects.finding import NamedObject, find_or_restore, spec_of
-from rayrdma.actors.objects.gateway import gateways_of
+
+# Stored objects have handles and their methods under the name of this module.
+from rayrdma.actors.objects.handle import Handle as Handle
+from rayrdma.actors.objects.handle import Method as Method
+from rayrdma.actors.objects.handle import methods_of
 from rayrdma.actors.objects.inside import inside
-from rayrdma.actors.objects.joined import Joined
 from rayrdma.actors.objects.lasting import expect_lasting
 from rayrdma.actors.objects.limits import NO_LIMIT, room, shape_for
-from rayrdma.actors.objects.local_replica import LocalReplica
-from rayrdma.actors.objects.log_client import packed, result
+from rayrdma.actors.objects.member_info import ORIGIN
 from rayrdma.actors.objects.names import SEPARATOR, expect_name, full_name, split
-from rayrdma.actors.objects.object_info import ObjectInfo, make
-from rayrdma.actors.objects.remote_calls import RemoteCalls, references
-from rayrdma.actors.objects.status import Status
+from rayrdma.actors.objects.object_info import ObjectInfo
+from rayrdma.actors.objects.object_spec import Storage
+from rayrdma.actors.objects.pooling import (
+    NewMember,
+    as_found,
+    expect_free,
+    expect_shares,
+    known_member,
+    make_alone,
+    make_member,
+)
 from rayrdma.actors.objects.storage_options import expect_folder, expect_seconds, storage_of
 from rayrdma.actors.objects.stored_object import Settings
-from rayrdma.actors.objects.upgrading import expect_upgrade, renew
-from rayrdma.model.errors import EnvironmentProblem, UsageError, whole
+from rayrdma.actors.objects.stored_pool import USUAL
+from rayrdma.model.errors import UsageError, whole
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.copies import expect_copies
 from rayrdma.replication.machine import (
-    CLASS_VERSION,
     READS,
-    UPGRADE,
-    ObjectMachine,
     StateTooLarge,
     expect_outside,
-    is_command,
     is_inside,
 )
-from rayrdma.replication.waits import WaitCall
+from rayrdma.replication.members import MemberRecord, PooledClass, first_state, key_of
+from rayrdma.replication.rehearsal import LARGE
 
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
-LOOKED = 2.0
-"""Seconds that an object has to say which methods it has by now."""
+OWN_PROCESSES = "replicas", "memories", "machines", "resources", "labels"
+"""Options that say what the processes of an object are to be like."""
+SMALL = 1 << 16
+"""Bytes of a first state for which nobody looks how much memory is free."""
 _told: set[type] = set()
 """Classes of which the user knows that objects have another version."""
 
@@ -92,6 +98,8 @@ def replicated(
     atomic: bool = False,
     flush_seconds: float | None = None,
     keep: float | None = None,
+    shares: str | None = None,
+    ttl: float | None = None,
 ) -> Callable[[type], ReplicatedClass]: ...
 def replicated(
     replicas: int | type = 3,
@@ -104,6 +112,8 @@ def replicated(
     atomic: bool = False,
     flush_seconds: float | None = None,
     keep: float | None = None,
+    shares: str | None = None,
+    ttl: float | None = None,
 ) -> Callable[[type], ReplicatedClass] | ReplicatedClass:
     """Make a class replicated: ``@replicated`` before it, or ``@replicated(replicas=5)``.
 
@@ -123,8 +133,12 @@ def replicated(
         flush_seconds: how much of what was answered last may be lost with the cluster: then calls need not wait for the
             storage. None: nothing, and in a bucket one second.
         keep: seconds for which `rayrdma backup --at` can have each state of the object again.
+        shares: the name of a pool. All objects that say it live in the same processes, where one costs next to nothing.
+            None: each object has processes of its own.
+        ttl: seconds after its last call at which an object is gone, as if it were stopped. None: never.
     Raises:
-        UsageError: it has a method that can not be replicated; or there is to be no replica, or no memory.
+        UsageError: it has a method that can not be replicated; or there is to be no replica, or no memory; or it
+            shares a pool, and says what its own processes are to be like.
     """
     if isinstance(replicas, type):
         return replicated()(replicas)
@@ -147,8 +161,29 @@ def replicated(
         atomic,
         flush_seconds,
         keep,
+        _ttl(ttl),
     )
-    return lambda kind: ReplicatedClass(kind, settings, storage_path)
+    _expect_pool(shares, settings)
+    return lambda kind: ReplicatedClass(kind, settings, storage_path, shares)
+
+
+def _ttl(ttl: float | None) -> float:
+    if ttl is not None and (isinstance(ttl, bool) or not (isinstance(ttl, int | float) and 0 < ttl < math.inf)):
+        raise UsageError(f"ttl is a number of seconds above 0, not {ttl!r}; leave it out to keep the object")
+    return float(ttl or 0)
+
+
+def _expect_pool(shares: str | None, settings: Settings) -> None:
+    """Raise UsageError if an object can not share this pool."""
+    expect_shares(shares)
+    for option in OWN_PROCESSES:
+        if shares is not None and getattr(settings, option) != getattr(USUAL, option):
+            raise either_or(option)
+
+
+def either_or(option: str) -> UsageError:
+    """The error of an object that is to share a pool, and says one of `OWN_PROCESSES`."""
+    return UsageError(f"{option}= means processes of its own, and shares= those of a pool; leave out one of them")
 
 
 def read(method: T) -> T:
@@ -182,13 +217,17 @@ class ReplicatedClass:
 
     Attributes:
         label: what kind of object it is; only one of the same kind is found by its name.
+        ready_made: whether the class is of this package.
     """
 
-    def __init__(self, kind: type, settings: Settings, storage_path: str | Path | None) -> None:
-        self._kind, self._settings, self._storage_path = kind, settings, storage_path
+    def __init__(
+        self, kind: type, settings: Settings, storage_path: str | Path | None, shares: str | None = None
+    ) -> None:
+        self._kind, self._settings, self._storage_path, self._shares = kind, settings, storage_path, shares
+        self.ready_made = False
         self._name, self._get_if_exists = "", False
         self._namespace: str | None = None
-        self._reads = dict(_methods(kind))
+        self._reads = methods_of(kind)
         self.label = f"{kind.__module__}.{kind.__qualname__}"
 
     def __repr__(self) -> str:
@@ -200,25 +239,33 @@ class ReplicatedClass:
     def options(
         self,
         *,
-        name: str,
+        name: str | None = None,
         get_if_exists: bool = False,
         namespace: str | None = None,
         storage_path: str | Path | None = None,
         flush_seconds: float | None = None,
         keep: float | None = None,
+        shares: str | None = None,
+        ttl: float | None = None,
     ) -> ReplicatedClass:
         """The same with a name, by which any job of the namespace finds the object; None: of that of this job.
 
         Args:
-            storage_path, flush_seconds, keep: as `replicated` takes them; None: as it was told there.
+            storage_path, flush_seconds, keep, shares, ttl: as `replicated` takes them; None: as it was told there.
         """
-        expect_name(name, namespace)
         expect_seconds(flush_seconds=flush_seconds, keep=keep)
         named = copy.copy(self)
-        named._name, named._get_if_exists, named._namespace = name, get_if_exists, namespace
+        if name is not None:
+            expect_name(name, namespace)
+            expect_free(name)
+            named._name, named._get_if_exists, named._namespace = name, get_if_exists, namespace
+        if shares is not None:
+            _expect_pool(shares, self._settings)
+            named._shares = shares
         if storage_path is not None:
             named._storage_path = storage_path
-        given = {name: value for name, value in (("flush_seconds", flush_seconds), ("keep", keep)) if value is not None}
+        given = {"flush_seconds": flush_seconds, "keep": keep, "ttl": _ttl(ttl) or None}
+        given = {option: value for option, value in given.items() if value is not None}
         named._settings = msgspec.structs.replace(self._settings, **given)
         return named
 
@@ -236,220 +283,77 @@ class ReplicatedClass:
         if self._storage_path and not name:
             raise UsageError("an object that is stored is found again by its name: say .options(name=...)")
         storage = storage_of(full_name(space or "", name), self._storage_path, self._settings)
+        if self._shares and name and (known := known_member(self._shares, full_name(space or "", name), storage)):
+            info = as_found(known, self.label, storage, self._get_if_exists)
+            return self._handle(info, _as_pooled(self._kind, b"", self.ready_made)[2])
         value = self._kind(*args, **kwargs)
-        ObjectMachine(value)  # which says what can not be copied
+        if self._shares and (handle := self._make_member(self._shares, value, space, name, storage)) is not None:
+            return handle
+        expect_copies(value)
         name = name or f"{self._kind.__name__}-{uuid.uuid4().hex[:8]}"
-        first = cloudpickle.dumps(value)
-        expect_lasting(value, first, "the first state", storage is not None)
-        if len(first) > (most := min(shape_for(self._settings.state_bytes).limit, room())):
-            raise StateTooLarge(len(first), most)
+        first = self._checked(value, cloudpickle.dumps(value), storage)
         code = code_of(self._kind, self._reads, value)
         spec = spec_of(self.label, first, code, self._settings, storage, space)
-        info = inside(make, name, spec, self._get_if_exists, self._storage_path == "")
-        if info.spec.present.version == code.version:  # an earlier release may have stored a ready-made one
-            info.spec = replace(info.spec, reads=code.methods)
+        return self._handle(inside(make_alone, name, spec, self._get_if_exists, self._storage_path == ""), code.version)
+
+    def _checked(self, value: Any, first: bytes, storage: Storage | None) -> bytes:
+        """The first state, if it can be kept."""
+        expect_lasting(value, first, "the first state", storage is not None)
+        most = shape_for(self._settings.state_bytes).limit
+        if len(first) > (most := most if len(first) < SMALL else min(most, room())):
+            raise StateTooLarge(len(first), most)
+        return first
+
+    def _make_member(
+        self, shares: str, value: Any, space: str | None, name: str, storage: Storage | None
+    ) -> Handle | None:
+        """The object in a pool; None: it is one for processes of its own."""
+        state = self._checked(value, first_state(value), storage)
+        if len(state) > LARGE:
+            return None
+        origin, settings = secrets.token_hex(ORIGIN // 2), self._settings
+        name = name or f"{self._kind.__name__}-{origin}"
+        key, pooled, version = _as_pooled(self._kind, state, self.ready_made)
+        record = MemberRecord(
+            name=full_name(space or "", name),
+            origin=origin,
+            kind=self.label,
+            namespace=space,
+            atomic=settings.atomic,
+            state_bytes=shape_for(settings.state_bytes).limit,
+            ttl=settings.ttl,
+            key=key,
+            watched=not self.ready_made,
+            state=state,
+        )
+        new = NewMember(shares, record, pooled, storage)
+        info = inside(make_member, name, new, self._get_if_exists, self._storage_path == "")
+        return None if info is None else self._handle(info, version)
+
+    def _handle(self, info: ObjectInfo, version: str) -> Handle:
+        """A handle of an object that was made or found, by a program that has this version of the class."""
+        if info.spec.present.version == version:  # an earlier release may have stored a ready-made one
+            if info.spec.reads != self._reads:
+                info.spec = replace(info.spec, reads=self._reads)
         elif info.spec.present.version and self._kind not in _told:
             _told.add(self._kind)
             logger.warning(
                 "%r runs another version of %s, or of its module, than this program; to change that, call upgrade(%s)",
-                name, self._kind.__name__, self._kind.__name__,
+                info.name, self._kind.__name__, self._kind.__name__,
             )  # fmt: skip
         return Handle(info)
 
 
-class Handle:
-    """A replicated actor. It can be sent to any process, and then calls for itself."""
-
-    def __init__(self, info: ObjectInfo) -> None:
-        self._info = info
-        self._remote_calls = RemoteCalls(info)
-        if "upgrade" in info.spec.reads:  # the object's own; Handle.upgrade(handle, kind) is the other one
-            vars(self)["upgrade"] = Method(self, "upgrade")
-
-    def __getattr__(self, method: str) -> Method:
-        if method not in self._info.spec.reads and not method.startswith("_"):
-            if is_inside():  # it may have been upgraded since, and nobody can ask it from here
-                return Method(self, method)
-            self._look_at_version()
-        self._info.spec.only_reads(method)  # which says what methods there are
-        found = vars(self)[method] = Method(self, method)  # the next time it is found at once
-        return found
-
-    def __dir__(self) -> list[str]:
-        return sorted({*super().__dir__(), *self._info.spec.reads})
-
-    def __setattr__(self, name: str, value: Any) -> None:
-        if not name.startswith("_"):
-            raise AttributeError(f"{name} can not be set through a handle, only by a method of the object")
-        super().__setattr__(name, value)
-
-    def _look_at_version(self) -> bytes:
-        """Learn of the methods that the object has since it was upgraded, if it answers."""
-        with contextlib.suppress(EnvironmentProblem, GetTimeoutError, RayError):
-            version: bytes = self._call_directly(CLASS_VERSION, (), {}, LOOKED, False)
-            self._info.spec = self._info.spec.upgraded(version)
-            return version
-        return b""
-
-    def __reduce__(self) -> Any:
-        return Handle, (self._info,)
-
-    def __repr__(self) -> str:
-        return f"<replicated {self._info.spec.kind} {self._info.name!r}>"
-
-    def _call_directly(
-        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: float | None, stale: bool
-    ) -> Any:
-        """Call a method without Ray, unless only Ray reaches the object, or has to resolve an argument.
-
-        What is under way through Ray comes first, as this call comes after it.
-        """
-        callers, remote = self._info.callers, self._remote_calls
-        if callers is None or references(args, kwargs) or remote.any_under_way:
-            try:
-                return ray.get(remote.call(method, args, kwargs), timeout=timeout)
-            except RayTaskError as error:
-                raise error.cause from error  # which the method raised
-        reads = self._info.spec.only_reads(method)
-        return result(callers.call(method, self._info.spec.pack(args, kwargs), reads, timeout, stale))
-
-    async def _call_in_loop(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], stale: bool) -> Any:
-        callers, remote = self._info.callers, self._remote_calls
-        if callers is None or references(args, kwargs) or remote.any_under_way:
-            try:
-                return await remote.call(method, args, kwargs)
-            except RayTaskError as error:
-                raise error.cause from error
-        reads = self._info.spec.only_reads(method)
-        return result(await callers.in_loop().call(method, self._info.spec.pack(args, kwargs), reads, stale))
-
-    def join(self, leads: bool = False) -> Joined:
-        """Hold a replica in this process, too: then reads take microseconds, and so do all calls where it leads.
-
-        Args:
-            leads: whether this process is to lead. Everybody waits when it is busy, so it had better not be.
-        Raises:
-            OtherCode: this process has another version of the class.
-            EnvironmentProblem: the object is on another machine, or 16 processes hold it already.
-        """
-        spec = self._info.spec_to_begin().upgraded(self._look_at_version())
-        folder = self._info.folder()
-        return Joined(self._info.name, folder, spec, LocalReplica(folder, spec, partial(folder.claim_id, leads)))
-
-    def upgrade(self, kind: type | ReplicatedClass | None = None, timeout: float = 60.0) -> None:
-        """Have the object run this version of its class from now on, at all replicas, with the state that it has.
-
-        The state is made anew as pickle does it: by ``__setstate__`` if there is one, else the attributes stay. Or the
-        class method ``migrate`` gets the old attributes, and returns the object. If anything raises an exception, so
-        does this, and nothing has changed.
-
-        Without a class its processes begin anew, one after the other, with the version of rayrdma that this one has.
-
-        Args:
-            timeout: the most seconds that this may take. It is tried on a copy of the state before, on each machine.
-        Raises:
-            EnvironmentProblem: a machine can not run it, or not in that time.
-            UsageError: not all machines make the same of the state.
-        """
-        self._info.expect()
-        gateways = gateways_of(self._info.name)
-        if kind is None:
-            return renew(gateways, timeout)
-        kind = kind._kind if isinstance(kind, ReplicatedClass) else kind
-        if not isinstance(kind, type):
-            raise UsageError(f"upgrade takes the new version of the class, not {kind!r}")
-        if not (methods := dict(_methods(kind))):
-            raise UsageError(f"{kind.__name__} has no public method, so nobody could call {self._info.name!r} any more")
-        present = self._look_at_version()
-        before = read_code(present) if present else self._info.gateways.spec.code
-        code = code_of(kind, methods, others=before.modules)
-        if code.version != before.version:
-            version = ENCODE(code)
-            state = next(filter(None, (ray.get(gateway.snapshot.remote()) for gateway in gateways.values())))
-            expect_upgrade(gateways, state, version, timeout)
-            self._call_directly(UPGRADE, (version,), {}, None, False)
-        self._look_at_version()
-
-    def status(self) -> Status:
-        """How it is: who leads, how far each replica is, and with which machine it is lost."""
-        return self._info.status()
-
-    def stop(self) -> None:
-        """End it, with its state. Calls through any handle fail from now on."""
-        self._info.stop()
+def _as_pooled(kind: type, state: bytes, ready_made: bool) -> tuple[str, bytes, str]:
+    """The key of a class, its encoded `PooledClass` with the modules that a state of it needs, and its version."""
+    if ready_made:
+        return _pooled_class(kind, b"", (), True)
+    return _pooled_class(kind, cloudpickle.dumps(kind), modules_in(state, kind), False)
 
 
-class Method:
-    """A method of a replicated actor, as ``inventory.add``. Called, it returns what the method returns."""
-
-    def __init__(self, handle: Handle, name: str) -> None:
-        self._handle, self._name = handle, name
-        self._timeout: float | None = None
-        self._stale = False
-
-    def __repr__(self) -> str:
-        return f"<method {self._name} of {self._handle!r}>"
-
-    def options(self, *, timeout: float | None = None, stale: bool = False) -> Method:
-        """The same method, called in another way: ``inventory.count.options(stale=True)("apple")``.
-
-        Args:
-            timeout: seconds after which a call raises GetTimeoutError, or `call_async` TimeoutError. It may be carried
-                out all the same, but not after this thread's next one. After `remote`, `ray.get` has one of its own.
-            stale: let the nearest replica answer by what it has heard of so far, which is milliseconds old, or older if
-                the others are lost.
-        Raises:
-            UsageError: a method that changes the object has no stale answer.
-        """
-        if stale and not self._handle._info.spec.only_reads(self._name):
-            raise UsageError(f"{self._name} may change the object; only methods that say @rayrdma.read can be stale")
-        method = copy.copy(self)
-        method._timeout, method._stale = timeout, stale
-        return method
-
-    def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        """Call it, by the shortest way there is, and return what it returns."""
-        return self._handle._call_directly(self._name, args, kwargs, self._timeout, self._stale)
-
-    async def call_async(self, *args: Any, **kwargs: Any) -> Any:
-        """Call it from an event loop, which goes on meanwhile: ``n = await inventory.add.call_async("apple", 3)``."""
-        try:
-            async with asyncio.timeout(self._timeout) as limit:
-                return await self._handle._call_in_loop(self._name, args, kwargs, self._stale)
-        except TimeoutError:
-            if limit.expired():  # else the method raised it
-                raise GetTimeoutError(f"there was no answer within {self._timeout} seconds") from None
-            raise
-
-    def on_change(self, callback: Callable[[Any], None], *args: Any, **kwargs: Any) -> Callable[[], None]:
-        """Have ``callback`` called with each new answer to this call, until you call what this returns.
-
-        That is on a thread that must not be kept long. Of changes that follow each other at once, it may hear the last.
-
-        Raises:
-            UsageError: the method is not one that only reads.
-        """
-        info = self._handle._info
-        if not info.spec.only_reads(self._name):
-            raise UsageError(f"{self._name} may change the object; on_change takes a method with @rayrdma.read")
-        return Changes(info, WaitCall(self._name, packed(args, kwargs), seen=b"")).tell(callback)
-
-    def remote(self, *args: Any, **kwargs: Any) -> ray.ObjectRef:
-        """Call it through Ray: an ObjectRef of what it returns."""
-        return self._handle._remote_calls.call(self._name, args, kwargs)
-
-
-def _methods(kind: type) -> Any:
-    """The public methods of a class, and whether they only read."""
-    for name, replica in inspect.getmembers_static(kind):
-        if name.startswith("_") or isinstance(replica, type):
-            continue
-        if isinstance(replica, property) or (callable(replica) and not is_command(replica)):
-            raise UsageError(
-                f"{kind.__name__}.{name} can not be replicated: it is a property, async or a generator; "
-                "make it a plain method, or let its name begin with _"
-            )
-        if hasattr(Handle, name) and name != "upgrade":  # that was no method of handles once
-            raise UsageError(f"{kind.__name__}.{name} has a name that every handle uses for itself; take another one")
-        if callable(replica):
-            yield name, getattr(replica, READS, False)
+@lru_cache(maxsize=256)
+def _pooled_class(kind: type, packed: bytes, others: tuple[str, ...], ready_made: bool) -> tuple[str, bytes, str]:
+    """``packed`` changes with the globals that the class of a script uses."""
+    code = code_of(kind, methods_of(kind), others=others)
+    encoded = ENCODE(PooledClass(ENCODE(code), code.version, code.methods, ready_made))
+    return key_of(encoded), encoded, code.version

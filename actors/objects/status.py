@@ -2,19 +2,30 @@
 
 from __future__ import annotations
 
+import collections
 import sys
+from collections.abc import Callable
 from itertools import pairwise
 from threading import Thread
 from traceback import walk_stack
 
 import msgspec
+from msgspec.structs import replace
 from ray.util.metrics import Counter, Gauge
 
 from rayrdma.replication.machine import ObjectMachine
+from rayrdma.replication.mail import FAILURES, Mail, Receiver
+from rayrdma.replication.pool import Pool
 from rayrdma.replication.state import ReplicaState
 
 NO_PART = -1
 """The number of a replica that takes no part in the log."""
+RECEIVERS = 10
+"""How many receivers of messages a status names."""
+ALL = "all"
+"""In place of the origin of one member of a pool."""
+Trouble = Callable[[str, Receiver], str]
+"""Says why the messages of a sender for a receiver wait."""
 
 
 class MailStatus(msgspec.Struct, frozen=True):
@@ -35,6 +46,30 @@ class MailStatus(msgspec.Struct, frozen=True):
     failures: list[str] = []
 
 
+class MemberStatus(msgspec.Struct, frozen=True):
+    """What `Status` says of one object in a pool, beside what it says of the pool."""
+
+    name: str
+    kind: str
+    size: int
+    limit: int
+    messages: MailStatus
+
+
+class PoolStatus(msgspec.Struct, frozen=True):
+    """How the objects are that share some processes.
+
+    Attributes:
+        kinds: how many there are of each class.
+        moved: for the name of each one that gets or has got processes of its own, why.
+        members: those that were asked for.
+    """
+
+    kinds: dict[str, int]
+    moved: dict[str, str]
+    members: list[MemberStatus] = []
+
+
 class ReplicaStatus(msgspec.Struct, frozen=True):
     """What a replica knows of itself.
 
@@ -50,6 +85,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
         limit: the most that its state may take now. A call that would make it larger is refused.
         unstored: so many calls that it has carried out are not in the object's storage yet, if it leads.
         messages: that the object has sent.
+        objects: that it holds, if it is of a pool.
     """
 
     process: int
@@ -63,6 +99,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
     limit: int = 0
     unstored: int = 0
     messages: MailStatus = msgspec.field(default_factory=MailStatus)
+    objects: PoolStatus | None = None
 
 
 class Status(msgspec.Struct, frozen=True):
@@ -78,6 +115,8 @@ class Status(msgspec.Struct, frozen=True):
         joined: the operating system's numbers of other processes that hold it.
         leaders: as `ReplicaStatus.leaders`, of who has seen the newest one.
         storage: the folder or bucket that it is stored in; empty: it ends with its Ray.
+        pool: the name of the pool whose processes, log and storage it shares; empty: it has its own.
+        moved: why it has left its pool, if it was in one.
     """
 
     name: str
@@ -90,6 +129,8 @@ class Status(msgspec.Struct, frozen=True):
     joined: tuple[int, ...]
     leaders: tuple[tuple[float, int], ...]
     storage: str = ""
+    pool: str = ""
+    moved: str = ""
 
     @property
     def leader(self) -> ReplicaStatus | None:
@@ -109,8 +150,45 @@ class Status(msgspec.Struct, frozen=True):
     @property
     def messages(self) -> MailStatus:
         """How the messages are that it has sent."""
-        known = [replica for replica in self.replicas.values() if replica]
-        return max(known, key=lambda replica: (replica.leads, replica.applied)).messages if known else MailStatus()
+        return self._newest.messages if self._newest else MailStatus()
+
+    @property
+    def objects(self) -> PoolStatus | None:
+        """How the objects are that share it, if it is a pool."""
+        return self._newest.objects if self._newest else None
+
+    @property
+    def _newest(self) -> ReplicaStatus | None:
+        known = (replica for replica in self.replicas.values() if replica)
+        return max(known, key=lambda replica: (replica.leads, replica.applied), default=None)
+
+    def members(self) -> list[Status]:
+        """The status of each object in this pool that was asked for."""
+        return [self._of(member) for member in (self.objects.members if self.objects else ())]
+
+    def without_members(self) -> Status:
+        """The same without what `members` tells."""
+        replicas = {
+            name: replace(replica, objects=replace(replica.objects, members=[]))
+            if replica and replica.objects
+            else replica
+            for name, replica in self.replicas.items()
+        }
+        return replace(self, replicas=replicas)
+
+    def _of(self, member: MemberStatus) -> Status:
+        replicas = {
+            name: replica
+            and replace(
+                replica,
+                size=member.size,
+                limit=min(member.limit, replica.limit),
+                messages=member.messages,
+                objects=None,
+            )
+            for name, replica in self.replicas.items()
+        }
+        return replace(self, name=member.name, kind=member.kind, replicas=replicas, pool=self.name)
 
     @property
     def fatal(self) -> int:
@@ -118,6 +196,48 @@ class Status(msgspec.Struct, frozen=True):
         memories = range(self.memories)
         shares = [len(memories[site :: len(self.machines)]) for site in range(len(self.machines))]
         return next(count for count in range(1, 1 + len(shares)) if 2 * sum(shares[:count]) >= self.memories)
+
+
+def mail_status(mails: dict[str, Mail], trouble: Trouble) -> MailStatus:
+    """How the messages of some senders are, by the origins of those."""
+    due: collections.Counter[str] = collections.Counter()
+    troubles: dict[str, str] = {}
+    timers, failed, failures = 0, 0, list[str]()
+    for sender, mail in mails.copy().items():
+        timers, failed = timers + len(mail.timers), failed + mail.failed
+        failures += mail.failures
+        for receiver, messages in mail.due.copy().items():
+            name = receiver.name or "self"
+            due[name] += len(messages)
+            troubles[name] = troubles.get(name) or trouble(sender, receiver)
+    waiting = [(name, count, troubles[name]) for name, count in due.most_common(RECEIVERS)]
+    return MailStatus(due.total(), timers, waiting, failed, [*dict.fromkeys(failures)][-FAILURES:])
+
+
+def pool_status(pool: Pool, members: str, trouble: Trouble) -> PoolStatus:
+    """How a pool's members are.
+
+    Args:
+        members: the origin of the one that is asked for; or `ALL`, or nothing.
+    """
+    records = pool.records.copy()
+    moved = {departure.name: departure.why for departure in pool.moved.copy().values()}
+    for record in records.values():
+        if record.leaves:
+            moved[record.name] = f"{record.leaves}; {record.trouble or 'it is being moved'}"
+    asked = records.values() if members == ALL else [records[members]] if members in records else []
+    mails, none = pool.mails.copy(), MailStatus()
+    told = [
+        MemberStatus(
+            one.name,
+            one.kind,
+            one.size,
+            one.state_bytes,
+            mail_status({one.origin: mails[one.origin]}, trouble) if one.origin in mails else none,
+        )
+        for one in asked
+    ]
+    return PoolStatus(dict(collections.Counter(record.kind for record in records.values())), moved, told)
 
 
 def running_method(thread: Thread) -> str:
@@ -145,6 +265,9 @@ class Metrics:
         self._fail_overs = Counter("rayrdma_fail_overs", "How often another process became the leader.", ("object",))
         self._unstored = Gauge("rayrdma_unstored_calls", "Calls that are not in the storage yet.", ("object",))
         self._due = Gauge("rayrdma_due_messages", "Messages that wait for their receivers.", ("object",))
+        self._objects = Gauge("rayrdma_objects", "Objects of a class in a pool.", ("object", "kind"))
+        self._moved = Gauge("rayrdma_moved_objects", "Objects that have had to leave a pool.", ("object",))
+        self._kinds: dict[str, int] = {}
         self._seen = 0.0
 
     def take(self, status: Status) -> None:
@@ -156,6 +279,11 @@ class Metrics:
                 self._lag.set(status.applied - replica.applied, tags)
                 self._ring.set(replica.ring, tags)
         self._due.set(status.messages.due, {"object": status.name})
+        if (objects := status.objects) is not None:
+            for kind, count in (dict.fromkeys(self._kinds, 0) | objects.kinds).items():
+                self._objects.set(count, {"object": status.name, "kind": kind})
+            self._moved.set(len(objects.moved), {"object": status.name})
+            self._kinds = objects.kinds
         if status.storage:
             self._unstored.set(status.unstored, {"object": status.name})
         for time, _ in status.leaders:

@@ -10,7 +10,7 @@ import msgspec
 import ray
 from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
 
-from rayrdma.actors.machines import NAMESPACE
+from rayrdma.actors.machines import NAMESPACE, connection, this_job
 from rayrdma.actors.objects.object_spec import Storage
 from rayrdma.actors.objects.stored_object import Settings
 from rayrdma.model.errors import UsageError
@@ -23,6 +23,7 @@ VARIABLE = "RAYRDMA_STORAGE_PATH"
 TOLD = "an object is not stored"
 """The key under which a Ray knows that its user was told so."""
 
+_asked: set[tuple[str, tuple[str, str] | None]] = set()
 logger = logging.getLogger(__name__)
 
 
@@ -53,7 +54,7 @@ def init(storage_path: str | Path, flush_seconds: float | None = None, keep: flo
 
 
 def _job_key() -> str:
-    return f"storage of job {ray.get_runtime_context().get_job_id()}"
+    return f"storage of job {this_job()}"
 
 
 def storage_of(name: str, storage_path: str | Path | None, settings: Settings | None = None) -> Storage | None:
@@ -123,8 +124,17 @@ def tell_where(name: str, there: Storage | None, wanted: Storage) -> None:
 
 
 def _tell_once(key: str, what: str) -> None:
-    if not _internal_kv_put(key, b"", overwrite=False, namespace=NAMESPACE):
+    if _first_time(key, connection()) and not _internal_kv_put(key, b"", overwrite=False, namespace=NAMESPACE):
         logger.warning(what)
+
+
+def _first_time(key: str, ray: tuple[str, str] | None) -> bool:
+    """Whether this process has not asked Ray for a key yet. To ask takes longer than to make an object in a pool."""
+    new = (key, ray) not in _asked
+    if len(_asked) > 1_000:
+        _asked.clear()
+    _asked.add((key, ray))
+    return new
 
 
 def expect_seconds(**options: float | None) -> None:

@@ -28,6 +28,7 @@ from rayrdma.replication.epochs import Journal, Moved, keep
 from rayrdma.replication.leader import Leader
 from rayrdma.replication.log import Replica
 from rayrdma.replication.mail import MAIL
+from rayrdma.replication.pool import MOVE
 from rayrdma.replication.serving import Redirect, Response
 from rayrdma.transports.local_socket import LocalSocket
 from rayrdma.transports.storage_files import files_in, run
@@ -328,7 +329,7 @@ class StoredLog(threading.Thread):
 
 
 def _may_be_mail(request: Request) -> bool:
-    """Whether a courier may wait for its answer. The last part of a long command does not say whose it is."""
+    """Whether a courier or a move may wait for its answer. The last part of a long command does not say whose it is."""
     if isinstance(request, CommandPart):
         return request.index == request.parts - 1
-    return isinstance(request, Command) and request.method.startswith(MAIL)
+    return isinstance(request, Command) and request.method.startswith((MAIL, MOVE))

@@ -22,7 +22,8 @@ from rayrdma.replication.entries import LogShape, MemorySet, read_batch
 from rayrdma.replication.epochs import NO_CLAIM, Epochs, Journal, SignOfLife, Steps, Stored, read_about, read_sign
 from rayrdma.replication.machine import ObjectMachine, join_snapshot, split_snapshot
 from rayrdma.replication.mail import Mail
-from rayrdma.replication.sessions import Sessions
+from rayrdma.replication.pool import Pool
+from rayrdma.replication.rehearsal import sessions_of
 from rayrdma.transports.storage_files import StorageFiles, files_in, run
 from rayrdma.transports.storage_places import similar_places
 
@@ -45,6 +46,7 @@ class Settings(Record, frozen=True):
     atomic: bool
     flush_seconds: float | None = None
     keep: float | None = None
+    ttl: float = 0.0
 
 
 class Description(Record, frozen=True):
@@ -131,18 +133,24 @@ def replay(shape: LogShape, stored: Stored) -> Snapshot:
     machine.mail = Mail(mail)
     machine.vetted = bool(snapshot.origin)  # versions that knew no origin stored calls that nobody could read, too
     waited = machine.mail.next_to_itself
-    sessions = Sessions(machine, shape.sessions, MemorySet(0, ()), room=1 << 60, tidy=1 << 60)
-    sessions.time = snapshot.time
-    if snapshot.state:
-        sessions.restore(snapshot.state)
-    for slot, batch in enumerate((*snapshot.batches, *stored.batches), stored.slot - len(snapshot.batches) + 1):
-        sessions.apply(slot, read_batch(batch))
+    ended = carry_out(machine, shape, stored, snapshot)
     code = read_code(machine.version) if machine.version else snapshot.code
     if other_python:
         code = msgspec.structs.replace(code, kind=dumps(type(machine.value)))
     first = join_snapshot(b"", dumps(machine.value), machine.mail.snapshot())
     stuck = 0 < waited == machine.mail.next_to_itself
-    return Snapshot(snapshot.kind, code, first, b"", sessions.time, origin=snapshot.origin, stuck=stuck)
+    return Snapshot(snapshot.kind, code, first, b"", ended, origin=snapshot.origin, stuck=stuck)
+
+
+def carry_out(machine: ObjectMachine | Pool, shape: LogShape, stored: Stored, snapshot: Snapshot) -> int:
+    """Bring a state machine from the first state of an epoch to the last one that is stored, and return its time."""
+    sessions = sessions_of(machine, shape.sessions, MemorySet(0, ()), room=1 << 60, tidy=1 << 60)
+    sessions.time = snapshot.time
+    if snapshot.state:
+        sessions.restore(snapshot.state)
+    for slot, batch in enumerate((*snapshot.batches, *stored.batches), stored.slot - len(snapshot.batches) + 1):
+        sessions.apply(slot, read_batch(batch))
+    return sessions.time
 
 
 def expect_dead(name: str, files: StorageFiles, advice: str = "") -> None:

@@ -22,6 +22,7 @@ from rayrdma.actors.objects.stored_object import (
     replay,
     sign_of_life,
 )
+from rayrdma.actors.objects.stored_pool import replay_pool
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.epochs import (
@@ -139,7 +140,7 @@ def _restore(spec: ObjectSpec, storage: Storage, stored: Stored) -> Snapshot:
             f"{storage.name!r} is the name of a {snapshot.kind} in {storage.where}, not of a {spec.kind}; take another "
             "name, or ask for that one"
         )
-    told = elsewhere(partial(replay, spec.shape, stored))
+    told = elsewhere(partial(replay_pool if spec.is_pool else replay, spec.shape, stored))
     if isinstance(told, str):
         other = f"; it was stored by Python {snapshot.python}" if snapshot.python != PYTHON else ""
         raise EnvironmentProblem(

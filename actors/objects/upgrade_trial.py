@@ -3,16 +3,12 @@
 from __future__ import annotations
 
 import sys
-from dataclasses import fields, is_dataclass
 from functools import partial
-from types import FunctionType, SimpleNamespace
-from typing import Any
-
-import cloudpickle
 
 from rayrdma.actors.objects.class_code import ClassCode
 from rayrdma.actors.objects.elsewhere import elsewhere
 from rayrdma.actors.objects.object_modules import ObjectModules, loading
+from rayrdma.replication.conversion import lacking_field
 from rayrdma.replication.copies import load
 from rayrdma.replication.machine import NO_STATE, UPGRADE, Moment, ObjectMachine
 from rayrdma.replication.packing import pack
@@ -54,25 +50,4 @@ def _try(first: ClassCode, version: bytes, state: bytes) -> int | bytes | str:
         answer: bytes = load(outcome)[0][0]
         return answer
     machine.call(UPGRADE, pack((version,)), TRIED)
-    search = _LackingFields(SimpleNamespace(write=len))
-    search.dump(machine.value)
-    return search.found or outcome
-
-
-class _LackingFields(cloudpickle.Pickler):  # type: ignore[misc]
-    """Looks in an object for dataclasses without one of their fields, as pickle makes them from an older version's."""
-
-    found = ""
-
-    def reducer_override(self, part: Any) -> Any:
-        if isinstance(part, type | FunctionType):  # which may be in no module
-            return len, ("",)
-        if is_dataclass(part):
-            for field in fields(part):
-                if field.init and not hasattr(part, field.name):
-                    kind = type(part).__name__
-                    self.found = (
-                        f"{kind}.{field.name} is new, and would be missing in each {kind} that there is; give it a "
-                        f"plain default instead of a default_factory, or {kind} a __setstate__ that sets it"
-                    )
-        return super().reducer_override(part)
+    return lacking_field(machine.value) or outcome

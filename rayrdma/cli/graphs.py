@@ -1,4 +1,4 @@
-"""Shared-memory graphs: what they tolerate, how they scale and what they cost."""
+"""ReadyMade-memory graphs: what they tolerate, how they scale and what they cost."""
 
 from __future__ import annotations
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 import time
 from collections.abc import Iterator
+from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
 import typer
 from rich.console import Console
 
-from rayrdma.model.errors import UsageError
 from rayrdma.results.terminal import show_facts
 
 from .options import AsJson
@@ -26,26 +26,41 @@ def status(
 ) -> int:
     """Show the replicated objects of the Ray that runs here, or at RAY_ADDRESS: who leads, how far each replica is."""
     from rayrdma.actors.cluster import RUNNING, ray_session  # it imports Ray
-    from rayrdma.actors.objects.names import names
-    from rayrdma.actors.objects.object_info import find
+    from rayrdma.actors.objects.overview import overview
 
     with ray_session(os.environ.get("RAY_ADDRESS", RUNNING)):
-        there = names()
-        if name is not None and name not in there:
-            raise UsageError(f"there is no object {name!r}; there are {', '.join(there) or 'none at all'}")
-        put([find(each).status() for each in there if name in (None, each)], as_json, _show)
+        put(overview(name), as_json, partial(_show, name is not None))
     return 0
 
 
-def _show(console: Console, found: list[Status]) -> None:
+def _show(named: bool, console: Console, found: list[Status]) -> None:
     if not found:
         console.print("no replicated object is here; name another Ray in RAY_ADDRESS")
     for status in found:
-        facts = list(_facts(status))
-        show_facts(console, status.name, (status.kind, ""), facts, width=max(len(fact) for fact, _ in facts) + 2)
+        if not status.pool or (named and status is found[0]):
+            facts = [*_members([member for member in found if member.pool == status.name]), *_facts(status)]
+            name = status.name if status.name.isprintable() else repr(status.name)
+            show_facts(console, name, (status.kind, ""), facts, width=max(len(fact) for fact, _ in facts) + 2)
+
+
+def _members(members: list[Status]) -> Iterator[tuple[str, str]]:
+    """The objects of a pool, kind by kind."""
+    from rayrdma.actors.objects.stored_pool import listed
+
+    kinds: dict[str, list[str]] = {}
+    for member in members:
+        kinds.setdefault(member.kind, []).append(member.name)
+    for kind, names in sorted(kinds.items()):
+        yield "objects", f"{len(names):,} of {kind}: {listed(names)}"
 
 
 def _facts(status: Status) -> Iterator[tuple[str, str]]:
+    if status.pool:
+        yield "pool", f"{status.pool}, whose log and processes these are"
+    if status.moved:
+        yield "moved", f"out of its pool: {status.moved}"
+    for name, why in status.objects.moved.items() if status.objects else ():
+        yield "moved", f"{name!r}: {why}"
     silent = f", {status.silent} of them silent" if status.silent else ""
     yield "log", f"{status.applied:,} slots on {status.memories} memories{silent}"
     if limits := [replica.limit for replica in status.replicas.values() if replica and replica.limit]:

@@ -20,6 +20,8 @@ if TYPE_CHECKING:
     from rayrdma.actors.objects.backups import StoredObject
 
 VARIABLE = "RAYRDMA_STORAGE_PATH"
+ROWS = 200
+"""So many objects are shown, and all that are damaged."""
 StoragePath = Annotated[str, typer.Option(envvar=VARIABLE, help="The folder or bucket.")]
 Name = Annotated[str, typer.Argument(help="Of an object, as `rayrdma ls` shows it.")]
 
@@ -41,11 +43,13 @@ def ls(
             return
         table = grid("object", "class", "last alive")
         table.columns[0].overflow = "fold"  # to be copied from here
-        for stored in found:
+        for stored in found[:ROWS] + [stored for stored in found[ROWS:] if stored.trouble]:
             seen = f"{time.strftime('%F %T', time.localtime(stored.seen))} on {stored.host}" if stored.seen else ""
             name = stored.name if stored.name.isprintable() else repr(stored.name)
             table.add_row(name, stored.kind, stored.trouble or seen)
         console.print(table)
+        if len(found) > ROWS:
+            console.print(f"there are {len(found):,} in all; --json has each")
 
     put(stored_objects(path), as_json, show)
     return 0

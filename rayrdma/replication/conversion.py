@@ -10,6 +10,7 @@ import pickle
 import sys
 from collections.abc import Iterator
 from contextvars import ContextVar
+from dataclasses import fields, is_dataclass
 from inspect import getattr_static, getclosurevars
 from types import FunctionType, SimpleNamespace
 from typing import Any
@@ -100,3 +101,29 @@ def _counterpart(named: dict[str, Any], kind: type) -> type:
     for name in others:
         found = getattr(found, name, None)
     return found if isinstance(found, type) else kind
+
+
+def lacking_field(value: Any) -> str:
+    """Which dataclass in an object that was made anew lacks a field, and what to do about that; empty: none does."""
+    search = _LackingFields(SimpleNamespace(write=len))
+    search.dump(value)
+    return search.found
+
+
+class _LackingFields(cloudpickle.Pickler):  # type: ignore[misc]
+    """Looks in an object for dataclasses without one of their fields, as pickle makes them from an older version's."""
+
+    found = ""
+
+    def reducer_override(self, part: Any) -> Any:
+        if isinstance(part, type | FunctionType):  # which may be in no module
+            return len, ("",)
+        if is_dataclass(part):
+            for field in fields(part):
+                if field.init and not hasattr(part, field.name):
+                    kind = type(part).__name__
+                    self.found = (
+                        f"{kind}.{field.name} is new, and would be missing in each {kind} that there is; give it a "
+                        f"plain default instead of a default_factory, or {kind} a __setstate__ that sets it"
+                    )
+        return super().reducer_override(part)

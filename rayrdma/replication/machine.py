@@ -18,9 +18,11 @@ from __future__ import annotations
 
 import inspect
 import pickle
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from contextvars import ContextVar
 from copy import copy
+from functools import lru_cache
 from random import Random
 from time import time
 from types import SimpleNamespace
@@ -152,7 +154,9 @@ def random() -> Random:
     """
     if (machine := running("random()")) is None:
         return _RANDOM
-    if machine.drawn_at != machine.moment:  # commands of one moment draw one after the other
+    if (
+        machine.generator is None or machine.drawn_at != machine.moment
+    ):  # commands of one moment draw one after the other
         machine.drawn_at, machine.generator = machine.moment, Random(str(machine.moment))
     return machine.generator
 
@@ -162,13 +166,22 @@ def is_inside() -> bool:
     return _MACHINE.get(None) is not None
 
 
+def call_inside(name: str, origin: str, method: str, arguments: bytes) -> bytes:
+    """Inside a replicated method, call another object, if both are members of one pool. Else raise UsageError."""
+    return _MACHINE.get().call_neighbour(name, origin, method, arguments)
+
+
 def expect_outside(what: str = "replicated actors") -> None:
     """Raise UsageError inside a replicated method: each replica would call, and again whenever it repeats the log."""
     if (machine := _MACHINE.get(None)) is not None:
-        raise UsageError(
-            f"a method of {type(machine.value).__name__} can not call {what}, for each replica would; "
-            "say rayrdma.send(other.method, ...), or return what is to be done, and have the caller do it"
-        )
+        raise _no_calls(machine, what)
+
+
+def _no_calls(machine: ObjectMachine, what: str) -> UsageError:
+    return UsageError(
+        f"a method of {type(machine.value).__name__} can not call {what}, for each replica would; "
+        "say rayrdma.send(other.method, ...), or return what is to be done, and have the caller do it"
+    )
 
 
 class ObjectMachine:
@@ -199,11 +212,15 @@ class ObjectMachine:
         load: Callable[[bytes], type] | None = None,
         version: bytes = b"",
     ) -> None:
-        expect_copies(value)
-        self._signalled, self._load = signalled, load or _only_first
+        if value is not None:
+            expect_copies(value)
+        self._signalled, self._loads = signalled, load or _only_first
         self.failure, self.vetted = "", False
         self._become(value, version)
         self.mail, self.waiting = Mail(), 0
+
+    def _load(self, version: bytes) -> type:
+        return self._loads(version)
 
     def _become(self, value: Any, version: bytes) -> None:
         self.value, self.version = value, version
@@ -211,15 +228,11 @@ class ObjectMachine:
         kind: type = type(value)
         self._can_cache = cached_names(kind)
         self._note_cached()
-        self._methods: dict[str, Callable[..., Any]] = {
-            UPGRADE: self._upgrade,
-            REFUSE: unpack,
-            CLASS_VERSION: lambda: self.version,
-        }
+        self._methods: dict[str, Callable[..., Any]] = {}
         self.moment = Moment(0, 0)
         self.outgoing: list[Timer | str] = []
         self.drawn_at: Moment | None = None
-        self.generator = Random(0)
+        self.generator: Random | None = None
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Call a method of the object with what `pack` made; `unpack` gives what it returned or raised."""
@@ -246,6 +259,33 @@ class ObjectMachine:
             if self.outgoing:
                 self.mail.post(self.outgoing, moment.time_ns)
                 self.outgoing = []
+
+    @contextmanager
+    def inside(self, moment: Moment) -> Iterator[None]:
+        """Have what runs in this block count as a method of the object, at this moment."""
+        self.moment, self.waiting, before = moment, self.mail.waiting, _MACHINE.set(self)
+        if moment is not NEVER:
+            self._forget_reads()
+        try:
+            yield
+        finally:
+            _MACHINE.reset(before)
+            if moment is not NEVER:
+                self._note_cached()
+
+    def call_neighbour(self, name: str, origin: str, method: str, arguments: bytes) -> bytes:
+        """Raise UsageError: an object that has processes of its own has no neighbours."""
+        raise _no_calls(self, "replicated actors")
+
+    @property
+    def mails(self) -> dict[str, Mail]:
+        """Its mail, as a pool has those of its members."""
+        return {"": self.mail}
+
+    @property
+    def news(self) -> int:
+        """As that of its mail; 0: no message waits."""
+        return self.mail.news if self.mail.waiting else 0
 
     def _call_mail(self, arguments: bytes, moment: Moment) -> bytes:
         """Carry out a courier's command."""
@@ -276,7 +316,7 @@ class ObjectMachine:
 
     def _note_cached(self) -> None:
         """All replicas have in their caches what is there now."""
-        self._cached = self._can_cache & getattr(self.value, "__dict__", {}).keys()
+        self._cached = self._can_cache and self._can_cache & getattr(self.value, "__dict__", {}).keys()
 
     def _forget_reads(self) -> None:
         """Drop what reads have cached since then, before other methods use it: other replicas need not have it."""
@@ -309,15 +349,13 @@ class ObjectMachine:
         if method.startswith(MAIL) and isinstance(command := read_command(load(arguments)[0][0]), Receive):
             packed = [data for message in command.messages for data in (message.arguments, message.answer)]
         for data in filter(may_import, packed):
-            self.moment, before = NEVER, _MACHINE.set(self)
             try:
-                self._read(data, vetted=False)
+                with self.inside(NEVER):
+                    self._read(data, vetted=False)
             except LACKING as error:
                 return pack((raised(error, MOST_RAISED),))
             except (Exception, SystemExit):
                 pass  # each replica answers with that
-            finally:
-                _MACHINE.reset(before)
         return b""
 
     def _expect_read(self, method: str) -> None:
@@ -328,16 +366,12 @@ class ObjectMachine:
             raise NoRead(f"{method} may change the object since that was upgraded; get the handle anew")
 
     def _find(self, method: str) -> Callable[..., Any]:
-        kind = type(self.value)
-        if method.startswith("_") or not is_command(getattr(kind, method, None)):
-            there = [name for name in dir(kind) if not name.startswith("_") and is_command(getattr(kind, name))]
-            raise AttributeError(
-                f"{kind.__name__} has no method {method!r} that can be replicated; it has "
-                f"{', '.join(there) or 'none'} (public ones, neither async nor generators)"
-            )
+        if method in (UPGRADE, REFUSE, CLASS_VERSION):
+            return self._upgrade if method == UPGRADE else unpack if method == REFUSE else lambda: self.version
         # That of the class: if the object has put another one in its place, replicas would call that from then on only
         # if they began with a later snapshot.
-        found = self._methods[method] = inspect.getattr_static(kind, method).__get__(self.value, kind)
+        kind: type = type(self.value)
+        found = self._methods[method] = _command_of(kind, method).__get__(self.value, kind)
         return found  # type: ignore[no-any-return]
 
     def try_call(self, call: Call, most: int) -> int | bytes:
@@ -516,6 +550,17 @@ def running(what: str) -> ObjectMachine | None:
 def is_command(member: Any) -> bool:
     """Whether a public member of a class can be called by commands."""
     return inspect.isroutine(member) and not any(gives(member) for gives in GIVES_WAY)
+
+
+@lru_cache(maxsize=4096)
+def _command_of(kind: type, method: str) -> Any:
+    if method.startswith("_") or not is_command(getattr(kind, method, None)):
+        there = [name for name in dir(kind) if not name.startswith("_") and is_command(getattr(kind, name))]
+        raise AttributeError(
+            f"{kind.__name__} has no method {method!r} that can be replicated; it has "
+            f"{', '.join(there) or 'none'} (public ones, neither async nor generators)"
+        )
+    return inspect.getattr_static(kind, method)
 
 
 def _only_first(version: bytes) -> type:

@@ -123,7 +123,7 @@ class Server:
             confirmed = replica.leader is not None and await replica.read()
         else:
             confirmed = (look.stale and replica.state.applied > 0) or await replica.read()
-        if not confirmed:
+        if not confirmed or not (replica.leader or replica.state.sessions.reads_anywhere(look.method)):
             return process.send(client, Redirect(number, process.leader()))
         if replica.state.sessions.memories != memories:
             process.note(READ_AGAIN, number)

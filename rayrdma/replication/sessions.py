@@ -241,6 +241,28 @@ class Sessions:
             return UNKNOWN
         return len(arguments) + known.each
 
+    def begin_term(self) -> None:
+        """From now on this replica may lead."""
+
+    @property
+    def comparable(self) -> bool:
+        """Whether a leader may ask for a `digest` now."""
+        return True
+
+    def reads_anywhere(self, method: str) -> bool:
+        """Whether replicas that do not lead may answer a read."""
+        return True
+
+    def touched(self) -> Callable[[str], bool]:
+        """Tells of a method that only reads whether it may have another answer than when this was last called."""
+        return bool
+
+    def proposal(self, slot: int, time: int, requests: Sequence[Request], most: int, more: int) -> tuple[Request, ...]:
+        """What a leader proposes for its next slot, if these requests wait: see `vetted` and `tried`."""
+        if len(requests) == 1:
+            return self.tried(slot, time, self.vetted(requests[0]), most, more)
+        return tuple(map(self.vetted, requests))
+
     def vetted(self, request: Request) -> Request:
         """A request, or its refusal if the leader can not read its arguments.
 

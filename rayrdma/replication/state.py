@@ -12,7 +12,8 @@ from rayrdma.model.process import Process
 from .entries import Batch, LogShape, MemorySet, Request, Upgraded, read_batch
 from .log_clock import LogClock
 from .machine import Call, StateMachine
-from .sessions import Sessions, machine_in
+from .rehearsal import sessions_of
+from .sessions import machine_in
 from .snapshots import Snapshot, Snapshots
 
 DIGESTS = 100
@@ -70,7 +71,7 @@ class ReplicaState:
         self.applied = 0
         self.advanced = process.signal()
         self.stuck = ""
-        self.sessions = Sessions(
+        self.sessions = sessions_of(
             machine,
             shape.sessions,
             memories,
@@ -97,13 +98,10 @@ class ReplicaState:
             self._next_look = clock + LOOK
             if self.sessions.size < SMALL:
                 self.sessions.known.clear()
-        if slot % self.shape.digest_every == 0 and clock >= self._next_digest:
+        if slot % self.shape.digest_every == 0 and clock >= self._next_digest and self.sessions.comparable:
             digest = self._digest()
             self._next_digest = clock + DIGESTS * (self._clock() - clock)
-        requests = tuple(map(self.sessions.vetted, requests))
-        if len(requests) == 1:
-            requests = self.sessions.tried(slot, time, requests[0], self.limit, self._more)
-        return Batch(time, digest, requests)
+        return Batch(time, digest, self.sessions.proposal(slot, time, requests, self.limit, self._more))
 
     def now(self) -> int:
         """The time that the next slot would have, in nanoseconds."""
@@ -145,6 +143,7 @@ class ReplicaState:
     def begin_term(self) -> None:
         """From now on this replica may lead."""
         self.remember(None)
+        self.sessions.begin_term()
         self._time.begin_term(self.sessions.time)
 
     def take_snapshot(self, leads: bool) -> None:

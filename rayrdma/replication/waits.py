@@ -83,6 +83,7 @@ class Waits:
         self._waiting: dict[WaitCall, dict[Any, Waiting]] = {}  # in their order
         self._some = process.signal()  # begin to wait, where nobody did
         self._round = 0
+        self._left: set[str] = set()  # methods whose new answer some have not heard yet
 
     def add(self, client: int, number: int, call: WaitCall) -> None:
         """One more. The state has to have everything that this client was told."""
@@ -138,8 +139,10 @@ class Waits:
 
     def _look(self) -> bool:
         """Answer who has not seen the present answer, and of those in turn the first one: whether some are left."""
-        left = False
+        touched, before, self._left = self._state.sessions.touched(), self._left, set()
         for event, waiting in list(self._waiting.items()):
+            if not touched(event.method) and event.method not in before:
+                continue
             answer = self._state.sessions.read(event.method, event.arguments)
             if digest_of(answer) == event.seen:
                 continue
@@ -150,7 +153,7 @@ class Waits:
                     if event.in_turn:
                         break
             if waiting:
-                left = True
+                self._left.add(event.method)
             else:
                 del self._waiting[event]
-        return left
+        return bool(self._left)

@@ -42,8 +42,18 @@ def absolute(storage_path: str | Path) -> str:
 
 def place_of(storage_path: str | Path, name: str) -> str:
     """Where an object's files lie. Names that differ only in case have different places on any disk."""
+    return _below(storage_path, _folder_of(name))
+
+
+def beside(place: str, name: str) -> str:
+    """The same in the storage of another object's place. This looks at no disk, so replicated methods may ask."""
+    path, mark, options = place.partition("?") if "://" in place else (place, "", "")
+    return f"{path.rpartition('/')[0]}/{_folder_of(name)}{mark}{options}"
+
+
+def _folder_of(name: str) -> str:
     checksum = blake2b(name.encode(), digest_size=6).hexdigest()
-    return _below(storage_path, f"{re.sub(r'[^A-Za-z0-9]', '-', name)[:LONGEST_NAME]}-{checksum}")
+    return f"{re.sub(r'[^A-Za-z0-9]', '-', name[:LONGEST_NAME])}-{checksum}"
 
 
 def storage_path_of(place: str) -> str:

@@ -17,8 +17,9 @@ from typing import Protocol
 from rayrdma.actors.cluster import ray_session
 from tests.actors.decision_kills import DecisionKills
 from tests.actors.log_kills import LogKills
-from tests.actors.message_kills import MessageKills
+from tests.actors.message_kills import MessageKills, PooledMessageKills
 from tests.actors.object_kills import ObjectKills
+from tests.actors.pool_kills import PoolKills
 from tests.actors.storage_kills import StorageKills
 from tests.actors.upgrade_kills import UpgradeKills
 
@@ -48,6 +49,8 @@ KINDS: dict[str, type[Kills]] = {
     "log": LogKills,
     "messages": MessageKills,
     "objects": ObjectKills,
+    "pools": PoolKills,
+    "pooled-messages": PooledMessageKills,
     "storage": StorageKills,
     "upgrades": UpgradeKills,
 }

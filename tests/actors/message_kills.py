@@ -46,12 +46,13 @@ class MessageKills:
 
     leaders = KILLS
     transports = ("shm",)
+    shares = None, None
 
     def __init__(self):
         self.killed = self.messages = 0
 
     def run(self, transport, number, rng, kills=KILLS):
-        sender, receiver = both = [rayrdma.replicated(Chain).remote() for _ in range(2)]
+        sender, receiver = both = [rayrdma.replicated(shares=shares)(Chain).remote() for shares in self.shares]
         sender.begin(receiver)
         for kill in range(kills):
             replicas = wait_for(lambda one=both[kill % 2]: settled(one), "all replicas, and one of them to lead")
@@ -72,3 +73,9 @@ class MessageKills:
 
     def summary(self):
         return f"{self.messages} messages and their answers, each once and in order"
+
+
+class PooledMessageKills(MessageKills):
+    """The same with objects in two pools."""
+
+    shares = "senders", "receivers"

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.objects import shared
+from rayrdma.actors.objects import ready_made
 from rayrdma.actors.objects.replicated import ReplicatedClass, replicated
 from rayrdma.replication.machine import NEVER, Moment, ObjectMachine
 from rayrdma.replication.packing import pack, unpack
@@ -23,7 +23,11 @@ class Nearby:
 
     def __init__(self, state: Any, reads: dict[str, bool], name: str) -> None:
         self._machine, self._changed = ObjectMachine(state), threading.Condition()
-        self._info = SimpleNamespace(name=name, callers=None, spec=SimpleNamespace(reads=reads), wait=self._wait)
+        spec = SimpleNamespace(reads=reads, ttl=0, birth=name)
+        self._info = SimpleNamespace(name=name, callers=None, spec=spec, wait=self._wait)
+
+    def _anywhere(self, call: Callable[[Nearby], Any]) -> Any:
+        return call(self)
 
     def __getattr__(self, method: str) -> Any:
         return Call(self._call, method)
@@ -58,8 +62,8 @@ class Call:
         return self
 
 
-def nearby(storage_path: None) -> Callable[[type], Any]:
-    """In place of `replicated`, for `Shared`."""
+def nearby(storage_path: None, shares: str) -> Callable[[type], Any]:
+    """In place of `replicated`, for `ReadyMade`."""
 
     def decorate(kind: type) -> Any:
         made: ReplicatedClass = replicated()(kind)
@@ -81,4 +85,4 @@ def nearby(storage_path: None) -> Callable[[type], Any]:
 @pytest.fixture
 def near(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make ready-made objects in this process."""
-    monkeypatch.setattr(shared, "replicated", nearby)
+    monkeypatch.setattr(ready_made, "replicated", nearby)

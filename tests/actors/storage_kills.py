@@ -1,12 +1,14 @@
 """All processes of a cluster killed at once, Ray included, and the next one goes on with what is stored.
 
-Each caller counts under a name of its own. What it was told before the end has to be there afterwards, and at most the
+Each caller counts under a name of its own, and one more in a thousand counters of a pool, one after the other.
+ What it was told before the end has to be there afterwards, and at most the
 one call more that was under way. One more caller takes a lock again and again, whose tokens have to grow.
 """
 
 from __future__ import annotations
 
 import contextlib
+import itertools
 import json
 import os
 import random
@@ -19,14 +21,15 @@ from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
-from rayrdma import Lock
+from rayrdma import Counter, Lock
 from rayrdma.actors.cluster import ray_session
 from rayrdma.model.errors import EnvironmentProblem
 from tests.actors.leftovers import MARK, processes, wait_until_gone
 from tests.actors.object_kills import Tally
 from tests.on_ray import temporary_folder
 
-CALLERS = "a", "b", "c"
+POOLED, COUNTERS = "pooled", 1_000
+CALLERS = "a", "b", "c", POOLED
 TOKEN = "token"
 
 
@@ -39,13 +42,13 @@ class Cluster:
         found: what each caller's count was at the beginning.
     """
 
-    def __init__(self, place: Path) -> None:
+    def __init__(self, place: Path, counters: int) -> None:
         self._mark = secrets.token_hex(4)
         self._left = contextlib.ExitStack()
         folder = self._left.enter_context(temporary_folder(self._mark))
         environment = os.environ | {MARK: self._mark, "TMPDIR": str(folder), "RAYRDMA_STORAGE_PATH": str(place)}
         environment.pop("RAY_ADDRESS", None)
-        program = [sys.executable, "-m", "tests.actors.storage_kills"]
+        program = [sys.executable, "-m", "tests.actors.storage_kills", str(counters)]
         self._caller = self._left.enter_context(subprocess.Popen(program, env=environment, stdout=subprocess.PIPE))
         assert self._caller.stdout is not None
         self._output = self._caller.stdout
@@ -90,7 +93,8 @@ class StorageKills:
     leaders = 5
     transports = ("shm",)
 
-    def __init__(self) -> None:
+    def __init__(self, counters: int = COUNTERS) -> None:
+        self._counters = counters
         self.killed = self.answers = self.replaced = self._token = 0
         self._told = dict.fromkeys(CALLERS, 0)
         self._still: Cluster | None = None
@@ -98,7 +102,7 @@ class StorageKills:
         self._place = self._folder.enter_context(temporary_folder(secrets.token_hex(4)))
 
     def run(self, transport: str, number: int, rng: random.Random) -> None:
-        cluster = Cluster(self._place)
+        cluster = Cluster(self._place, self._counters)
         for name, told in self._told.items():
             there = cluster.found.get(name, 0)
             assert there in (told, told + 1), f"{name} was told {told}, and {cluster.found} is there"
@@ -146,7 +150,7 @@ class StorageKills:
 
 def count() -> None:
     """Say what is there, and then call until the end."""
-    with ray_session(), ThreadPoolExecutor() as threads:  # which starts in a third of the time of a Ray by itself
+    with ray_session(), ThreadPoolExecutor(8) as threads:  # which starts in a third of the time of a Ray by itself
         locking = threads.submit(Lock, "lock", lease=0.2)
         tally = Tally.options(name="tally", get_if_exists=True).remote()
         lock = locking.result()
@@ -157,12 +161,22 @@ def count() -> None:
                 lock.release()
             return taken
 
-        print(json.dumps({name: tally.count(name) for name in CALLERS} | {TOKEN: token()}), flush=True)
+        counters = [Counter(f"counter {place}") for place in range(int(sys.argv[1]))]
+        counts = [counter.value() for counter in counters]
+        total = sum(counts)
+        assert counts == [len(range(place, total, len(counts))) for place in range(len(counts))], "one has lost a call"
+        print(json.dumps({name: tally.count(name) for name in CALLERS} | {TOKEN: token(), POOLED: total}), flush=True)
+
+        def pooled(turns: Iterator[int] = itertools.count(total)) -> int:  # noqa: B008
+            """The sum of all counters, by what the next one says."""
+            place = next(turns) % len(counters)
+            return (counters[place].add() - 1) * len(counters) + place + 1
 
         def call(name: str) -> None:
             with contextlib.suppress(EnvironmentProblem):  # another cluster has the object
                 while True:
-                    os.write(1, f"{name} {token() if name == TOKEN else tally.add(name)}\n".encode())
+                    told = token() if name == TOKEN else pooled() if name == POOLED else tally.add(name)
+                    os.write(1, f"{name} {told}\n".encode())
 
         for name in (*CALLERS, TOKEN):
             threads.submit(call, name)

@@ -54,8 +54,8 @@ def test_dict(on_ray: str) -> None:
 
 def test_one_that_an_earlier_release_has_made_has_the_methods_of_today(on_ray: str) -> None:
     with pytest.MonkeyPatch.context() as earlier:
-        earlier.setattr("rayrdma.actors.objects.replicated._methods", lambda kind: [("get", False), ("put", False)])
-        older = rayrdma.Queue(name="jobs")
+        earlier.setattr("rayrdma.actors.objects.replicated.methods_of", lambda kind: {"get": False, "put": False})
+        older = rayrdma.Queue(name="jobs", shares=None)
         with pytest.raises(AttributeError, match="has no method 'size'"):
             older.qsize()
     assert rayrdma.Queue(name="jobs").qsize() == 0

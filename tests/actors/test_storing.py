@@ -29,6 +29,7 @@ from ray.experimental.internal_kv import _internal_kv_del
 
 import rayrdma
 from rayrdma.actors.machines import NAMESPACE
+from rayrdma.actors.objects import storage_options
 from rayrdma.actors.objects.class_code import code_of
 from rayrdma.actors.objects.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.local_replica import LocalReplica
@@ -438,7 +439,7 @@ def lose(name: str, pid: int) -> None:
 def test_the_next_cluster_finds_an_object_by_its_name(
     stored_job: None, tmp_path: Path, capfd: Any, caplog: pytest.LogCaptureFixture
 ) -> None:
-    settings = rayrdma.Dict("settings")
+    settings = rayrdma.Dict("settings", shares=None)
     settings["rate"] = 0.1
     assert not caplog.messages
     assert rayrdma.Dict("settings", storage_path=tmp_path / "other")["rate"] == 0.1
@@ -473,12 +474,13 @@ def test_the_next_cluster_finds_an_object_by_its_name(
 def test_what_another_cluster_took_is_found_again_when_that_has_ended(stored_job: None) -> None:
     parts = rayrdma.Counter("parts")
     assert parts.add() == 1
-    spec = find("parts").spec_to_begin()
+    pool = parts._actor.status().pool
+    spec = find(pool).spec_to_begin()
     assert spec.storage is not None
     begin_epoch(replace(spec, birth="another"), replace(spec.storage, take_over=True))
     with pytest.raises(Moved, match="get it by its name again"):
         parts.add()
-    wait_for(lambda: "parts" not in names(), "the cluster to give way")
+    wait_for(lambda: pool not in names(), "the cluster to give way")
     parts = rayrdma.Counter("parts")
     assert parts.add() == 2
     parts.stop()
@@ -487,6 +489,7 @@ def test_what_another_cluster_took_is_found_again_when_that_has_ended(stored_job
 @pytest.mark.live
 def test_that_objects_end_is_said_once(on_ray: str, caplog: pytest.LogCaptureFixture) -> None:
     _internal_kv_del(TOLD, namespace=NAMESPACE)
+    storage_options._asked.clear()
     for name, storage_path in ("knows it", ""), ("first", None):
         rayrdma.Counter(name, storage_path=storage_path).stop()
     tell_that_it_ends("second")
@@ -578,7 +581,7 @@ def test_calls_wait_while_the_disk_is_full(on_ray: str, small_disk: Path) -> Non
 
 @pytest.mark.live
 def test_nothing_is_lost_when_all_of_ray_stands_still_or_is_killed() -> None:
-    kills = StorageKills()
+    kills = StorageKills(counters=20)
     for number in (2, 3):
         kills.run("shm", number, random.Random(number))
     kills.summary()

@@ -17,7 +17,7 @@ import pytest
 from ray.actor import ActorClass
 
 from rayrdma.actors import objects
-from rayrdma.actors.objects.shared import Shared
+from rayrdma.actors.objects.ready_made import ReadyMade
 from rayrdma.replication import machine as replicated
 from rayrdma.replication.blame import retrace
 from rayrdma.replication.entries import Batch, Command, MemorySet, Open
@@ -63,7 +63,7 @@ def functions(kind: type) -> list[tuple[str, FunctionType]]:
     return [(name, member) for name, member in members if isinstance(member, FunctionType)]
 
 
-def states(kind: type[Shared]) -> set[type]:
+def states(kind: type[ReadyMade]) -> set[type]:
     """The classes of ready-made objects that replicas have."""
     return {state for each in kind.__subclasses__() for state in (*states(each), each._replicated)}
 
@@ -95,7 +95,7 @@ def test_what_versions_with_one_format_share_is_as_it_was(monkeypatch: pytest.Mo
     monkeypatch.setattr(replicated, "time", lambda: 0.0)
     sent = sorted(set(messages()))  # which imports all that there is
     layout = {name: value for name, value in vars(words).items() if name.isupper()}
-    done = sorted((kind.__name__, *effects(kind)) for kind in states(Shared))
+    done = sorted((kind.__name__, *effects(kind)) for kind in states(ReadyMade))
     content = blake2b(repr((sent, layout, done)).encode(), digest_size=8).hexdigest()
     assert content == CONTENT, (
         "what processes of an object send each other, keep in shared memory, or do with a command has changed: set "

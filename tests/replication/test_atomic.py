@@ -55,7 +55,7 @@ def test_what_raises_changes_nothing(transfers: list[tuple[Any, ...]], batch: in
         if number % batch == 0 and number in restored:
             late.restore(machine.snapshot())
         before = deepcopy(plain.value)
-        generator = plain.drawn_at, plain.generator.getstate()
+        generator = plain.drawn_at, deepcopy(plain.generator)
         call = "transfer", pack(arguments), moment
         answers = {machine.call(*call), late.call(*call), plain.call(*call)}
         assert len(answers) == 1
@@ -63,7 +63,6 @@ def test_what_raises_changes_nothing(transfers: list[tuple[Any, ...]], batch: in
             unpack(answers.pop())
         except (KeyError, ValueError):
             plain.restore(ObjectMachine(before).snapshot())
-            plain.drawn_at = generator[0]
-            plain.generator.setstate(generator[1])
+            plain.drawn_at, plain.generator = generator
         assert digest(machine.value) == digest(late.value) == digest(plain.value)
         assert unpack(machine.call("balance", pack(("a",)), NEVER)) == plain.value.accounts["a"]

@@ -13,20 +13,25 @@ What happens in a call that waits, as `jobs.get()`:
 from __future__ import annotations
 
 import contextlib
+import inspect
 import math
 import time
 from collections.abc import Callable, Mapping
+from functools import partial
 from pathlib import Path
 from threading import TIMEOUT_MAX
-from typing import Any, ClassVar
+from typing import Any, ClassVar, TypedDict, Unpack
 
 import ray
 from ray.exceptions import GetTimeoutError, RayActorError
 
 from rayrdma.actors.objects.log_client import SessionExpired, result
-from rayrdma.actors.objects.replicated import Handle, replicated
+from rayrdma.actors.objects.pooling import DEFAULT
+from rayrdma.actors.objects.renewals import Renewals, renewals_of
+from rayrdma.actors.objects.replicated import OWN_PROCESSES, Handle, either_or, replicated
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.copies import dump
+from rayrdma.replication.machine import expect_outside
 from rayrdma.replication.packing import pack
 from rayrdma.replication.waits import WaitCall, digest_of
 
@@ -36,7 +41,22 @@ NOT_YET = digest_of(dump(False, "the answer"))
 """What those who wait have seen."""
 
 
-class Shared:
+class Options(TypedDict, total=False):
+    """What all of them take by keyword, as `rayrdma.replicated` does.
+
+    They share the pool ``default``, unless one of the last five, or ``shares=None``, says processes of their own.
+    """
+
+    shares: str | None
+    ttl: float | None
+    replicas: int
+    memories: int
+    machines: int | None
+    resources: Mapping[str, float] | None
+    labels: Mapping[str, str] | None
+
+
+class ReadyMade:
     """One of them.
 
     Attributes:
@@ -48,14 +68,27 @@ class Shared:
     _messages: ClassVar[Mapping[str, Callable[..., tuple[Any, ...]]]] = {}
 
     def __init__(
-        self, name: str | None = None, namespace: str | None = None, storage_path: str | Path | None = None
+        self,
+        name: str | None = None,
+        namespace: str | None = None,
+        storage_path: str | Path | None = None,
+        **options: Unpack[Options],
     ) -> None:
-        self._make(name, namespace, storage_path)
+        self._make(name, namespace, storage_path, options)
 
-    def _make(self, name: str | None, namespace: str | None, storage_path: str | Path | None, *args: Any) -> None:
+    def _make(
+        self, name: str | None, namespace: str | None, storage_path: str | Path | None, options: Options, *args: Any
+    ) -> None:
         """Get it, or make it; ``args`` are those of the state."""
-        made = replicated(storage_path=storage_path)(self._replicated)
-        made.label = f"{type(self).__name__}({', '.join(map(repr, args))})"
+        if unknown := sorted(options.keys() - Options.__optional_keys__):
+            raise TypeError(f"{type(self).__name__}() got an unexpected keyword argument {unknown[0]!r}")
+        if own := [option for option in OWN_PROCESSES if option in options]:
+            if options.get("shares") is not None:
+                raise either_or(own[0])
+        else:
+            options = {"shares": DEFAULT} | options
+        made = replicated(storage_path=storage_path, **options)(self._replicated)
+        made.label, made.ready_made = f"{type(self).__name__}({', '.join(map(repr, args))})", True
         if name is not None:
             made = made.options(name=name, get_if_exists=True, namespace=namespace)
         self._actor: Handle = made.remote(*args)
@@ -102,17 +135,43 @@ class Shared:
 
     def _call_when(self, event: WaitCall, until: float, method: str, *args: Any) -> Any:
         """Call a method as soon as something happens, or else at a time: what it returns."""
-        info = self._actor._info
-        if info.callers is None:
-            with contextlib.suppress(GetTimeoutError):
-                info.wait(event, until - time.monotonic())
-            return self._ask(method, *args)
-        with info.callers.one() as caller:
-            return result(caller.command(method, info.spec.pack(args, {}), event=event, until=until))
+        expect_outside("what has to wait")
+
+        def call(home: Handle) -> Any:
+            info = home._info
+            if info.callers is None:
+                with contextlib.suppress(GetTimeoutError):
+                    info.wait(event, self._sooner(until) - time.monotonic())
+                return self._ask(method, *args)
+            with info.callers.one() as caller:
+                arguments, at = info.spec.pack(args, {}), self._sooner(until)
+                return result(caller.command(method + info.address, arguments, event=info.addressed(event), until=at))
+
+        return self._actor._anywhere(call)
+
+    def _sooner(self, until: float) -> float:
+        """When who waits has to call at the latest: the object must not expire meanwhile."""
+        ttl = self._actor._info.spec.ttl
+        return min(until, time.monotonic() + ttl / 3) if ttl else until
+
+    def _hold(self, holder: str, seconds: float) -> Renewals:
+        """Renew what a holder has from now on, and return what does so."""
+        renewals = renewals_of(self._actor._info.spec.birth, self._replicated)
+        renewals.begin(holder, seconds, self._renew)
+        return renewals
 
     def stop(self) -> None:
         """End it, for everybody."""
         self._actor.stop()
+
+
+def as_call(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
+    """A call without its `functools.partial`; if it is one of a ready-made object, as a call of that one's state."""
+    if isinstance(method, partial):
+        method, args, kwargs = method.func, method.args + args, method.keywords | kwargs
+    if inspect.ismethod(method) and isinstance(method.__self__, ReadyMade):
+        return *method.__self__._as_message(method.__name__, args, kwargs), {}
+    return method, args, kwargs
 
 
 def until_true(method: str, *args: Any, in_turn: bool = True) -> WaitCall:

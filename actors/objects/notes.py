@@ -1,0 +1,242 @@
+"""How the processes of a pool find out which member has ended one of them, or never ends (N1).
+
+1. Before it runs a member's code, a process notes that in shared memory.
+2. The `Watchdog` of another process kills it if a note stands for too long.
+3. The note of a dead process becomes a *strike* against its member. A kill by the watchdog counts as two strikes.
+   Another death counts as one, for anybody may have killed the process; that is struck out when the call ends well.
+4. A member with two strikes is a suspect, and the next leader has it moved.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import gc
+import mmap
+import os
+import signal
+import struct
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import NamedTuple
+from zlib import crc32
+
+import msgspec
+
+from rayrdma.actors.omega import goes_on, is_ending
+from rayrdma.model.regions import ENCODE, Record
+from rayrdma.replication.mail import MAIL
+from rayrdma.replication.roster import Notes
+
+TICK, FAR_TICK = 0.1, 0.02
+"""Seconds between two looks of a watchdog. With the second number other machines hear of a death before they lead."""
+REMEMBERED = 30.0
+"""Seconds for which a strike counts."""
+_NOTE = struct.Struct("=??QdI16s100s")
+
+
+class Note(NamedTuple):
+    """What a process runs.
+
+    Attributes:
+        stands: whether it still does.
+        collects: whether Python collects garbage now, which is no member's fault.
+        number: counts the notes of the process.
+        seconds: that this may take.
+        checksum: of the arguments.
+    """
+
+    stands: bool
+    collects: bool
+    number: int
+    seconds: float
+    checksum: int
+    origin: bytes
+    method: bytes
+
+
+class Strike(Record, frozen=True):
+    """What speaks against a member.
+
+    Attributes:
+        call: the rest of the note.
+        count: of strikes that this is.
+    """
+
+    origin: str
+    call: tuple[str, float, int]
+    count: int
+    why: str
+
+
+_read_strike = msgspec.msgpack.Decoder(Strike).decode
+
+
+class SharedNotes(Notes):
+    """Those of this process, in the folder of the pool's log."""
+
+    def __init__(self, folder: Path) -> None:
+        super().__init__()
+        self._folder, self._number = folder, 0
+        self._struck: dict[tuple[str, tuple[str, float, int]], Path] = {}  # calls that have one strike
+        self._retried: Path | None = None
+        with open(folder / f"note-{os.getpid()}", "a+b") as file:
+            file.truncate(_NOTE.size)
+            self._note = mmap.mmap(file.fileno(), _NOTE.size)
+        gc.callbacks[:] = [
+            *(each for each in gc.callbacks if getattr(each, "__func__", None) is not SharedNotes._collects),
+            self._collects,
+        ]
+        self.look()
+
+    def _collects(self, phase: str, info: dict[str, int]) -> None:
+        self._note[1] = phase == "start"
+
+    def note(self, origin: str, method: str, seconds: float, arguments: bytes = b"") -> None:
+        self._number += 1
+        checksum = crc32(arguments[:256])
+        _NOTE.pack_into(self._note, 0, False, False, self._number, seconds, checksum, origin.encode(), method.encode())
+        self._note[0] = True  # last, or another process would read half of a note
+        if self._struck:
+            self._acquit()
+            self._retried = self._struck.pop((origin, (method, seconds, checksum)), None)
+
+    def clear(self) -> None:
+        self._note[0] = False
+        if self._retried is not None:
+            self._acquit()
+
+    def _acquit(self) -> None:
+        if self._retried is not None:
+            self._retried.unlink(missing_ok=True)
+            self._retried = None
+
+    def look(self) -> None:
+        with contextlib.suppress(FileNotFoundError):  # the pool has ended
+            for pid, note in _notes(self._folder):
+                _bury(self._folder, pid, note)
+            counts = Counter[tuple[str, tuple[str, float, int]]]()
+            for path, strike in _strikes(self._folder):
+                call = strike.origin, strike.call
+                self._struck[call] = path
+                counts[call] += strike.count
+                if counts[call] > 1:
+                    self.suspects.setdefault(strike.origin, strike.why)
+            self._struck = {call: path for call, path in self._struck.items() if counts[call] == 1}
+
+    def accuse(self, origin: str, why: str) -> None:
+        super().accuse(origin, why)
+        add_strike(self._folder, f"strike-{origin}", ENCODE(Strike(origin, ("", 0.0, 0), 2, why)))
+
+
+class Watchdog(threading.Thread):
+    """Ends the other processes of this machine whose notes stand for too long, until the pool has ended.
+
+    Args:
+        tell: is given the name and the content of each strike, for other machines.
+    """
+
+    def __init__(self, folder: Path, tell: Callable[[str, bytes], None] | None = None) -> None:
+        super().__init__(name="watchdog", daemon=True)
+        self._folder, self._tell = folder, tell
+        self._tick = TICK if tell is None else FAR_TICK
+        self._seen: dict[int, tuple[int, float, dict[str, int]]] = {}  # a note's number, its seconds, and `_waits`
+        self._told: set[Path] = set()
+        self.start()
+
+    def run(self) -> None:
+        """Look again and again."""
+        while self._folder.exists():
+            began = time.monotonic()
+            time.sleep(self._tick)
+            with contextlib.suppress(FileNotFoundError):
+                self._look(min(time.monotonic() - began, 2 * self._tick))  # the whole machine may have stood still
+
+    def _look(self, passed: float) -> None:
+        seen, self._seen = self._seen, {}
+        for pid, note in _notes(self._folder):
+            if not (note.stands and note.seconds) or _bury(self._folder, pid, note) or not goes_on(pid):
+                continue
+            number, seconds, before = seen.get(pid, (-1, 0.0, {}))
+            if number != note.number:  # nearly every note is gone by the next look
+                self._seen[pid] = note.number, 0.0, {}
+                continue
+            # The time is left out in which the process waited for a processor.
+            waits = _waits(pid)
+            waited = max((waits[thread] - before[thread] for thread in waits.keys() & before.keys()), default=0) / 1e9
+            seconds += 0.0 if note.collects else max(0.0, passed - waited)
+            self._seen[pid] = number, seconds, waits
+            if seconds >= note.seconds:
+                _strike(self._folder, pid, note, 2, f"has not ended after {note.seconds:g} s")
+                self._pass_on()
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, signal.SIGKILL)
+        self._pass_on()
+
+    def _pass_on(self) -> None:
+        if self._tell is not None:
+            strikes = dict(_strikes(self._folder))
+            for path in strikes.keys() - self._told:
+                if not path.name.endswith(FAR):
+                    self._tell(f"{path.name}-{self._folder.name}{FAR}", ENCODE(strikes[path]))
+            self._told = set(strikes)
+
+
+FAR = ".far"
+"""The end of the name of a strike that another machine has told of."""
+
+
+def add_strike(folder: Path, name: str, strike: bytes) -> None:
+    """Let the processes of this machine know of a strike, unless they do."""
+    new = folder / f"new-{os.getpid()}-{threading.get_ident()}"
+    with contextlib.suppress(FileNotFoundError, FileExistsError):
+        try:
+            new.write_bytes(strike)
+            os.link(new, folder / name)
+        finally:
+            new.unlink()
+
+
+def _strike(folder: Path, pid: int, note: Note, count: int, what: str) -> None:
+    origin, method = (text.rstrip(b"\0").decode(errors="ignore") for text in (note.origin, note.method))
+    why = f"{method.removeprefix(MAIL)} {what}"
+    add_strike(folder, f"strike-{pid}", ENCODE(Strike(origin, (method, note.seconds, note.checksum), count, why)))
+
+
+def _bury(folder: Path, pid: int, note: Note) -> bool:
+    """Take away the note of a process that has ended, and return whether it has."""
+    if not is_ending(pid):
+        return False
+    if note.stands:
+        _strike(folder, pid, note, 1, "has ended its process twice")
+    (folder / f"note-{pid}").unlink(missing_ok=True)
+    return True
+
+
+def _notes(folder: Path) -> Iterator[tuple[int, Note]]:
+    """Those of the other processes."""
+    for name in os.listdir(folder):
+        if name.startswith("note-") and (pid := int(name[5:])) != os.getpid():
+            with contextlib.suppress(FileNotFoundError, struct.error), open(folder / name, "rb", buffering=0) as file:
+                yield pid, Note(*_NOTE.unpack(file.read(_NOTE.size)))
+
+
+def _strikes(folder: Path) -> Iterator[tuple[Path, Strike]]:
+    """Those that still count."""
+    for path in (folder / name for name in os.listdir(folder) if name.startswith("strike-")):
+        with contextlib.suppress(FileNotFoundError):
+            if time.time() > path.stat().st_mtime + REMEMBERED:
+                path.unlink()
+            else:
+                yield path, _read_strike(path.read_bytes())
+
+
+def _waits(pid: int) -> dict[str, int]:
+    """For how many nanoseconds each thread of a process has waited for a processor, if the kernel says that."""
+    waits = {}
+    for thread in Path(f"/proc/{pid}/task").iterdir():
+        with contextlib.suppress(OSError):
+            waits[thread.name] = int((thread / "schedstat").read_text().split()[1])
+    return waits

@@ -1,0 +1,34 @@
+"""The status of all objects of a Ray. A pool is asked once for all of its members."""
+
+from __future__ import annotations
+
+import contextlib
+
+import ray
+
+from rayrdma.actors.machines import named
+from rayrdma.actors.objects.log_folder import ObjectStopped
+from rayrdma.actors.objects.names import names
+from rayrdma.actors.objects.object_info import find
+from rayrdma.actors.objects.pools import find_member, some_names
+from rayrdma.actors.objects.status import ALL, Status
+from rayrdma.model.errors import UsageError
+
+
+def overview(name: str | None) -> list[Status]:
+    """That of the object of a full name, or of all; after that of a pool come those of its members.
+
+    Raises:
+        UsageError: there is no such object.
+    """
+    there = names()
+    if name is not None and name not in there:
+        if (member := find_member(name, name, named())) is not None:
+            return [member.status()]
+        raise UsageError(f"there is no object {name!r}; there are {some_names() if there else 'none at all'}")
+    found = []
+    for each in there if name is None else [name]:
+        with contextlib.suppress(ValueError, ObjectStopped, ray.exceptions.ActorDiedError):  # it has just ended
+            status: Status = ray.get(find(each).gateways.present().status.remote(ALL))
+            found += [status.without_members(), *status.members()]
+    return found

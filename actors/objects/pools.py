@@ -1,0 +1,141 @@
+"""The pools of a Ray, and the one name that an object has among all of them."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+import uuid
+from collections.abc import Iterable, Iterator
+from hashlib import blake2b
+
+import ray
+from ray.exceptions import RayActorError
+from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
+
+from rayrdma.actors.machines import NAMESPACE, connection, named
+from rayrdma.actors.objects.log_folder import MajorityLost, ObjectStopped
+from rayrdma.actors.objects.member_info import MemberInfo, PoolInfo, pool_of
+from rayrdma.actors.objects.memory_placement import end
+from rayrdma.actors.objects.names import names
+from rayrdma.actors.objects.object_info import find
+from rayrdma.actors.objects.object_spec import NotRestored, Storage
+from rayrdma.actors.objects.stored_pool import NAMED, PREFIX, listed
+from rayrdma.replication.epochs import Moved
+from rayrdma.replication.pool import LIST, read_list
+from rayrdma.transports.storage_places import storage_path_of
+
+ENDED = ObjectStopped, RayActorError, MajorityLost, Moved, NotRestored
+"""What a pool raises that has no members in this Ray any more."""
+ENDS = 30.0
+"""The most seconds that anybody waits for a pool to end, or to have room."""
+HELD, TICK = 5.0, 0.005
+"""Seconds after which who holds a name counts as dead, and between two tries to get it."""
+
+_known: dict[str, tuple[tuple[str, str] | None, PoolInfo]] = {}
+"""The pools that this process has found, each with the connection to Ray that it had then."""
+
+
+def pool_name(shares: str, storage: Storage | None) -> str:
+    """What a pool is called in its Ray. Each storage has pools of its own."""
+    path = "" if storage is None else storage_path_of(storage.place)
+    where = path and f".{blake2b(path.encode(), digest_size=4).hexdigest()}"
+    return f"{PREFIX}{shares}{where}"
+
+
+def known_pool(name: str) -> PoolInfo | None:
+    """The pool of this name, if this process has found one. It may have ended since."""
+    found, pool = _known.get(name, (None, None))
+    return pool if found == connection() else None
+
+
+def remember(pool: PoolInfo) -> PoolInfo:
+    """Have `known_pool` give a pool."""
+    _known[pool.info.name] = connection(), pool
+    return pool
+
+
+def forget(name: str) -> None:
+    """The pool of this name has ended."""
+    _known.pop(name, None)
+
+
+def give_up(name: str, error: Exception, until: float) -> None:
+    """Make way for the next pool of a name, after this one has raised an error of `ENDED`; or raise that.
+
+    Args:
+        until: it is raised after this time.
+    """
+    if isinstance(error, NotRestored) or time.monotonic() > until:
+        raise error
+    if isinstance(error, MajorityLost):  # not by stop(), which would end what is stored, too
+        end(name)
+        with contextlib.suppress(ValueError):
+            ray.kill(ray.get_actor(name, namespace=NAMESPACE))
+    forget(name)
+    time.sleep(10 * TICK)
+
+
+def _find_in(pool: str, name: str, short: str) -> MemberInfo | bool:
+    if (known := known_pool(pool)) is not None:
+        with contextlib.suppress(*ENDED):
+            return known.find(name, short)
+        forget(pool)
+    with contextlib.suppress(ValueError, *ENDED):
+        return remember(pool_of(find(pool))).find(name, short)
+    return False
+
+
+def find_member(name: str, short: str, there: set[str]) -> MemberInfo | None:
+    """The member of this full name in any pool, or of the ``short`` name if all namespaces have it.
+
+    Args:
+        there: the names of all our actors. They are brought up to date if the member has just got some.
+    """
+    for pool in pools_among(there):
+        if isinstance(found := _find_in(pool, name, short), MemberInfo):
+            return found
+        if found:
+            there |= named()
+    return None
+
+
+def known_origin(name: str, origin: str) -> MemberInfo | None:
+    """The member of this name and origin, if it is in a pool that this process has found. That takes no call of Ray."""
+    for pool in filter(None, map(known_pool, list(_known))):
+        with contextlib.suppress(*ENDED):
+            if isinstance(found := pool.find(name), MemberInfo) and found.facts.origin == origin:
+                return found
+    return None
+
+
+def pools_among(there: Iterable[str]) -> list[str]:
+    """Those of these names of actors that pools have."""
+    return sorted(name for name in there if name.startswith(PREFIX) and "/" not in name)
+
+
+def some_names() -> str:
+    """For an error: which objects there are."""
+    found = {name for name in names() if not name.startswith(PREFIX)}
+    for pool in pools_among(named()):
+        with contextlib.suppress(ValueError, *ENDED):
+            found |= {facts.name for facts in read_list(pool_of(find(pool)).ask(LIST, NAMED + 1))}
+    return listed(found)
+
+
+@contextlib.contextmanager
+def holding(name: str) -> Iterator[None]:
+    """Be the only one who looks whether a name is free and takes it, for it may be taken in any pool or by an actor."""
+    key, own = b"name " + blake2b(name.encode(), digest_size=16).digest(), uuid.uuid4().bytes
+    holder, since = None, 0.0
+    try:
+        while _internal_kv_put(key, own, overwrite=False, namespace=NAMESPACE):
+            if (now := _internal_kv_get(key, namespace=NAMESPACE)) != holder:
+                holder, since = now, time.monotonic()
+            elif time.monotonic() > since + HELD:
+                _internal_kv_del(key, namespace=NAMESPACE)
+            time.sleep(TICK)
+        holder, since = own, time.monotonic()
+        yield
+    finally:
+        if holder == own and (time.monotonic() < since + HELD / 2 or _internal_kv_get(key, namespace=NAMESPACE) == own):
+            _internal_kv_del(key, namespace=NAMESPACE)

@@ -1,0 +1,397 @@
+"""One of the objects that share a log, and steps over several of them: see `rayrdma.replication.pool`.
+
+A member's state is a pickle, and the calls that it has had since. That is enough to take a step back, and to write a
+snapshot of the pool also if one member has something in it that can not be pickled.
+"""
+
+from __future__ import annotations
+
+import pickle
+from abc import ABC, abstractmethod
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from contextvars import ContextVar
+from hashlib import blake2b
+from types import SimpleNamespace
+from typing import Any, TypeAlias
+
+import cloudpickle
+import msgspec
+
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.regions import Record
+
+from .conversion import has_module, lacking_field
+from .copies import dump, expect_copies, load
+from .digest import digest
+from .machine import NEVER, Moment, ObjectMachine, OtherCode
+from .mail import Mail
+
+CALL_BYTES, KEPT_BYTES = 64, 1 << 14
+"""What a call counts for beside its arguments, and the bytes of calls after which a small state is pickled anew."""
+HANDLES = b"actors.objects.member_info"
+"""Pickles have this in them if there is a handle of a member."""
+
+Load: TypeAlias = Callable[[bytes, bool], type]
+"""Gives the class of some code, and has this process import its modules from now on; with True no other class's."""
+
+
+class PooledClass(Record, frozen=True):
+    """One version of a class. A pool has it once, however many objects it has.
+
+    Attributes:
+        code: as `Load` takes it.
+        version: equal for equal code.
+        methods: its public methods, and whether they only read.
+        ready_made: whether it is of this package, so that its methods are known to be quick.
+    """
+
+    code: bytes
+    version: str
+    methods: dict[str, bool]
+    ready_made: bool = False
+
+
+class MemberRecord(msgspec.Struct, array_like=True, gc=False):
+    """All of a member, as snapshots have it.
+
+    Attributes:
+        name: its full name.
+        origin: what no other object has, also no later one of this name. Calls are addressed to it.
+        kind: the name of its class.
+        namespace, atomic, state_bytes: as `rayrdma.replicated` has them.
+        ttl: seconds after its last call at which it is gone; 0: never.
+        key: of its `PooledClass`.
+        watched: whether code of the user's may run when it is called.
+        state: its value, by `pack_state`.
+        social: whether it may have the handle of another member. Only then its commands may reach others.
+        mail: a snapshot of its `Mail`.
+        since: the calls that ``state`` lacks and ``mail`` has, pickled; there are some only if the value can not be.
+        deferred: commands that both lack, for they could not be carried out in this process.
+        used: the time of its last command, in nanoseconds.
+        changes: how many commands it has had.
+        leaves: why it is being moved to processes of its own; from then on it takes no calls here.
+        trouble: why that has not worked so far.
+    """
+
+    name: str
+    origin: str
+    kind: str
+    namespace: str | None
+    atomic: bool
+    state_bytes: int
+    ttl: float
+    key: str
+    watched: bool
+    state: bytes
+    social: bool = False
+    mail: bytes = b""
+    since: bytes = b""
+    deferred: tuple[tuple[str, bytes, Moment], ...] = ()
+    used: int = 0
+    changes: int = 0
+    leaves: str = ""
+    trouble: str = ""
+
+    @property
+    def size(self) -> int:
+        """Its bytes, as it was last pickled."""
+        return len(self.state) + len(self.mail)
+
+
+read_class: Callable[[bytes], PooledClass] = msgspec.msgpack.Decoder(PooledClass).decode
+read_record: Callable[[bytes], MemberRecord] = msgspec.msgpack.Decoder(MemberRecord).decode
+
+
+def key_of(pooled: bytes) -> str:
+    """What a pool knows an encoded `PooledClass` by."""
+    return blake2b(pooled, digest_size=8).hexdigest()
+
+
+def apart(name: str) -> UsageError:
+    """The error of a step over an object that is not in the pool."""
+    return UsageError(
+        f"{name!r} is not in the pool of this step: it has other shares, another storage or processes of its own, or "
+        "was stopped; make all with the same shares=, or have a method say rayrdma.send(other.method, ...)"
+    )
+
+
+class Member(ObjectMachine):
+    """A member that is awake.
+
+    Attributes:
+        since: the calls that the record's state lacks.
+        weight: the bytes of the commands that the record lacks.
+        running: whether one of its methods has begun, and not ended.
+    Raises:
+        OtherCode: this process can not load it.
+    """
+
+    def __init__(self, home: Members, record: MemberRecord, pooled: PooledClass, mail: Mail) -> None:
+        super().__init__(None, home.signalled)
+        self.home, self.record, self.pooled, self.mail, self.vetted = home, record, pooled, mail, True
+        self.since: list[tuple[str, bytes, Moment]] = pickle.loads(record.since) if record.since else []
+        self.weight, self.running = 0, False
+        try:
+            self.go_back()
+        except Exception as error:
+            raise OtherCode(f"{record.name!r} can not be loaded in its pool: {error}") from error
+
+    def _load(self, version: bytes) -> type:
+        return self.home.load((read_class(version) if version else self.pooled).code, True)
+
+    def use_modules(self) -> type:
+        """Have this process import what the member's class needs, and return that."""
+        return self.home.load(self.pooled.code, False)
+
+    def go_back(self) -> None:
+        """Forget what the present call has done so far."""
+        self._become(load_state(self.record.state, self.use_modules()), b"")
+        for call in self.since:
+            with suppress(Exception):  # it has raised that before, and what it did until then has stayed
+                self.run(*call)
+            self.outgoing = []  # the mail has these already
+
+    def pack(self) -> None:
+        """Bring the record up to date.
+
+        Raises:
+            UsageError: the value can not be pickled. The record has the calls instead.
+        """
+        try:
+            if self.since:
+                self.keep(self.pickled())
+        finally:
+            self.save()
+
+    def pickled(self) -> bytes:
+        """The value as it is now. Raises UsageError, which names the attribute that can not be pickled."""
+        self._forget_reads()
+        if self.record.watched:
+            self.use_modules()
+        return pack_state(self.value)
+
+    def keep(self, state: bytes) -> None:
+        """Have the record begin with the present value."""
+        self.home.size += len(state) - len(self.record.state)
+        self.record.state, self.record.since, self.since = state, b"", []
+
+    def save(self) -> None:
+        """Bring the record up to date without running any code of the class."""
+        record, mail = self.record, self.mail.snapshot()
+        self.home.size += len(mail) - len(record.mail)
+        record.mail, record.since, self.weight = mail, pickle.dumps(self.since) if self.since else b"", 0
+
+    def carry_out(self, method: str, arguments: bytes) -> bytes:
+        """What a method returns, packed. If it has called other members and raises, nothing has changed."""
+        moment, home, self.running = self.moment, self.home, True
+        if moment is not NEVER and arguments.find(HANDLES) >= 0:
+            self.record.social = True
+        try:
+            answer = super().carry_out(method, arguments)
+        except BaseException as error:
+            if home.step:
+                home.roll_back()
+            elif moment is not NEVER and self.record.atomic:
+                self.go_back()
+                self.weight += KEPT_BYTES  # so the next exception has no calls to repeat
+            elif moment is not NEVER and not isinstance(error, OtherCode):
+                self.since.append((method, arguments, moment))
+            raise
+        finally:
+            self.running = False
+        if home.step:
+            home.commit(moment)
+        elif moment is not NEVER:
+            self.since.append((method, arguments, moment))
+        return answer
+
+    def run(self, method: str, arguments: bytes, moment: Moment) -> bytes:
+        """Carry out a method as a part of a step. What it raises is raised, and what it sends waits."""
+        self.running = True
+        try:
+            with self.inside(moment):
+                return super().carry_out(method, arguments)
+        finally:
+            self.running = False
+
+    def call_neighbour(self, name: str, origin: str, method: str, arguments: bytes) -> bytes:
+        """Call another member from a method of this one: both are in one step from now on."""
+        if self.moment is not NEVER:
+            if not (self.record.social or self.home.step):  # N3 relies on that
+                raise UsageError(f"{name!r} can be called only by a handle that this object was given as an argument")
+            self.home.step.setdefault(self.record.origin, self)
+        try:
+            return self.home.run(name, origin, method, arguments, self.moment)
+        finally:
+            self.use_modules()
+
+    def _upgrade(self, version: bytes) -> None:
+        value = self._converted(version)
+        self._load(version)
+        if why := lacking_field(value):
+            self._load(b"")
+            raise EnvironmentProblem(f"nothing was upgraded: {why}")
+        self.keep(pack_state(value))
+        self.pooled, self.record.key = read_class(version), key_of(version)
+        self._become(value, b"")
+        self.home.step[self.record.origin] = self  # so that the upgrade is not among the calls that are repeated
+
+
+class Members(ABC):
+    """Members that can take a step together.
+
+    Args:
+        signalled: as `ObjectMachine` takes it.
+    Attributes:
+        awake: by their origins.
+        step: the members that the present step has reached, by their origins; empty if a method is alone.
+        size: of all records, in bytes.
+    """
+
+    def __init__(self, load: Load, signalled: Callable[[], bool]) -> None:
+        self.load, self.signalled = load, signalled
+        self.awake: dict[str, Member] = {}
+        self.step: dict[str, Member] = {}
+        self.size = 0
+        self._lacking: OtherCode | None = None
+
+    @abstractmethod
+    def wake(self, origin: str) -> Member | None:
+        """The member of this origin; None: it takes no calls here."""
+
+    def changed(self, member: Member, time: int) -> None:
+        """A command of this time has reached a member."""
+        member.record.used = time
+        member.record.changes += 1
+
+    def run(self, name: str, origin: str, method: str, arguments: bytes, moment: Moment) -> bytes:
+        """Carry out a method as a part of the present step."""
+        try:
+            member = self.wake(origin)
+            if member is None:
+                raise apart(name)
+            if member.running:
+                raise UsageError(
+                    f"{name!r} can not be called while one of its methods runs; say self.{method}(...), or rayrdma.send"
+                )
+            if moment is not NEVER:
+                self.step.setdefault(origin, member)
+                moment = Moment(moment.time_ns, moment.seed + (1 + [*self.step].index(origin) << 80))
+            elif not member.pooled.methods.get(method):
+                raise UsageError(f"a method with @rayrdma.read can not call {method}, which may change {name!r}")
+            member.record.social |= moment is not NEVER and arguments.find(HANDLES) >= 0
+            member.use_modules()
+            return member.run(method, arguments, moment)
+        except OtherCode as error:
+            self._lacking = error if self.step else None  # the method that has called may catch it
+            raise
+
+    def commit(self, moment: Moment) -> None:
+        """End the present step. Each state is pickled, for no member can repeat its part without the others.
+
+        Raises:
+            UsageError: one of them can not be, and nothing has changed.
+        """
+        try:
+            if self._lacking is not None:
+                raise self._lacking
+            states = [member.pickled() for member in self.step.values()]
+        except (UsageError, OtherCode):
+            self.roll_back()
+            raise
+        step, self.step = self.step, {}
+        social = any(member.record.social for member in step.values())  # one may have given another a handle
+        for member, state in zip(step.values(), states, strict=True):
+            member.keep(state)
+            member.record.social = social
+            member.mail.post(member.outgoing, moment.time_ns)
+            member.outgoing = []
+            member.weight += CALL_BYTES
+            self.changed(member, moment.time_ns)
+
+    def roll_back(self) -> None:
+        """End the present step as if it had never begun.
+
+        Raises:
+            OtherCode: it has failed only in this process, so this replica must not go on.
+        """
+        step, self.step, lacking, self._lacking = self.step, {}, self._lacking, None
+        for member in step.values():
+            member.go_back()
+        if lacking is not None:
+            raise lacking
+
+    def together(self, calls: Iterable[tuple[str, str, str, bytes]], moment: Moment) -> list[bytes]:
+        """Carry out all of these calls, as `run` takes them, or none."""
+        try:
+            answers = [self.run(*call, moment) for call in calls]
+        except BaseException:
+            self.roll_back()
+            raise
+        self.commit(moment)
+        return answers
+
+
+_KIND: ContextVar[type] = ContextVar("the class of the state that is loaded")
+
+
+def own_class() -> type:
+    """Stands in a state for the member's class."""
+    return _KIND.get()
+
+
+class _WithoutClass:
+    """Has a pickler leave out a class that no module has: else each of its objects would have a copy of it."""
+
+    kind: type
+
+    def reducer_override(self, part: Any) -> Any:
+        if part is self.kind:
+            return own_class, ()
+        return super().reducer_override(part) if isinstance(self, _CloudPickler) else NotImplemented  # type: ignore[misc]
+
+
+class _Pickler(_WithoutClass, pickle.Pickler):
+    pass
+
+
+class _CloudPickler(_WithoutClass, cloudpickle.CloudPickler):  # type: ignore[misc]
+    pass
+
+
+def pack_state(value: Any) -> bytes:
+    """A member's value for its record. Raises UsageError, which names the attribute that can not be pickled."""
+    with suppress(UsageError):
+        if has_module(type(value)):
+            return dump(value, "it")
+    for kind in _Pickler, _CloudPickler:  # as `dump` does
+        pieces: list[bytes] = []
+        pickler = kind(SimpleNamespace(write=pieces.append), pickle.HIGHEST_PROTOCOL)
+        pickler.kind = type(value)
+        with suppress(Exception):
+            pickler.dump(value)
+            state = b"".join(pieces)
+            if kind is _CloudPickler or b"__main__" not in state:
+                return state
+    expect_copies(value)
+    return dump(value, type(value).__name__)
+
+
+def first_state(value: Any) -> bytes:
+    """The same for a new member, if a copy of it is equal."""
+    state = pack_state(value)
+    with suppress(Exception):
+        if digest(load_state(state, type(value))) == digest(value):
+            return state
+    expect_copies(value)  # which says why not, but takes long
+    return state
+
+
+def load_state(state: bytes, kind: type) -> Any:
+    """What `pack_state` was given."""
+    before = _KIND.set(kind)
+    try:
+        return load(state)
+    finally:
+        _KIND.reset(before)
