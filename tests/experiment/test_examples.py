@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import re
+import socket
 import subprocess
 import sys
 from pathlib import Path
@@ -118,6 +119,14 @@ def test_orders_are_charged_shipped_and_reminded_of(on_ray: str, tmp_path: Path)
         rayrdma.get_actor(name).stop()
     news = ["book: how do you like it", "book: shipped as parcel", "lamp: not paid"]
     assert sorted(re.findall(r"(?m)^(?:book|lamp):(?: [a-z]+)+", said)) == news
+
+
+@pytest.mark.live
+def test_a_web_service_loses_no_count(on_ray: str, tmp_path: Path) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    said = run("quota.py", tmp_path, "300", str(port))
+    assert re.search(r"(?m)^300 of 300 requests were granted, 300 are counted; [1-9]\d* kills$", said), said
 
 
 @pytest.mark.live
