@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -119,3 +120,49 @@ def test_a_run_at_scale_goes_on_without_a_machine_whose_messages_nobody_has_read
     assert (verdict, survivors) == ("decided", 20_000 - lost)
     assert lost in (6666, 6667)
     assert by_machine == [0, 0, lost]
+
+
+POOL = """
+import time
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+import ray
+import rayrdma
+from tests.actors.bank import Account
+from tests.actors.leftovers import wait_for
+from tests.machines.callers import on
+from tests.machines.hosts import act, tell
+
+def longest(busy):
+    waited = 0.0
+    while busy():
+        began, before = time.monotonic(), a.get()
+        assert a.put(1) == before + 1
+        waited = max(waited, time.monotonic() - began)
+        time.sleep(0.01)
+    return waited
+
+ray.init(log_to_driver=False, logging_level="error")
+make = ray.remote(num_cpus=0)(lambda: [Account.options(name=name).remote(5) for name in "abc"])
+a, b, slow = ray.get(make.options(**on(1)).remote())
+pool, go = rayrdma.get_actor(a.status().pool), Path(FOLDER) / "go"
+wait_for(lambda: sum(map(bool, pool.status().replicas.values())) == 3, "all replicas")
+with ThreadPoolExecutor() as threads:
+    answer = threads.submit(slow.wait_for, go)
+    waited = longest(lambda: ";" in pool.status().objects.moved.get("c", ";"))
+    go.touch()
+    tell([len(a.status().machines), waited, answer.result(), slow.status().moved])
+money = a.get()
+a.send(b, 1, after=0.5)
+b.send(slow, 2, after=0.5)
+act("kill 1")
+wait_for(lambda: (rayrdma.together(a.get, b.get), slow.get()) == ([money - 1, 4], 8), "both messages")
+tell([rayrdma.Counter("new", shares="bank").add()])
+"""
+
+
+@pytest.mark.usefixtures("machines")
+def test_a_pool_moves_a_bad_neighbour_and_goes_on_without_a_machine(tmp_path: Path) -> None:
+    (spread, waited, answer, why), (made,) = run("-c", POOL.replace("FOLDER", repr(str(tmp_path))))
+    print(f"the neighbour waited {waited:.2f} s")
+    assert (spread, answer, why, made) == (3, 6, "wait_for has not ended after 0.4 s", 1)
