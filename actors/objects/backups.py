@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 import uuid
 from collections.abc import Callable
@@ -23,8 +24,11 @@ from rayrdma.actors.objects.stored_object import (
 from rayrdma.actors.objects.stored_pool import (
     POOL,
     PREFIX,
+    SHARES,
     alone,
     in_stored,
+    is_stored,
+    kinds,
     listed,
     read_last,
     read_names,
@@ -138,6 +142,8 @@ def back_up(storage_path: str, name: str, file: Path, at: float | None = None, f
         raise NotWritten(f"can not write {file}: it is no file")
     if file.exists() and not force:
         raise UsageError(f"{file} is there already; take another name, or say --force to replace it")
+    if name.startswith(PREFIX):  # its Ray calls it by its storage, too
+        name = PREFIX + name.removeprefix(PREFIX).partition(".")[0]
     try:
         backup = _own_backup(storage_path, name, at) or _member_backup(storage_path, name, at)
     except Incomplete as error:
@@ -199,6 +205,8 @@ def restore(storage_path: str, name: str, file: Path, replace: bool = False) -> 
     place = place_of(storage_path, name)
     if (backup.about.kind == POOL) != name.startswith(PREFIX):
         raise UsageError(f"the names of pools begin with {PREFIX}, and no others; {file} has a {backup.about.kind}")
+    if backup.about.kind == POOL:
+        _expect_free_names(storage_path, name, backup)
     pools = [pool for pool in stored_pools(storage_path).values() if name in read_names(pool)]
     if not replace and (pools or read_description(place) is not None):
         where = without_keys(storage_path)
@@ -210,6 +218,19 @@ def restore(storage_path: str, name: str, file: Path, replace: bool = False) -> 
         about = read_description(pool)
         assert about is not None
         _begin_with(pool, about, partial(_without, pool, name), False)
+
+
+def _expect_free_names(storage_path: str, name: str, backup: Backup) -> None:
+    """See that a pool which is to be restored under a name has no object whose name another one has there."""
+    if not re.fullmatch(SHARES, name.removeprefix(PREFIX)):
+        raise UsageError(f"the name of a pool is {PREFIX} and up to 60 letters, digits and hyphens, not {name!r}")
+    members = in_stored(name, Stored(0, backup.slot, ENCODE(backup.snapshot), (), {}), kinds)
+    others = {each for pool, place in stored_pools(storage_path).items() if pool != name for each in read_names(place)}
+    if twice := [member for member in members if member in others or is_stored(place_of(storage_path, member))]:
+        raise UsageError(
+            f"other objects in {without_keys(storage_path)} have names of this pool's: {listed(twice)}; stop them, or "
+            "restore it to another storage"
+        )
 
 
 def _without(place: str, name: str, stored: Stored | None) -> tuple[int, Snapshot]:

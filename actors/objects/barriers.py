@@ -17,7 +17,7 @@ from rayrdma.actors.objects.ready_made import Options, ReadyMade, end_of, until_
 from rayrdma.actors.objects.renewals import Renewals
 from rayrdma.actors.objects.replicated import read
 from rayrdma.model.errors import whole
-from rayrdma.replication.machine import expect_outside, now
+from rayrdma.replication.machine import expect_no_step, now
 
 PRESENCE = 3.0
 """Seconds after its last sign of life for which somebody counts who waits at a barrier."""
@@ -148,7 +148,7 @@ class Barrier(ReadyMade):
             BrokenBarrierError: somebody waited for longer than its ``timeout``, in seconds; or there was an `abort` or
                 a `reset`; or the action raised an error.
         """
-        expect_outside("what has to wait")
+        expect_no_step("wait for another object")
         task, end = _this_task(), end_of(self._timeout if timeout is None else timeout)
         party = task or uuid.uuid4().hex
         acts = () if self._action is None else (True,)

@@ -19,7 +19,8 @@ from rayrdma.actors.objects.gateway import gateways_of
 from rayrdma.actors.objects.joined import Joined
 from rayrdma.actors.objects.local_replica import LocalReplica
 from rayrdma.actors.objects.log_client import packed, result
-from rayrdma.actors.objects.member_info import MemberCalls, MemberInfo, remote_calls_of
+from rayrdma.actors.objects.log_folder import ObjectStopped
+from rayrdma.actors.objects.member_info import MemberCalls, MemberInfo, pool_of, remote_calls_of
 from rayrdma.actors.objects.object_info import ObjectInfo
 from rayrdma.actors.objects.pooling import leave_for_modules, leave_pool
 from rayrdma.actors.objects.remote_calls import RemoteCalls, answer_of, references
@@ -33,12 +34,14 @@ from rayrdma.replication.machine import (
     READS,
     UPGRADE,
     call_inside,
+    expect_no_step,
     expect_outside,
     is_command,
     is_inside,
 )
 from rayrdma.replication.members import PooledClass
 from rayrdma.replication.packing import LACKING, pack, unpack
+from rayrdma.replication.pool import LIST, MOST, read_list
 from rayrdma.replication.rehearsal import POOL_LACKS
 from rayrdma.replication.roster import NotHere
 from rayrdma.replication.waits import WaitCall
@@ -99,7 +102,7 @@ class Handle:
         """Call a method, wherever the object is."""
         if is_inside():
             info = self._info
-            return unpack(call_inside(info.name, info.spec.origin, method, pack(args, kwargs)))
+            return unpack(call_inside(info.name, info.address[1:], method, pack(args, kwargs)))
         try:
             return self._call_here(method, args, kwargs, timeout, stale)
         except ELSEWHERE as error:
@@ -234,6 +237,8 @@ class Handle:
         class method ``migrate`` gets the old attributes, and returns the object. If anything raises an exception, so
         does this, and nothing has changed.
 
+        A pool upgrades each of its objects that has a class of this name, one after the other.
+
         Without a class its processes begin anew, one after the other, with the version of rayrdma that this one has.
 
         Args:
@@ -255,6 +260,8 @@ class Handle:
             raise UsageError(f"upgrade takes the new version of the class, not {kind!r}")
         if not (methods := methods_of(kind)):
             raise UsageError(f"{kind.__name__} has no public method, so nobody could call {self._info.name!r} any more")
+        if info.spec.is_pool:
+            return _upgrade_members(info, kind, timeout)
         present = self._look_at_version()
         before = read_code(present) if present else self._info.gateways.spec.code
         code = code_of(kind, methods, others=before.modules)
@@ -276,6 +283,7 @@ class Handle:
 
     def stop(self) -> None:
         """End it, with its state. Calls through any handle fail from now on."""
+        expect_no_step("stop an object")
         self._info.stop()
 
 
@@ -337,6 +345,16 @@ class Method:
     def remote(self, *args: Any, **kwargs: Any) -> ray.ObjectRef:
         """Call it through Ray: an ObjectRef of what it returns."""
         return self._handle._call_remotely(self._name, args, kwargs)
+
+
+def _upgrade_members(info: ObjectInfo, kind: type, timeout: float) -> None:
+    pool, label = pool_of(info), f"{kind.__module__}.{kind.__qualname__}"
+    members = [facts for facts in read_list(pool.ask(LIST, MOST)) if facts.kind == label]
+    if not members:
+        raise UsageError(f"{info.name!r} has no object of the class {label}; its status().objects says which it has")
+    for facts in members:
+        with contextlib.suppress(ObjectStopped):
+            Handle.upgrade(Handle(MemberInfo(facts, pool.packed)), kind, timeout)
 
 
 @lru_cache(maxsize=256)

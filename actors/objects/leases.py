@@ -20,7 +20,7 @@ from rayrdma.actors.objects.ready_made import Options, ReadyMade, end_of, expect
 from rayrdma.actors.objects.renewals import Renewals
 from rayrdma.actors.objects.replicated import read
 from rayrdma.model.errors import UsageError, whole
-from rayrdma.replication.machine import expect_outside, now
+from rayrdma.replication.machine import expect_no_step, now
 
 
 class Leases:
@@ -136,7 +136,7 @@ class Leased(ReadyMade):
         forks.tell(self)
 
     def _ask(self, method: str, *args: Any) -> Any:
-        expect_outside("what a process holds")
+        expect_no_step("use a lease, which belongs to a process")
         return super()._ask(method, *args)
 
     def _take(self, says: Any, timeout: float | None) -> int:

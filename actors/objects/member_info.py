@@ -27,6 +27,7 @@ from rayrdma.actors.objects.remote_calls import RemoteCalls, answer_of, referenc
 from rayrdma.actors.objects.status import Status
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.machine import expect_outside
 from rayrdma.replication.packing import pack
 from rayrdma.replication.pool import FIND, STOP, WHERE, MemberFacts
 from rayrdma.replication.roster import NotHere
@@ -58,6 +59,7 @@ class PoolInfo:
 
     def ask(self, method: str, *args: Any, timeout: float | None = None) -> Any:
         """What one of the pool's own commands or reads returns."""
+        expect_outside()
         if (callers := self.info.callers) is None:
             return answer_of(self._own.call(method, args, {}), timeout)
         return result(callers.call(method, pack(args), self.info.spec.skips_log(method), timeout))

@@ -12,6 +12,7 @@ from rayrdma.actors.objects.names import names
 from rayrdma.actors.objects.object_info import find
 from rayrdma.actors.objects.pools import find_member, some_names
 from rayrdma.actors.objects.status import ALL, Status
+from rayrdma.actors.objects.stored_pool import PREFIX
 from rayrdma.model.errors import UsageError
 
 
@@ -22,6 +23,8 @@ def overview(name: str | None) -> list[Status]:
         UsageError: there is no such object.
     """
     there = names()
+    if name is not None and name.startswith(PREFIX) and name not in there:  # as it is called in its storage
+        name = next((each for each in there if each.startswith(f"{name}.")), name)
     if name is not None and name not in there:
         if (member := find_member(name, name, named())) is not None:
             return [member.status()]

@@ -85,7 +85,7 @@ class PoolKeeper(threading.Thread):
             self._looked, there = now, named()
             ended = [origin for origin, name in chores.moved.items() if name not in there]
         more = bool((chores.expired or ended) and pool.ask(TIDY, chores.expired, ended))
-        for origin in chores.suspects:
+        for origin in chores.asked:
             with contextlib.suppress(NotHere):
                 pool.ask(WHERE, origin)
         self._tries = {origin: self._tries.get(origin, (now, AGAIN)) for origin in chores.leaving}

@@ -18,7 +18,7 @@ from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
 from rayrdma.actors.objects.pool_keeper import LACKS, as_alone, move_out
 from rayrdma.actors.objects.pools import ENDED, ENDS, give_up, holding, known_pool, pool_name
 from rayrdma.actors.objects.storage_options import tell_that_it_ends, tell_where
-from rayrdma.actors.objects.stored_pool import PREFIX
+from rayrdma.actors.objects.stored_pool import PREFIX, SHARES
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.members import MemberRecord
@@ -49,7 +49,7 @@ class NewMember(NamedTuple):
 
 def expect_shares(shares: str | None) -> None:
     """Raise UsageError if no pool can have this name."""
-    if shares is not None and not (isinstance(shares, str) and re.fullmatch(r"[A-Za-z0-9-]{1,60}", shares)):
+    if shares is not None and not (isinstance(shares, str) and re.fullmatch(SHARES, shares)):
         raise UsageError(f"shares is a name of up to 60 letters, digits and hyphens, as 'shop', not {shares!r:.80}")
 
 

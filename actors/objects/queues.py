@@ -18,7 +18,7 @@ from rayrdma.actors.objects.log_client import packed, result, returned
 from rayrdma.actors.objects.ready_made import Options, ReadyMade, end_of, expect_lease, until_true
 from rayrdma.actors.objects.replicated import Handle, read
 from rayrdma.model.errors import whole
-from rayrdma.replication.machine import expect_outside, is_inside, now
+from rayrdma.replication.machine import expect_no_step, is_inside, now
 from rayrdma.replication.waits import WaitCall
 
 
@@ -157,7 +157,7 @@ class Queue(ReadyMade):
             RuntimeError: at the end of the block: this process gave no sign of life for so long that the item was taken
                 back, and another one may have it.
         """
-        expect_outside("what a process holds")
+        expect_no_step("use a lease, which belongs to a process")
         expect_lease(lease)
         until, holder = _end(block, timeout), uuid.uuid4().hex
         items = self._ask("lend", holder, lease)

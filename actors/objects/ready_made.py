@@ -31,7 +31,7 @@ from rayrdma.actors.objects.renewals import Renewals, renewals_of
 from rayrdma.actors.objects.replicated import OWN_PROCESSES, Handle, either_or, replicated
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.copies import dump
-from rayrdma.replication.machine import expect_outside
+from rayrdma.replication.machine import expect_no_step
 from rayrdma.replication.packing import pack
 from rayrdma.replication.waits import WaitCall, digest_of
 
@@ -118,7 +118,9 @@ class ReadyMade:
         """The method of the state that a message to one of this object's goes to, with its arguments."""
         if method not in self._messages:
             able = ", ".join(self._messages) or "none"
-            raise UsageError(f"{type(self).__name__}.{method} gets no messages; of its methods these do: {able}")
+            raise UsageError(
+                f"{type(self).__name__}.{method} is not for send or together; of its methods these are: {able}"
+            )
         command, *arguments = self._messages[method](*args, **kwargs)
         return getattr(self._actor, command), tuple(arguments)
 
@@ -135,7 +137,7 @@ class ReadyMade:
 
     def _call_when(self, event: WaitCall, until: float, method: str, *args: Any) -> Any:
         """Call a method as soon as something happens, or else at a time: what it returns."""
-        expect_outside("what has to wait")
+        expect_no_step("wait for another object")
 
         def call(home: Handle) -> Any:
             info = home._info

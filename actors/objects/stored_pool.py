@@ -43,6 +43,8 @@ POOL = "pool"
 """The kind of an object that is a pool."""
 PREFIX = "rayrdma.pool."
 """The names of pools begin with this, and go on with what their members say as ``shares``."""
+SHARES = r"[A-Za-z0-9-]{1,60}"
+"""What that may be."""
 NAMED = 20
 """So many objects an error names."""
 STALE = 10.0
@@ -96,7 +98,7 @@ def listed(found: Iterable[str]) -> str:
 
 def read_names(place: str) -> dict[str, str]:
     """The names of the members of a stored pool, and their kinds."""
-    return {} if (stored := read_last(place)) is None else in_stored(place, stored, _kinds)
+    return {} if (stored := read_last(place)) is None else in_stored(place, stored, kinds)
 
 
 def stored_names(place: str) -> dict[str, str]:
@@ -117,7 +119,7 @@ def _stored_names(place: str, epochs: tuple[int, ...], period: int) -> dict[str,
     return read_names(place)
 
 
-def _kinds(pool: Pool) -> dict[str, str]:
+def kinds(pool: Pool) -> dict[str, str]:
     """The kinds of all members, by their names."""
     return {record.name: record.kind for record in pool.records.values()}
 

@@ -4,18 +4,20 @@ from __future__ import annotations
 
 from typing import Any
 
+import ray
+
 from rayrdma.actors.objects.handle import Handle, Method
 from rayrdma.actors.objects.member_info import MemberInfo
 from rayrdma.actors.objects.ready_made import as_call
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.machine import expect_outside
+from rayrdma.replication.machine import is_inside
 from rayrdma.replication.members import apart
 from rayrdma.replication.packing import unpack
 from rayrdma.replication.pool import TOGETHER
 from rayrdma.replication.roster import NotHere
 
 
-def together(*calls: Any) -> list[Any]:
+def together(*calls: Any, timeout: float | None = None) -> list[Any]:
     """Make calls of objects that share a pool in one step: ``together((a.take, 3), (b.put, 3))``.
 
     Nobody sees some of them without the others. If one raises an exception, so does this, and none has changed or sent
@@ -24,12 +26,14 @@ def together(*calls: Any) -> list[Any]:
     Args:
         calls: each is a tuple of a method and its arguments, or a `functools.partial`. Ready-made objects take the
             methods that they take as messages.
+        timeout: seconds after which this raises GetTimeoutError. The step may be carried out all the same.
     Returns:
         What each has returned.
     Raises:
         UsageError: the objects are not in one pool.
     """
-    expect_outside("together: call the objects one after the other, which is one step")
+    if is_inside():
+        raise UsageError("a method needs no together: its calls of objects of its pool are one step")
     parts = [_part(call) for call in calls]
     if not parts:
         return []
@@ -44,7 +48,7 @@ def together(*calls: Any) -> list[Any]:
     assert isinstance(first, MemberInfo)
     while True:
         try:
-            return [unpack(answer) for answer in first.pool.ask(TOGETHER, packed)]
+            return [unpack(answer) for answer in first.pool.ask(TOGETHER, packed, timeout=timeout)]
         except NotHere:  # the leader has moved or ended one in the place of this step, and the next try names that
             continue
 
@@ -58,4 +62,8 @@ def _part(call: Any) -> tuple[Handle, str, tuple[Any, ...], dict[str, Any]]:
             f"together takes methods of objects with their arguments, as in together((a.take, 3), (b.put, 3)), not "
             f"{call!r:.60}"
         )
-    return method._handle, method._name, args, kwargs
+    return method._handle, method._name, tuple(map(_value, args)), {name: _value(each) for name, each in kwargs.items()}
+
+
+def _value(argument: Any) -> Any:
+    return ray.get(argument) if isinstance(argument, ray.ObjectRef) else argument

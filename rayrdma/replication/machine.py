@@ -167,7 +167,11 @@ def is_inside() -> bool:
 
 
 def call_inside(name: str, origin: str, method: str, arguments: bytes) -> bytes:
-    """Inside a replicated method, call another object, if both are members of one pool. Else raise UsageError."""
+    """Inside a replicated method, call another object, if both are members of one pool. Else raise UsageError.
+
+    Args:
+        origin: of that object; empty if it is in no pool.
+    """
     return _MACHINE.get().call_neighbour(name, origin, method, arguments)
 
 
@@ -175,6 +179,12 @@ def expect_outside(what: str = "replicated actors") -> None:
     """Raise UsageError inside a replicated method: each replica would call, and again whenever it repeats the log."""
     if (machine := _MACHINE.get(None)) is not None:
         raise _no_calls(machine, what)
+
+
+def expect_no_step(what: str) -> None:
+    """Raise UsageError inside a replicated method, which can not do this with its neighbours either."""
+    if (machine := _MACHINE.get(None)) is not None:
+        raise UsageError(f"a method of {type(machine.value).__name__} can not {what}; have its caller do that")
 
 
 def _no_calls(machine: ObjectMachine, what: str) -> UsageError:
@@ -275,6 +285,11 @@ class ObjectMachine:
 
     def call_neighbour(self, name: str, origin: str, method: str, arguments: bytes) -> bytes:
         """Raise UsageError: an object that has processes of its own has no neighbours."""
+        if origin:
+            raise UsageError(
+                f"{name!r} is in a pool, and this {type(self.value).__name__} is not: it has no shares, or was moved, "
+                "as its status() says; say rayrdma.send(other.method, ...)"
+            )
         raise _no_calls(self, "replicated actors")
 
     @property

@@ -111,8 +111,8 @@ def key_of(pooled: bytes) -> str:
 def apart(name: str) -> UsageError:
     """The error of a step over an object that is not in the pool."""
     return UsageError(
-        f"{name!r} is not in the pool of this step: it has other shares, another storage or processes of its own, or "
-        "was stopped; make all with the same shares=, or have a method say rayrdma.send(other.method, ...)"
+        f"{name!r} is not in the pool of this step: it has ended, has processes of its own, has other shares, or is "
+        "not stored in the same place, as without a name; its status() says which, and rayrdma.send reaches any object"
     )
 
 
@@ -247,6 +247,7 @@ class Members(ABC):
         awake: by their origins.
         step: the members that the present step has reached, by their origins; empty if a method is alone.
         size: of all records, in bytes.
+        read_lately: members with a ttl that a read of a neighbour has reached here, of which the log does not know yet.
     """
 
     def __init__(self, load: Load, signalled: Callable[[], bool]) -> None:
@@ -254,6 +255,7 @@ class Members(ABC):
         self.awake: dict[str, Member] = {}
         self.step: dict[str, Member] = {}
         self.size = 0
+        self.read_lately: set[str] = set()
         self._lacking: OtherCode | None = None
 
     @abstractmethod
@@ -280,6 +282,8 @@ class Members(ABC):
                 moment = Moment(moment.time_ns, moment.seed + (1 + [*self.step].index(origin) << 80))
             elif not member.pooled.methods.get(method):
                 raise UsageError(f"a method with @rayrdma.read can not call {method}, which may change {name!r}")
+            elif member.record.ttl:
+                self.read_lately.add(origin)
             member.record.social |= moment is not NEVER and arguments.find(HANDLES) >= 0
             member.use_modules()
             return member.run(method, arguments, moment)

@@ -97,14 +97,14 @@ class Chores(Record, frozen=True):
     Attributes:
         members: how many there are.
         expired: the origins of those whose time is over.
-        suspects: the origins of those that have to move, as their next command shows.
+        asked: the origins of those that need a command: it moves a suspect, and counts a neighbour's read as a call.
         leaving: the origins of those that wait for processes of their own.
         moved: the names of those that have them, by their origins.
     """
 
     members: int
     expired: list[str]
-    suspects: list[str]
+    asked: list[str]
     leaving: list[str]
     moved: dict[str, str]
 
@@ -206,6 +206,7 @@ class Pool(Roster):
         if (record := self.records.get(origin)) is None:
             return origin in self.moved and self.moved[origin].home
         record.used = moment.time_ns
+        self.read_lately.discard(origin)
         return record.trouble if record.leaves else True
 
     def _move(self, moment: Moment, origin: str, why: str) -> None:
@@ -288,10 +289,11 @@ class Pool(Roster):
             self._expires = self._next_end()
             due = (record for record in self.records.values() if 0 < record.ttl * 1e9 <= time - record.used)
             expired = [*islice((record.origin for record in due if self.is_over(record, time)), AT_ONCE)]
-        suspects = [origin for origin in list(self.notes.suspects) if origin in self.records]
+        self.read_lately &= self.records.keys()
+        asked = [origin for origin in (*self.notes.suspects, *self.read_lately) if origin in self.records]
         leaving = [origin for origin in self._tickets if origin in self.records]
         moved = {origin: departure.name for origin, departure in self.moved.items()}
-        return ENCODE(Chores(len(self.records), expired, sorted({*suspects} - {*leaving}), leaving, moved))
+        return ENCODE(Chores(len(self.records), expired, sorted({*asked} - {*leaving}), leaving, moved))
 
     def _next_end(self) -> float:
         """The time at which the next ttl is over."""

@@ -291,7 +291,15 @@ class PoolSessions(Sessions):
 
     def touched(self) -> Callable[[str], bool]:
         touched, self._pool.touched = self._pool.touched, set()
-        return lambda method: touched is None or method.rpartition("@")[2] in touched
+
+        def may_differ(method: str) -> bool:
+            origin = method.rpartition("@")[2]
+            if touched is None or origin in touched:
+                return True
+            record = self._pool.records.get(origin)
+            return record is not None and record.social  # it may read its neighbours
+
+        return may_differ
 
     def growth(self, method: str, arguments: bytes) -> int:
         return len(arguments)

@@ -312,7 +312,7 @@ class Roster(Members):
 
     def is_over(self, record: MemberRecord, time: int) -> bool:
         """Whether a member's ttl is over. That waits for its messages, and for who holds a lease of it."""
-        if not 0 < record.ttl * 1e9 <= time - record.used or record.leaves:
+        if not 0 < record.ttl * 1e9 <= time - record.used or record.leaves or record.origin in self.read_lately:
             return False
         if record.origin in self.mails and self.mails[record.origin].waiting:
             return False

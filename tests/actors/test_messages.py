@@ -72,7 +72,9 @@ def test_a_ready_made_object_gets_messages_from_a_process_that_has_joined(relay)
             local.tell(jobs, "put", job, after=0.01)
         heard(relay, 3)
     assert jobs.get_nowait_batch(3) == [0, 1, 2]
-    with pytest.raises(rayrdma.UsageError, match=r"Queue\.get gets no messages; of its methods these do: put"):
+    with pytest.raises(
+        rayrdma.UsageError, match=r"Queue\.get is not for send or together; of its methods these are: put"
+    ):
         relay.tell(jobs, "get")
     relay.tell("jobs", "put", "by name")
     assert (heard(relay, 4)[3], jobs.empty()) == ("UsageError", True)

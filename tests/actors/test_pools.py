@@ -104,7 +104,7 @@ def test_a_step_over_several_is_all_or_nothing(on_ray):
     count, receipts, lock = rayrdma.Counter(shares="bank"), rayrdma.Queue(1, shares="bank"), rayrdma.Lock(shares="bank")
     apart = rayrdma.Counter()
     later = a.put.remote(1)
-    assert rayrdma.together((a.take, 11), (b.put, 11), (count.add,)) == [0, 11, 1]
+    assert rayrdma.together((a.take, 11), (b.put, ray.put(11)), (count.add,)) == [0, 11, 1]
     assert (ray.get(later), b.pay(a, 2, receipts)) == (11, 9)
     for error, told, step in [
         (ValueError, "only 2 is left", lambda: rayrdma.together((b.put, 3), (count.add,), (a.take, 3))),
@@ -115,8 +115,9 @@ def test_a_step_over_several_is_all_or_nothing(on_ray):
             lambda: rayrdma.together((a.put, 1), (apart.add,)),
         ),
         (UsageError, r"is not in the pool of this step: .* rayrdma\.send", lambda: a.call(apart.add)),
-        (UsageError, "can not call what a process holds", lambda: a.call(lock.acquire)),
-        (UsageError, "can not call what has to wait", lambda: a.call(receipts.put, 5)),
+        (UsageError, "can not use a lease", lambda: a.call(lock.acquire)),
+        (UsageError, "can not wait for another object", lambda: a.call(receipts.put, 5)),
+        (UsageError, "can not stop an object", lambda: a.call(count.stop)),
     ]:
         with pytest.raises(error, match=told):
             step()
@@ -159,7 +160,7 @@ meter = tariff.Meter.options(name=sys.argv[1]).remote()
 assert (meter.use(), rayrdma.get_actor("first").use()) == (tariff.Rate(tariff.RATE), tariff.Rate(1))
 if tariff.RATE == 2:
     import extra
-    rayrdma.get_actor("first").upgrade(tariff.Meter)
+    rayrdma.get_actor(meter.status().pool).upgrade(tariff.Meter)
     assert rayrdma.get_actor("first").use() == tariff.Rate(2)
     things = rayrdma.Dict("things", shares="meters")
     things["own"] = extra.Thing()
@@ -211,7 +212,8 @@ def test_the_next_cluster_has_each_of_them_and_each_has_a_backup(on_ray, tmp_pat
     lose((status := a.status()).pool, status.leader.pid)
     assert main(["ls", "--json"]) == 0
     assert [each["name"] for each in json.loads(capfd.readouterr().out)] == ["rayrdma.pool.bank", "a", "b"]
-    assert main(["restore", file, "b"]) == 64
+    assert main(["backup", status.pool, whole := str(tmp_path / "pool.backup")]) == 0
+    assert main(["restore", file, "b"]) == main(["restore", whole, "rayrdma.pool.copy"]) == 64
     with pytest.raises(UsageError, match=r"'a' is the name of a tests\.actors\.bank\.Account, not of a Dict"):
         rayrdma.Dict("a")
     a, b = rayrdma.get_actor("a"), Account.options(name="b", get_if_exists=True).remote()

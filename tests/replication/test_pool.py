@@ -5,6 +5,7 @@ import threading
 from collections import Counter
 
 import pytest
+from msgspec.msgpack import decode
 
 import rayrdma
 from rayrdma.actors.objects.collections import Count, Entries
@@ -14,7 +15,7 @@ from rayrdma.replication import pool as pools
 from rayrdma.replication.machine import UPGRADE, OtherCode, StateTooLarge, call_inside
 from rayrdma.replication.members import HANDLES
 from rayrdma.replication.packing import pack, unpack
-from rayrdma.replication.pool import CHORES, CLOSE, MAKE, MOVED, STOP, TIDY, TOGETHER, WHERE, PoolFull
+from rayrdma.replication.pool import CHORES, CLOSE, MAKE, MOVED, STOP, TIDY, TOGETHER, WHERE, Chores, PoolFull
 from rayrdma.replication.rehearsal import LARGE, SLOW
 from rayrdma.replication.roster import IDLE, TIDY_EVERY, Notes, NotHere
 from tests.replication.pools import SECOND, Led, making, pooled, replica
@@ -245,17 +246,22 @@ def test_ttl_counts_from_the_last_call_and_waits_for_messages_and_leases(led):
     led.time += 9 * SECOND
     led.call(called, "put", 1)
     led.time += SECOND
-    assert [idle.encode() in chores(led), *(each.encode() in chores(led) for each in (called, sender, lock))] == [
-        1,
-        0,
-        0,
-        0,
-    ]
+    assert decode(chores(led), type=Chores).expired == [idle]
     assert (led.ask(TIDY, [idle, called], []), led.ask(WHERE, idle)) == (1, False)
     led.time += 10 * SECOND
     for origin, call in (called, ("put", 1)), (lock, ("holders",)):
         assert ticket(led.call, origin, *call) == 0
     assert [*led.follower().machine.records] == [sender]
+
+
+def test_a_neighbours_read_counts_as_a_call(led):
+    reader, read = led.make(Account()), led.make(Account(5), ttl=10.0)
+    led.time += 9 * SECOND
+    assert led.read(reader, "get", read) == 5
+    led.time += 2 * SECOND
+    assert (decode(chores(led), type=Chores), led.ask(WHERE, read)) == (Chores(2, [], [read], [], {}), True)
+    led.time += 10 * SECOND
+    assert decode(chores(led), type=Chores).expired == [read]
 
 
 def test_a_full_pool_says_when_it_has_room(led, monkeypatch):
@@ -299,8 +305,8 @@ def test_idle_members_are_only_records_and_wake_as_they_were(led):
 
 
 def test_who_waits_is_looked_at_only_when_its_member_has_changed(led):
-    a, b = led.make(Account()), led.make(Account())
+    a, b, reads_others = led.make(Account()), led.make(Account(knows=None)), led.make(Account())
     led.sessions.touched()
     led.call(a, "put", 1)
     touched = led.sessions.touched()
-    assert (touched(f"get@{a}"), touched(f"get@{b}")) == (True, False)
+    assert [touched(f"get@{origin}") for origin in (a, b, reads_others)] == [True, False, True]
