@@ -28,13 +28,14 @@ import msgspec
 from rayrdma.actors.omega import goes_on, is_ending
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.mail import MAIL
-from rayrdma.replication.roster import Notes
+from rayrdma.replication.members import Notes
 
 TICK, FAR_TICK = 0.1, 0.02
 """Seconds between two looks of a watchdog. With the second number other machines hear of a death before they lead."""
 REMEMBERED = 30.0
 """Seconds for which a strike counts."""
-_NOTE = struct.Struct("=??QdI16s100s")
+_OUTER, _INNER = struct.Struct("=??QdI16s100s"), struct.Struct("=Q16s100s")
+_NOTE = struct.Struct(_OUTER.format + _INNER.format[1:])
 
 
 class Note(NamedTuple):
@@ -46,6 +47,7 @@ class Note(NamedTuple):
         number: counts the notes of the process.
         seconds: that this may take.
         checksum: of the arguments.
+        inner: counts the calls of neighbours, of which the present one follows; 0: there is none.
     """
 
     stands: bool
@@ -55,18 +57,24 @@ class Note(NamedTuple):
     checksum: int
     origin: bytes
     method: bytes
+    inner: int
+    inner_origin: bytes
+    inner_method: bytes
+
+
+Call = tuple[str, str, float, int]
 
 
 class Strike(Record, frozen=True):
     """What speaks against a member.
 
     Attributes:
-        call: the rest of the note.
+        call: in which it was met: the origin, the method, the seconds and the checksum of the note.
         count: of strikes that this is.
     """
 
     origin: str
-    call: tuple[str, float, int]
+    call: Call
     count: int
     why: str
 
@@ -79,9 +87,9 @@ class SharedNotes(Notes):
 
     def __init__(self, folder: Path) -> None:
         super().__init__()
-        self._folder, self._number = folder, 0
-        self._struck: dict[tuple[str, tuple[str, float, int]], Path] = {}  # calls that have one strike
-        self._retried: Path | None = None
+        self._folder, self._number, self._inner = folder, 0, 0
+        self._struck: dict[Call, Path] = {}  # calls that have one strike
+        self._call: Call | None = None  # that runs now, if some have a strike
         with open(folder / f"note-{os.getpid()}", "a+b") as file:
             file.truncate(_NOTE.size)
             self._note = mmap.mmap(file.fileno(), _NOTE.size)
@@ -97,29 +105,28 @@ class SharedNotes(Notes):
     def note(self, origin: str, method: str, seconds: float, arguments: bytes = b"") -> None:
         self._number += 1
         checksum = crc32(arguments[:256])
-        _NOTE.pack_into(self._note, 0, False, False, self._number, seconds, checksum, origin.encode(), method.encode())
+        _NOTE.pack_into(
+            self._note, 0, False, False, self._number, seconds, checksum, origin.encode(), method.encode(), 0, b"", b""
+        )
         self._note[0] = True  # last, or another process would read half of a note
-        if self._struck:
-            self._acquit()
-            self._retried = self._struck.pop((origin, (method, seconds, checksum)), None)
+        self._call = (origin, method, seconds, checksum) if self._struck else None
+
+    def nest(self, origin: str = "", method: str = "") -> None:
+        self._inner += 1
+        _INNER.pack_into(self._note, _OUTER.size, self._inner if origin else 0, origin.encode(), method.encode())
 
     def clear(self) -> None:
         self._note[0] = False
-        if self._retried is not None:
-            self._acquit()
-
-    def _acquit(self) -> None:
-        if self._retried is not None:
-            self._retried.unlink(missing_ok=True)
-            self._retried = None
+        if self._call in self._struck:
+            self._struck.pop(self._call).unlink(missing_ok=True)
 
     def look(self) -> None:
         with contextlib.suppress(FileNotFoundError):  # the pool has ended
             for pid, note in _notes(self._folder):
                 _bury(self._folder, pid, note)
-            counts = Counter[tuple[str, tuple[str, float, int]]]()
+            counts = Counter[Call]()
             for path, strike in _strikes(self._folder):
-                call = strike.origin, strike.call
+                call = strike.call
                 self._struck[call] = path
                 counts[call] += strike.count
                 if counts[call] > 1:
@@ -128,7 +135,7 @@ class SharedNotes(Notes):
 
     def accuse(self, origin: str, why: str) -> None:
         super().accuse(origin, why)
-        add_strike(self._folder, f"strike-{origin}", ENCODE(Strike(origin, ("", 0.0, 0), 2, why)))
+        add_strike(self._folder, f"strike-{origin}", ENCODE(Strike(origin, (origin, "", 0.0, 0), 2, why)))
 
 
 class Watchdog(threading.Thread):
@@ -142,7 +149,7 @@ class Watchdog(threading.Thread):
         super().__init__(name="watchdog", daemon=True)
         self._folder, self._tell = folder, tell
         self._tick = TICK if tell is None else FAR_TICK
-        self._seen: dict[int, tuple[int, float, dict[str, int]]] = {}  # a note's number, its seconds, and `_waits`
+        self._seen: dict[int, tuple[Note, float, dict[str, int]]] = {}  # a note, its seconds, and `_waits`
         self._told: set[Path] = set()
         self.start()
 
@@ -159,17 +166,24 @@ class Watchdog(threading.Thread):
         for pid, note in _notes(self._folder):
             if not (note.stands and note.seconds) or _bury(self._folder, pid, note) or not goes_on(pid):
                 continue
-            number, seconds, before = seen.get(pid, (-1, 0.0, {}))
-            if number != note.number:  # nearly every note is gone by the next look
-                self._seen[pid] = note.number, 0.0, {}
+            last, seconds, before = seen.get(pid, (None, 0.0, {}))
+            if last is None or last.number != note.number:  # nearly every note is gone by the next look
+                self._seen[pid] = note, 0.0, {}
                 continue
             # The time is left out in which the process waited for a processor.
             waits = _waits(pid)
             waited = max((waits[thread] - before[thread] for thread in waits.keys() & before.keys()), default=0) / 1e9
             seconds += 0.0 if note.collects else max(0.0, passed - waited)
-            self._seen[pid] = number, seconds, waits
+            self._seen[pid] = note, seconds, waits
             if seconds >= note.seconds:
-                _strike(self._folder, pid, note, 2, f"has not ended after {note.seconds:g} s")
+                # A neighbour is to blame if one call of it takes long, and not if a loop calls it again and again.
+                _strike(
+                    self._folder,
+                    pid,
+                    note if note.inner == last.inner else note._replace(inner=0),
+                    2,
+                    f"has not ended after {note.seconds:g} s",
+                )
                 self._pass_on()
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
@@ -200,9 +214,11 @@ def add_strike(folder: Path, name: str, strike: bytes) -> None:
 
 
 def _strike(folder: Path, pid: int, note: Note, count: int, what: str) -> None:
-    origin, method = (text.rstrip(b"\0").decode(errors="ignore") for text in (note.origin, note.method))
-    why = f"{method.removeprefix(MAIL)} {what}"
-    add_strike(folder, f"strike-{pid}", ENCODE(Strike(origin, (method, note.seconds, note.checksum), count, why)))
+    texts = note.origin, note.method, note.inner_origin, note.inner_method
+    origin, method, *inner = (text.rstrip(b"\0").decode(errors="ignore") for text in texts)
+    blamed, its = inner if note.inner else (origin, method)
+    strike = Strike(blamed, (origin, method, note.seconds, note.checksum), count, f"{its.removeprefix(MAIL)} {what}")
+    add_strike(folder, f"strike-{pid}", ENCODE(strike))
 
 
 def _bury(folder: Path, pid: int, note: Note) -> bool:

@@ -24,8 +24,8 @@ from rayrdma.replication.atomic import AtomicMachine
 from rayrdma.replication.entries import LogShape
 from rayrdma.replication.machine import CLASS_VERSION, NO_STATE, UPGRADE, ObjectMachine, OtherCode
 from rayrdma.replication.mail import MAIL
+from rayrdma.replication.members import Notes
 from rayrdma.replication.pool import OWN_READS, MemberFacts, Pool
-from rayrdma.replication.roster import Notes
 from rayrdma.transports.storage_places import beside, without_keys
 from rayrdma.version import FORMAT, VERSION
 

@@ -23,7 +23,7 @@ from rayrdma.replication.epochs import NO_CLAIM, Epochs, Journal, SignOfLife, St
 from rayrdma.replication.machine import ObjectMachine, join_snapshot, split_snapshot
 from rayrdma.replication.mail import Mail
 from rayrdma.replication.pool import Pool
-from rayrdma.replication.rehearsal import sessions_of
+from rayrdma.replication.pool_sessions import sessions_of
 from rayrdma.transports.storage_files import StorageFiles, files_in, run
 from rayrdma.transports.storage_places import similar_places
 

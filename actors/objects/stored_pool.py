@@ -139,6 +139,7 @@ def _replayed(shape: LogShape, stored: Stored) -> tuple[Pool, int]:
         expect_no_code(None)
     pool = Pool(pool_loading(ObjectModules()))
     pool.restore(snapshot.first or EMPTY)
+    pool.packs = False
     time = carry_out(pool, shape, stored, snapshot)
     if other_python:  # later snapshots say that they are of this version, so no code of the other one may be left
         for origin, record in pool.records.items():

@@ -25,7 +25,8 @@ from .conversion import has_module, lacking_field
 from .copies import dump, expect_copies, load
 from .digest import digest
 from .machine import NEVER, Moment, ObjectMachine, OtherCode
-from .mail import Mail
+from .mail import Mail, Timer
+from .packing import may_import
 
 CALL_BYTES, KEPT_BYTES = 64, 1 << 14
 """What a call counts for beside its arguments, and the bytes of calls after which a small state is pickled anew."""
@@ -116,6 +117,33 @@ def apart(name: str) -> UsageError:
     )
 
 
+class Notes:
+    """Where a process notes whose code it runs, so that others know after its end (N1). These notes are kept nowhere.
+
+    Attributes:
+        suspects: why members must not run here any more, by their origins.
+    """
+
+    def __init__(self) -> None:
+        self.suspects: dict[str, str] = {}
+
+    def note(self, origin: str, method: str, seconds: float, arguments: bytes = b"") -> None:
+        """A method begins. If it takes longer than so many seconds, this process may be ended."""
+
+    def nest(self, origin: str = "", method: str = "") -> None:
+        """That method calls this one of a neighbour now; without arguments: it runs itself again."""
+
+    def clear(self) -> None:
+        """It has ended."""
+
+    def look(self) -> None:
+        """Find the suspects by what other processes have left."""
+
+    def accuse(self, origin: str, why: str) -> None:
+        """Have a member moved, whoever leads."""
+        self.suspects[origin] = why
+
+
 class Member(ObjectMachine):
     """A member that is awake.
 
@@ -131,11 +159,8 @@ class Member(ObjectMachine):
         super().__init__(None, home.signalled)
         self.home, self.record, self.pooled, self.mail, self.vetted = home, record, pooled, mail, True
         self.since: list[tuple[str, bytes, Moment]] = pickle.loads(record.since) if record.since else []
-        self.weight, self.running = 0, False
-        try:
-            self.go_back()
-        except Exception as error:
-            raise OtherCode(f"{record.name!r} can not be loaded in its pool: {error}") from error
+        self.weight, self.running, self._repeats = 0, False, False
+        self.go_back()
 
     def _load(self, version: bytes) -> type:
         return self.home.load((read_class(version) if version else self.pooled).code, True)
@@ -145,12 +170,23 @@ class Member(ObjectMachine):
         return self.home.load(self.pooled.code, False)
 
     def go_back(self) -> None:
-        """Forget what the present call has done so far."""
-        self._become(load_state(self.record.state, self.use_modules()), b"")
+        """Forget what the present call has done so far. Raises OtherCode if this process can not load the state."""
+        self.outgoing = []
+        try:
+            self._become(load_state(self.record.state, self.use_modules()), b"")
+        except Exception as error:
+            raise OtherCode(f"{self.record.name!r} can not be loaded in its pool: {error}") from error
+        self._repeats = True
         for call in self.since:
-            with suppress(Exception):  # it has raised that before, and what it did until then has stayed
+            with suppress(Exception, SystemExit):  # it has raised that before, and what it did until then has stayed
                 self.run(*call)
             self.outgoing = []  # the mail has these already
+        self._repeats = False
+
+    def become(self, state: bytes, outgoing: list[Timer | str]) -> None:
+        """Go on with a value that was `pickled` within the present step, and with what it had sent by then."""
+        self._become(load_state(state, self.use_modules()), b"")
+        self.outgoing = outgoing
 
     def pack(self) -> None:
         """Bring the record up to date.
@@ -165,11 +201,18 @@ class Member(ObjectMachine):
             self.save()
 
     def pickled(self) -> bytes:
-        """The value as it is now. Raises UsageError, which names the attribute that can not be pickled."""
+        """The value as it is now. Raises UsageError, which names the attribute that can not be copied."""
         self._forget_reads()
-        if self.record.watched:
-            self.use_modules()
-        return pack_state(self.value)
+        if not self.record.watched:
+            return pack_state(self.value)
+        kind = self.use_modules()
+        state = pack_state(self.value)
+        try:
+            load_state(state, kind)  # else the record would have something that nobody can begin with
+        except Exception as error:
+            expect_copies(self.value)
+            raise UsageError(f"{kind.__name__} can not be copied to other replicas: {error}") from error
+        return state
 
     def keep(self, state: bytes) -> None:
         """Have the record begin with the present value."""
@@ -218,8 +261,9 @@ class Member(ObjectMachine):
     def call_neighbour(self, name: str, origin: str, method: str, arguments: bytes) -> bytes:
         """Call another member from a method of this one: both are in one step from now on."""
         if self.moment is not NEVER:
-            if not (self.record.social or self.home.step):  # N3 relies on that
-                raise UsageError(f"{name!r} can be called only by a handle that this object was given as an argument")
+            # N3 relies on the first. Calls that are repeated were no steps, so they have met the same refusal.
+            if not self.record.social or self._repeats:
+                raise apart(name)
             self.home.step.setdefault(self.record.origin, self)
         try:
             return self.home.run(name, origin, method, arguments, self.moment)
@@ -250,13 +294,15 @@ class Members(ABC):
         read_lately: members with a ttl that a read of a neighbour has reached here, of which the log does not know yet.
     """
 
-    def __init__(self, load: Load, signalled: Callable[[], bool]) -> None:
-        self.load, self.signalled = load, signalled
+    def __init__(self, load: Load, signalled: Callable[[], bool], notes: Notes) -> None:
+        self.load, self.signalled, self.notes = load, signalled, notes
         self.awake: dict[str, Member] = {}
         self.step: dict[str, Member] = {}
         self.size = 0
         self.read_lately: set[str] = set()
-        self._lacking: OtherCode | None = None
+        self._doom: Exception | None = None  # takes the present step back, also if a method catches it
+        self._runs: list[tuple[str, str]] = []  # the methods that others have called, and that have not ended
+        self._parts = 0  # how many have begun
 
     @abstractmethod
     def wake(self, origin: str) -> Member | None:
@@ -270,7 +316,8 @@ class Members(ABC):
     def run(self, name: str, origin: str, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Carry out a method as a part of the present step."""
         try:
-            member = self.wake(origin)
+            # What a replica suspects changes no command, but nothing depends on a read.
+            member = None if moment is NEVER and origin in self.notes.suspects else self.wake(origin)
             if member is None:
                 raise apart(name)
             if member.running:
@@ -284,12 +331,33 @@ class Members(ABC):
                 raise UsageError(f"a method with @rayrdma.read can not call {method}, which may change {name!r}")
             elif member.record.ttl:
                 self.read_lately.add(origin)
-            member.record.social |= moment is not NEVER and arguments.find(HANDLES) >= 0
-            member.use_modules()
-            return member.run(method, arguments, moment)
+            return self._run(member, method, arguments, moment)
         except OtherCode as error:
-            self._lacking = error if self.step else None  # the method that has called may catch it
+            self._doom = error if self.step else None
             raise
+
+    def _run(self, member: Member, method: str, arguments: bytes, moment: Moment) -> bytes:
+        record = member.record
+        if moment is not NEVER:
+            record.social |= arguments.find(HANDLES) >= 0
+            record.watched |= may_import(arguments)
+        self._parts = parts = self._parts + 1
+        self._runs.append((record.origin, method))
+        self.notes.nest(record.origin, method)
+        before = None
+        try:
+            member.use_modules()
+            before = (member.pickled(), member.outgoing[:]) if record.atomic and moment is not NEVER else None
+            return member.run(method, arguments, moment)
+        except Exception as error:
+            if before is not None and self._parts == parts:  # its caller may go on
+                member.become(*before)
+            elif before is not None:  # it has called others, whose part can not be taken back alone
+                self._doom = self._doom or error
+            raise
+        finally:
+            self._runs.pop()
+            self.notes.nest(*self._runs[-1] if self._runs else ())
 
     def commit(self, moment: Moment) -> None:
         """End the present step. Each state is pickled, for no member can repeat its part without the others.
@@ -298,10 +366,10 @@ class Members(ABC):
             UsageError: one of them can not be, and nothing has changed.
         """
         try:
-            if self._lacking is not None:
-                raise self._lacking
+            if self._doom is not None:
+                raise self._doom
             states = [member.pickled() for member in self.step.values()]
-        except (UsageError, OtherCode):
+        except Exception:
             self.roll_back()
             raise
         step, self.step = self.step, {}
@@ -320,11 +388,11 @@ class Members(ABC):
         Raises:
             OtherCode: it has failed only in this process, so this replica must not go on.
         """
-        step, self.step, lacking, self._lacking = self.step, {}, self._lacking, None
+        step, self.step, doom, self._doom = self.step, {}, self._doom, None
         for member in step.values():
             member.go_back()
-        if lacking is not None:
-            raise lacking
+        if isinstance(doom, OtherCode):
+            raise doom
 
     def together(self, calls: Iterable[tuple[str, str, str, bytes]], moment: Moment) -> list[bytes]:
         """Carry out all of these calls, as `run` takes them, or none."""

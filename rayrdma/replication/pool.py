@@ -30,9 +30,9 @@ from rayrdma.model.regions import ENCODE, Record
 
 from .copies import dump, load
 from .machine import CLASS_VERSION, REFUSE, Moment, OtherCode
-from .members import Load, MemberRecord, PooledClass, read_class, read_record
+from .members import Load, MemberRecord, Notes, PooledClass, read_class, read_record
 from .packing import raised, unpack
-from .roster import Notes, NotHere, Roster
+from .roster import NotHere, Roster
 
 MAKE, STOP, EXPIRE, TOGETHER, WHERE = "make", "stop", "expire", "together", "where"
 MOVE, MOVED, STUCK, TIDY, CLOSE = "move out", "moved", "stuck", "tidy", "close"

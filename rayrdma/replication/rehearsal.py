@@ -8,9 +8,8 @@ process ends there, its `Notes` tell the next leader. Replicas carry out what th
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
-from typing import Any
 
 import msgspec
 
@@ -18,30 +17,33 @@ from rayrdma.model.errors import UsageError
 
 from .class_state import expect_same, of_class
 from .copies import load
-from .entries import Command, CommandPart, MemorySet, Request
-from .machine import REFUSE, UPGRADE, Moment, OtherCode, StateMachine, StateTooLarge
+from .machine import REFUSE, UPGRADE, Moment, OtherCode, StateTooLarge
 from .mail import MAIL, Mail
-from .members import CALL_BYTES, KEPT_BYTES, Member, MemberRecord, Members, PooledClass, read_class, read_record
-from .packing import error_in, largest_number, may_import, pack, raised
-from .pool import EXPIRE, MAKE, MOVE, OWN_READS, TOGETHER, WHERE, Pool
+from .members import (
+    CALL_BYTES,
+    KEPT_BYTES,
+    Member,
+    MemberRecord,
+    Members,
+    PooledClass,
+    apart,
+    read_class,
+    read_record,
+)
+from .packing import error_in, largest_number, pack, raised
+from .pool import MAKE, MOVE, TOGETHER, Pool
 from .roster import IMPORT, QUICK
-from .sessions import POSITIONS, Sessions
+from .sessions import POSITIONS
 
 LARGE = 4 << 20
 """Bytes of a member from which on it is moved: to pickle it would have its neighbours wait."""
 OUTGROWN = f"it has grown to more than {LARGE >> 20} MB"
-ROOM = 256 << 20
-"""Bytes that a pool must have room for if a large member is to get processes of its own."""
 SLOW, PATIENCE = 100_000_000, 3
 """A member is moved whose calls take more than so many nanoseconds, so many times in a row."""
 MEASURES = 50
 """A leader spends one part in so many of its time on pickling twins, to see their size and that they can be."""
 SHORT = 100_000
 """Nanoseconds in which a call makes nothing large."""
-COMPARED = 1 << 16
-"""Bytes of a member up to which replicas compare it."""
-TWINS = 1 << 14
-"""The most twins that are kept."""
 POOL_LACKS = "lacking_in_pool"
 """An attribute of the error that says that the pool's processes lack a module. Others may have it."""
 
@@ -60,6 +62,11 @@ class Twin(Member):
 
     slot, slow, cost = 0, 0, SHORT
 
+    def is_slow(self, method: str, took: int) -> str:
+        """Why it has to move, after a call of so many nanoseconds; empty: it need not."""
+        self.slow = self.slow + 1 if took > SLOW and method != UPGRADE else 0
+        return f"{_called(method)} takes {took / 1e9:.2f} s" if self.slow >= PATIENCE else ""
+
     def may_have_grown(self, took: int, arguments: bytes) -> bool:
         """Whether a call of so many nanoseconds may have made it much larger."""
         return (
@@ -71,20 +78,27 @@ class Twins(Members):
     """Those of one leader."""
 
     def __init__(self, pool: Pool) -> None:
-        super().__init__(pool.load, pool.signalled)
-        self._pool = pool
+        super().__init__(pool.load, pool.signalled, pool.notes)
+        self._pool, self.awake = pool, pool.twins
+        self.awake.clear()
         self._calls: Counter[tuple[str, str]] = Counter()  # of each method of each class
         self._changed: dict[str, Twin] = {}  # by the present command
         self._slot = self._measures = 0  # no twin is measured before this time, unless it may have grown
-        self._runs: tuple[str, str, float, bytes] | None = None
+        self._noted: tuple[str, str, float, bytes] | None = None
+        self._unsure = 0  # the last slot in which a call was not proposed that twins have had
+        self._suspect = ""  # the name of one that the present command has called
+        self._others = 0  # nanoseconds that the present method has spent in its neighbours
 
     def _note(self, origin: str, method: str, arguments: bytes) -> None:
-        self._runs = origin, method, IMPORT if method == UPGRADE else QUICK, arguments
-        self._pool.notes.note(*self._runs)
+        self._noted = origin, method, IMPORT if method == UPGRADE else QUICK, arguments
+        self.notes.note(*self._noted)
 
     def wake(self, origin: str) -> Twin | None:
         pool, twin = self._pool, self.awake.get(origin)
         if (record := pool.records.get(origin)) is None or record.leaves:
+            return None
+        if origin in self.notes.suspects:
+            self._suspect = record.name
             return None
         # Earlier slots are applied by now. If a twin has had other commands than its member, it is another one.
         if not isinstance(twin, Twin) or (twin.slot != self._slot and twin.record.changes != record.changes):
@@ -93,8 +107,8 @@ class Twins(Members):
             assert member is not None
             pool.pack(member)
             twin = self.awake[origin] = self._copy(record, member.pooled)
-            if self._runs is not None:  # a method has called this neighbour, and goes on
-                pool.notes.note(*self._runs)
+            if self._noted is not None:  # a method has called this neighbour, and goes on
+                pool.notes.note(*self._noted)
         twin.slot = self._slot
         return twin
 
@@ -106,6 +120,19 @@ class Twins(Members):
         super().changed(member, time)
         assert isinstance(member, Twin)
         self._changed[member.record.origin] = member
+        if self._unsure == self._slot:  # it may have met a twin that lacks earlier calls of this slot
+            member.record.changes = -POSITIONS
+
+    def _run(self, member: Member, method: str, arguments: bytes, moment: Moment) -> bytes:
+        assert isinstance(member, Twin)
+        others, self._others, began = self._others, 0, self._pool.clock()
+        try:
+            return super()._run(member, method, arguments, moment)
+        finally:
+            took = self._pool.clock() - began
+            if why := member.is_slow(method, took - self._others):
+                self.notes.accuse(member.record.origin, why)
+            self._others = others + took
 
     def rehearse(self, method: str, arguments: bytes, moment: Moment, full: StateTooLarge | None) -> Instead | None:
         """What to propose in place of a call; None: the call itself.
@@ -114,9 +141,8 @@ class Twins(Members):
             full: why nothing may grow, if that is so.
         """
         called, addressed, origin = method.rpartition("@")
-        self._slot, self._changed, self._runs = moment.seed // POSITIONS, {}, None
-        if len(self.awake) > TWINS:
-            del self.awake[next(iter(self.awake))]
+        self._slot, self._changed, self._noted = moment.seed // POSITIONS, {}, None
+        self._suspect, self._others = "", 0
         try:
             if addressed:
                 instead = self._call(origin, called, arguments, moment, full)
@@ -130,7 +156,10 @@ class Twins(Members):
             instead = _refusal(error)
         finally:
             self._pool.notes.clear()
+        if self._suspect:  # replicas would run its code; the keeper has it moved
+            instead = _refusal(apart(self._suspect))
         if instead is not None:
+            self._unsure = self._slot
             for changed in self._changed:
                 self.awake.pop(changed, None)
         return instead
@@ -175,9 +204,8 @@ class Twins(Members):
         took = clock() - began
         self.changed(twin, moment.time_ns)
         twin.weight += CALL_BYTES + len(arguments)
-        twin.slow = twin.slow + 1 if took > SLOW and method != UPGRADE else 0
-        if twin.slow >= PATIENCE:
-            return MOVE, pack((origin, f"{_called(method)} takes {took / 1e9:.2f} s"))
+        if why := twin.is_slow(method, took - self._others):
+            return MOVE, pack((origin, why))
         if (error := error_in(answer)) and (method == UPGRADE or error.startswith("MemoryError")):
             return REFUSE, pack((answer,))  # it may not fail on all replicas
         if close or shared is not None or began > self._measures or twin.may_have_grown(took, arguments):
@@ -191,15 +219,13 @@ class Twins(Members):
                 self._expect_room(twin, before, full)
         for other in self._changed.values():
             if other is not twin:
-                self._expect_neighbour(other, full)
+                self._expect_room(other, self._pool.records[other.record.origin].size, full)
         return None
 
     def _measure(self, twin: Twin) -> None:
         """Pickle a twin and load it again, as a snapshot and a replica that begins with that would."""
         began, before = self._pool.clock(), twin.record.size + twin.weight
         twin.pack()
-        if twin.record.size < LARGE:
-            twin.go_back()
         twin.cost = 0 if twin.record.size > before + KEPT_BYTES else max(SHORT, self._pool.clock() - began)
         self._measures = began + MEASURES * (self._pool.clock() - began)
 
@@ -210,27 +236,20 @@ class Twins(Members):
         if full is not None and record.size > before:
             raise full
 
-    def _expect_neighbour(self, twin: Twin, full: StateTooLarge | None) -> None:
-        """The same for a member that a step has reached."""
-        origin = twin.record.origin
-        self._pool.notes.note(origin, "the loading of its state", QUICK)
-        twin.go_back()
-        self._expect_room(twin, self._pool.records[origin].size, full)
-
     def _together(
         self, calls: list[tuple[str, str, str, bytes]], moment: Moment, full: StateTooLarge | None
     ) -> Instead | None:
         try:
-            self.together(self._noted(calls), moment)
+            self.together(self._one_by_one(calls), moment)
         except OtherCode:
             raise
-        except BaseException as error:
-            return _refusal(error)
+        except BaseException:  # replicas take the step back, too, and answer by their own state
+            return None
         for twin in self._changed.values():
-            self._expect_neighbour(twin, full)
+            self._expect_room(twin, self._pool.records[twin.record.origin].size, full)
         return None
 
-    def _noted(self, calls: Iterable[tuple[str, str, str, bytes]]) -> Iterator[tuple[str, str, str, bytes]]:
+    def _one_by_one(self, calls: Iterable[tuple[str, str, str, bytes]]) -> Iterator[tuple[str, str, str, bytes]]:
         for call in calls:
             self.wake(call[1])
             self._note(*call[1:])
@@ -252,121 +271,3 @@ def _refusal(error: BaseException) -> Instead:
 def _lacking(error: Exception) -> Instead:
     setattr(error, POOL_LACKS, True)
     return _refusal(error)
-
-
-class PoolSessions(Sessions):
-    """The sessions of a pool. Its leader rehearses calls where that of a single object tries them on a copy."""
-
-    def __init__(self, pool: Pool, most: int, memories: MemorySet, room: int, tidy: int) -> None:
-        super().__init__(pool, most, memories, room, tidy)  # type: ignore[arg-type]
-        self._pool, self._twins = pool, Twins(pool)
-
-    def begin_term(self) -> None:
-        self._pool.notes.look()  # N1: the last leader may have ended in a rehearsal
-        self._twins = Twins(self._pool)
-
-    def _command(self, request: Command, slot: int, moment: Moment) -> Any:
-        pool = self._pool
-        pool.caller = request.session
-        answer = Sessions._command(self, request, slot, moment)
-        self.size = pool.size
-        return answer
-
-    def read(self, method: str, arguments: bytes) -> bytes:
-        called, _, origin = method.rpartition("@")
-        record = self._pool.records.get(origin)
-        if record is None or not record.watched:
-            return self._pool.read(method, arguments, False)
-        calls = self._reads[record.key + called] = self._reads.get(record.key + called, 0) + 1
-        tried = calls & (calls - 1) == 0 and record.size < COMPARED
-        answer = self._pool.read(method, arguments, tried)
-        if tried and b"leave out its @rayrdma.read" in answer:
-            self._reads[record.key + called] = 0
-        return answer
-
-    def reads_anywhere(self, method: str) -> bool:
-        # A read that never ends must not hold up more than one replica.
-        record = self._pool.records.get(method.rpartition("@")[2])
-        return method not in OWN_READS and (record is None or not record.watched)
-
-    def touched(self) -> Callable[[str], bool]:
-        touched, self._pool.touched = self._pool.touched, set()
-
-        def may_differ(method: str) -> bool:
-            origin = method.rpartition("@")[2]
-            if touched is None or origin in touched:
-                return True
-            record = self._pool.records.get(origin)
-            return record is not None and record.social  # it may read its neighbours
-
-        return may_differ
-
-    def growth(self, method: str, arguments: bytes) -> int:
-        return len(arguments)
-
-    @property
-    def comparable(self) -> bool:
-        last = self._pool.records.get(self._pool.last)
-        return last is not None and last.size < COMPARED
-
-    def proposal(self, slot: int, time: int, requests: Sequence[Request], most: int, more: int) -> tuple[Request, ...]:
-        pool = self._pool
-        if len(requests) == 1 and type(request := requests[0]) is Command:
-            record = pool.records.get(request.method.rpartition("@")[2])
-            if record is not None and self._is_plain(record, request.arguments, most):
-                return (request,)  # as nearly all
-        proposed, numbers = [], dict[int, int]()
-        for place, each in enumerate(requests, slot * POSITIONS):
-            instead = None
-            if isinstance(each, Command | CommandPart):
-                follows = type(each) is Command and numbers.get(each.session) == each.number - 1
-                if call := (each.method, each.arguments) if follows else self.call_of(each):  # type: ignore[union-attr]
-                    numbers[each.session] = each.number
-                    instead = self._instead(*call, Moment(time, place), most)
-                if instead is not None:
-                    each = Command(each.session, each.number, each.done_below, *instead)
-            proposed.append(each)
-        return tuple(proposed)
-
-    def _is_plain(self, record: MemberRecord, arguments: bytes, most: int) -> bool:
-        """Whether a call runs no code of the user's, and nothing else can speak against it."""
-        if record.watched or record.ttl or may_import(arguments) or self._pool.notes.suspects.get(record.origin):
-            return False
-        return len(record.state) + len(arguments) <= LARGE and 2 * (self._pool.size + len(arguments)) <= most
-
-    def _instead(self, method: str, arguments: bytes, moment: Moment, most: int) -> Instead | None:
-        """What to propose in place of a call that will be carried out; None: the call itself."""
-        pool = self._pool
-        _, addressed, origin = method.rpartition("@")
-        if addressed or method == WHERE:
-            origins = [origin if addressed else load(arguments)[0][0]]
-        else:
-            origins = [call[1] for call in load(arguments)[0][0]] if method == TOGETHER else []
-        records = [record for record in map(pool.records.get, origins) if record is not None and not record.leaves]
-        for record in records:
-            if pool.is_over(record, moment.time_ns):
-                return EXPIRE, pack((record.origin,))
-            if why := pool.notes.suspects.get(record.origin):
-                return MOVE, pack((record.origin, why))
-            if addressed and most > ROOM and record.size + len(arguments) > LARGE:
-                return _outgrown(record.origin)
-        full = StateTooLarge(pool.size + len(arguments), most) if pool.size + len(arguments) > most else None
-        if addressed and not (records and (full or records[0].watched or may_import(arguments))):
-            return None
-        if (instead := self._twins.rehearse(method, arguments, moment, full)) is None and most > ROOM:
-            if (large := self._twins.outgrown()) == origin:
-                return _outgrown(origin)
-            if large:
-                pool.notes.accuse(large, OUTGROWN)
-        return instead
-
-
-def sessions_of(machine: StateMachine | Pool, most: int, memories: MemorySet, room: int, tidy: int) -> Sessions:
-    """`Sessions` for a state machine of either kind."""
-    if isinstance(machine, Pool):
-        return PoolSessions(machine, most, memories, room, tidy)
-    return Sessions(machine, most, memories, room, tidy)
-
-
-def _outgrown(origin: str) -> Instead:
-    return MOVE, pack((origin, OUTGROWN))

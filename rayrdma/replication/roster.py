@@ -20,6 +20,7 @@ from .members import (
     Member,
     MemberRecord,
     Members,
+    Notes,
     PooledClass,
     read_class,
 )
@@ -51,30 +52,6 @@ class NotHere(RayrdmaError, RuntimeError):
         self.ticket = ticket
 
 
-class Notes:
-    """Where a process notes whose code it runs, so that others know after its end (N1). These notes are kept nowhere.
-
-    Attributes:
-        suspects: why members must not run here any more, by their origins.
-    """
-
-    def __init__(self) -> None:
-        self.suspects: dict[str, str] = {}
-
-    def note(self, origin: str, method: str, seconds: float, arguments: bytes = b"") -> None:
-        """A method begins. If it takes longer than so many seconds, this process may be ended."""
-
-    def clear(self) -> None:
-        """It has ended."""
-
-    def look(self) -> None:
-        """Find the suspects by what other processes have left."""
-
-    def accuse(self, origin: str, why: str) -> None:
-        """Have a member moved, whoever leads."""
-        self.suspects[origin] = why
-
-
 class Roster(Members):
     """The members of a pool.
 
@@ -85,13 +62,16 @@ class Roster(Members):
         classes: of all members, by their keys.
         mails: of the members whose messages wait or have failed, by their origins.
         news: grows whenever a courier has something else to do than before.
+        twins: that a leader has of those that are awake: see `rehearsal`.
+        packs: whether code of the user's may run to pickle a state. A restore must not end by that.
         last: the origin of the member that was changed last.
         touched: the origins of those that were changed since somebody emptied it; None: any may have been.
     """
 
     def __init__(self, load: Load, signalled: Callable[[], bool], notes: Notes, clock: Callable[[], int]) -> None:
-        super().__init__(load, signalled)
-        self.notes, self.clock = notes, clock
+        super().__init__(load, signalled, notes)
+        self.clock, self.packs = clock, True
+        self.twins: dict[str, Member] = {}
         self.news = self._calls = 0
         self.begin_with([], {}, "")
 
@@ -101,6 +81,7 @@ class Roster(Members):
         self._origins = {record.name: record.origin for record in records}
         self._users = Counter(record.key for record in records)
         self.awake, self.size = {}, sum(record.size for record in records)
+        self.twins.clear()
         self.touched: set[str] | None = None
         self.mails: dict[str, Mail] = {}
         self._news: dict[str, int] = {}  # of each member's mail, as it was last seen
@@ -140,7 +121,7 @@ class Roster(Members):
         self._release(record.key)
         self.size -= record.size
         self._touch(origin)
-        for kept in self.awake, self.mails, self._news:
+        for kept in self.awake, self.twins, self.mails, self._news:
             kept.pop(origin, None)
 
     def freeze(self, record: MemberRecord, why: str) -> None:
@@ -148,6 +129,7 @@ class Roster(Members):
         if (member := self.awake.pop(record.origin, None)) is not None:
             self.pack(member)
         record.leaves = why
+        self.twins.pop(record.origin, None)
         self.mails.pop(record.origin, None)
         self._touch(record.origin)
 
@@ -212,8 +194,7 @@ class Roster(Members):
         self.changed(member, moment.time_ns)
         member.weight += CALL_BYTES + len(arguments)
         if member.weight > KEPT_BYTES and member.weight > member.record.size:
-            with suppress(UsageError):
-                member.pack()
+            self.pack(member)
 
     def changed(self, member: Member, time: int) -> None:
         record, mail = member.record, member.mail
@@ -288,7 +269,7 @@ class Roster(Members):
     def pack(self, member: Member) -> None:
         """Bring a member's record up to date, whatever its state has in it."""
         origin = member.record.origin
-        if origin in self.notes.suspects:
+        if member.record.watched and (origin in self.notes.suspects or not self.packs):
             return member.save()
         if member.record.watched:
             self.notes.note(origin, "the pickling of its state", LONG)
@@ -306,6 +287,7 @@ class Roster(Members):
             self.pack(member)
         if idle:
             del self.awake[origin]
+            self.twins.pop(origin, None)
             self._news.pop(origin, None)
         else:
             self._turns.append(origin)

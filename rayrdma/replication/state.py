@@ -12,7 +12,7 @@ from rayrdma.model.process import Process
 from .entries import Batch, LogShape, MemorySet, Request, Upgraded, read_batch
 from .log_clock import LogClock
 from .machine import Call, StateMachine
-from .rehearsal import sessions_of
+from .pool_sessions import sessions_of
 from .sessions import machine_in
 from .snapshots import Snapshot, Snapshots
 

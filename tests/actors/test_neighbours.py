@@ -71,6 +71,8 @@ def test_an_object_that_kills_whoever_holds_it_keeps_its_state_and_kills_its_own
     stored = Account.options(storage_path=tmp_path)
     neighbour, killer = (stored.options(name=name).remote(5) for name in ("neighbour", "killer"))
     killer.put(1)
+    with pytest.raises(rayrdma.UsageError, match="'killer' is not in the pool of this step"):
+        neighbour.call(killer.die_without, tmp_path / "mended")  # which is not the neighbour's fault
     with ThreadPoolExecutor() as threads:
         answer = threads.submit(killer.die_without, tmp_path / "mended")
         try:

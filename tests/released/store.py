@@ -63,16 +63,30 @@ def store_relay(folder: Path) -> None:
     rayrdma.get_actor("sender", storage_path=folder)  # whose first snapshot has all that
 
 
+def store_pool(folder: Path) -> None:
+    """A pool with a snapshot and calls after it: objects with a handle of a neighbour, a timer, and a ttl."""
+    relay = rayrdma.replicated(shares="kept", storage_path=folder)(Relay)
+    count = rayrdma.Counter("pooled count", shares="kept", storage_path=folder, ttl=1e9)
+    member = relay.options(name="pooled").remote(count)
+    member.tell(0, "add", 2)
+    member.tell(0, "add", 1, after=1e9)
+    wait_for(lambda: member.heard(1), "an answer")
+    lose((status := member.status()).pool, status.leader.pid)
+    count = rayrdma.Counter("pooled count", shares="kept", storage_path=folder)
+    rayrdma.together((count.add, 1), (rayrdma.get_actor("pooled", storage_path=folder).note, "step"))
+
+
 def store(folder: Path) -> None:
-    """An object of one's own, a ready-made one, a backup of another one, and one with messages."""
+    """An object of one's own, a ready-made one, a backup of another one, one with messages, and a pool."""
     store_shop(folder)
     rayrdma.init(storage_path=folder)
-    jobs, settings = rayrdma.Queue(name="jobs"), rayrdma.Dict("settings")
+    jobs, settings = rayrdma.Queue(name="jobs", shares=None), rayrdma.Dict("settings", shares=None)
     jobs.put(("first", b"job"))
     settings.update(rate=0.1, names=["a", "b"])
     back_up(str(folder), "settings", folder / "settings.backup")
     settings.stop()
     store_relay(folder)
+    store_pool(folder)
 
 
 if __name__ == "__main__":

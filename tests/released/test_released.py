@@ -91,5 +91,8 @@ def test_stored_objects_are_as_they_were(on_ray: str, tmp_path: Path, monkeypatc
     assert wait_for(lambda: sender.heard(2), "the answer to the message that has waited") == [1, 1]
     sender.tell(0, "note", "after")
     assert (wait_for(lambda: sender.heard(3), "its receiver")[2], sender.status().messages.timers) == (2, 1)
-    for one in (settings, jobs, shop, sender, today, get_actor("receiver")):
+    pooled = get_actor("pooled")
+    pooled.tell(0, "add", 1)
+    assert (wait_for(lambda: pooled.heard(3), "its neighbour"), pooled.status().messages.timers) == ([2, "step", 4], 1)
+    for one in (settings, jobs, shop, sender, today, get_actor("receiver"), pooled, get_actor("pooled count")):
         one.stop()

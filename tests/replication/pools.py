@@ -12,7 +12,7 @@ from rayrdma.replication.machine import READS
 from rayrdma.replication.members import MemberRecord, PooledClass, key_of, pack_state
 from rayrdma.replication.packing import pack, unpack
 from rayrdma.replication.pool import MAKE, Pool
-from rayrdma.replication.rehearsal import sessions_of
+from rayrdma.replication.pool_sessions import sessions_of
 
 SECOND, ROOMY = 10**9, 1 << 40
 _origins = count(1)

@@ -3,6 +3,7 @@
 import pickle
 import threading
 from collections import Counter
+from contextlib import suppress
 
 import pytest
 from msgspec.msgpack import decode
@@ -11,16 +12,24 @@ import rayrdma
 from rayrdma.actors.objects.collections import Count, Entries
 from rayrdma.actors.objects.leases import Leases
 from rayrdma.model.errors import UsageError
+from rayrdma.replication import members
 from rayrdma.replication import pool as pools
 from rayrdma.replication.machine import UPGRADE, OtherCode, StateTooLarge, call_inside
-from rayrdma.replication.members import HANDLES
+from rayrdma.replication.members import HANDLES, Notes
 from rayrdma.replication.packing import pack, unpack
 from rayrdma.replication.pool import CHORES, CLOSE, MAKE, MOVED, STOP, TIDY, TOGETHER, WHERE, Chores, PoolFull
 from rayrdma.replication.rehearsal import LARGE, SLOW
-from rayrdma.replication.roster import IDLE, TIDY_EVERY, Notes, NotHere
+from rayrdma.replication.roster import IDLE, TIDY_EVERY, NotHere
 from tests.replication.pools import SECOND, Led, making, pooled, replica
 
 RAN = Counter()
+
+
+class Refused(Exception):
+    """It can be pickled, but not loaded."""
+
+    def __init__(self, what, why):
+        super().__init__(what)
 
 
 class Account:
@@ -41,7 +50,7 @@ class Account:
     def ask(self, other, method, *args):
         return unpack(call_inside("other", other, method, pack(args)))
 
-    def pay(self, other, amount):
+    def pay(self, other, amount, handle=None):
         self.ask(other, "put", amount)
         self.take(amount)
 
@@ -50,6 +59,16 @@ class Account:
 
     def lock(self):
         self.things.append(threading.Lock())
+
+    def try_to(self, other, method, *args):
+        with suppress(ValueError):
+            self.ask(other, method, *args)
+
+    def copy(self, counter):
+        self.money = self.ask(counter, "get")
+
+    def keep_error(self):
+        self.things.append(Refused("no", "way"))
 
     def clear(self):
         self.things = []
@@ -120,7 +139,7 @@ def test_what_a_step_can_not_do_is_refused(led):
     a, b = led.make(Account(1)), led.make(Account(2))
     with pytest.raises(UsageError, match=r"^'other' is not in the pool of this step: .*rayrdma\.send"):
         led.call(a, "ask", "0" * 16, "put", 1)
-    with pytest.raises(UsageError, match="only by a handle that this object was given"):
+    with pytest.raises(UsageError, match="is not in the pool of this step"):
         led.call(led.make(Account(knows=None)), "ask", b, "put", 1)
     with pytest.raises(UsageError, match="can not be called while one of its methods runs"):
         led.call(a, "ask", b, "ask", a, "put", 1)
@@ -131,6 +150,68 @@ def test_what_a_step_can_not_do_is_refused(led):
     with pytest.raises(UsageError, match=r"Account\.peek changes Account\.money"):
         led.read(a, "peek")
     assert (led.read(a, "get", b), money(led.sessions, a, b)) == (2, [1, 2])
+
+
+def test_a_refused_call_of_a_neighbour_is_no_step_when_it_is_repeated(led):
+    a, b, other = led.make(Account(knows=None)), led.make(Account()), led.make(Account())
+    led.call(a, "try_to", b, "put", 1)
+    with pytest.raises(ValueError, match="too little"):
+        led.call(a, "pay", b, 1, HANDLES)
+    led.call(other, "put", 7)
+    late = replica()
+    late.restore(led.sessions.snapshot())
+    assert money(late, a, b, other) == [0, 0, 7]
+
+
+def test_an_atomic_neighbour_changes_nothing_if_its_exception_is_caught(led):
+    a, atomic, third = led.make(Account()), led.make(Account(5), atomic=True), led.make(Account())
+    led.ask(TOGETHER, step((atomic, "put", 1), (a, "try_to", atomic, "take", 9)))
+    assert (money(led.sessions, atomic), led.pool.mails) == ([6], {})
+    with pytest.raises(ValueError, match="too little"):  # it has changed a third one, so all is taken back
+        led.call(a, "try_to", atomic, "pay", third, 9)
+    assert money(led.sessions, atomic, third) == [6, 0]
+
+
+def test_a_state_that_can_not_be_loaded_is_refused_and_no_step_is_left_half_done(led):
+    a, b = led.make(Account(5)), led.make(Account(5))
+    with pytest.raises(UsageError, match=r"^Account\.keep_error was not carried out, for Account\.things can not"):
+        led.call(a, "keep_error")
+    led.sessions.proposal = lambda slot, time, requests, most, more: requests  # as if no twin had shown it
+    led.call(a, "keep_error")
+    led.sessions.snapshot()
+    with pytest.raises(ValueError, match="too little"):
+        led.call(a, "pay", b, 100)
+    assert money(led.sessions, a, b) == money(led.follower(), a, b) == [5, 5]
+
+
+def test_twins_have_the_calls_before_their_step_and_go_with_their_members(led):
+    a, counter = led.make(Account()), led.make(Count(), ready_made=True)
+    led.decide(led.command(f"add@{counter}", 8, None), led.command(f"copy@{a}", counter))
+    assert led.pool.twins[a].value.money == 8
+    for origin in a, counter:
+        led.ask(STOP, origin)
+    assert not led.pool.twins
+
+
+def test_a_step_that_reaches_a_suspect_is_refused(led):
+    a, b = led.make(Account(1)), led.make(Account(), name="b")
+    led.pool.notes.accuse(b, "put has not ended")
+    RAN.clear()
+    with pytest.raises(UsageError, match=r"^'b' is not in the pool of this step"):
+        led.call(a, "pay", b, 1)
+    assert not RAN
+
+
+def test_a_restore_pickles_no_member_of_a_users_class(led, monkeypatch):
+    a = led.make(Account())
+    led.call(a, "put", 3)
+    restoring, late = replica(), replica()
+    restoring.machine.packs = False
+    monkeypatch.setattr(members, "pack_state", None)
+    for slot, batch in enumerate(led.log, 1):
+        restoring.apply(slot, batch)
+    late.restore(restoring.snapshot())
+    assert money(late, a) == [3]
 
 
 def test_a_name_has_one_member_and_a_class_goes_with_its_last_one(led):

@@ -13,9 +13,9 @@ import pytest
 
 from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import mutate
-from rayrdma.replication import members, pool, rehearsal, roster
+from rayrdma.replication import members, pool, pool_sessions, rehearsal, roster
 from rayrdma.replication.entries import Batch, Command, MemorySet, Open
-from rayrdma.replication.machine import call_inside
+from rayrdma.replication.machine import REFUSE, call_inside
 from rayrdma.replication.packing import error_in, pack, unpack
 from rayrdma.replication.pool import MAKE, STOP, TOGETHER
 from tests.replication.pools import ROOMY, making
@@ -39,15 +39,15 @@ class Purse:
 
 class World:
     def __init__(self, seed, names=None):
-        self.rng, self.rehearsal = random.Random(seed), SimpleNamespace(**(names or vars(rehearsal)))
+        self.rng, self.names = random.Random(seed), SimpleNamespace(**(names or vars(pool_sessions)))
         self.log, self.model, self.atomic, self.left, self.number = [], {}, set(), {}, 0
         self.replicas = [self.replica() for _ in range(2)]
         self.leader = self.replicas[0]
         self.session = self.decide([Open("caller")])[0].session
 
     def replica(self):
-        machine = self.rehearsal.Pool(lambda code, alone: Purse, lambda: False)
-        sessions = self.rehearsal.PoolSessions(machine, 9, MemorySet(0, (0,)), 1 << 20, 1 << 20)
+        machine = self.names.Pool(lambda code, alone: Purse, lambda: False)
+        sessions = self.names.PoolSessions(machine, 9, MemorySet(0, (0,)), 1 << 20, 1 << 20)
         return SimpleNamespace(sessions=sessions, pool=machine, applied=0)
 
     def catch_up(self, one):
@@ -116,6 +116,7 @@ class World:
         first, self.number = self.number + 1, self.number + len(calls)
         commands = [Command(self.session, n, first, call[0], pack(call[1])) for n, call in enumerate(calls, first)]
         answers, batch = self.decide(commands), self.log[-1]
+        suspects = {*self.leader.pool.notes.suspects}
         if self.rng.random() < 0.2:
             for first, again in zip(answers, self.decide(commands), strict=True):
                 deferred = b"was carried out" in again
@@ -124,7 +125,10 @@ class World:
                 )
                 assert deferred or error_in(first) or first == again, "P2: a command that came again has another answer"
         for (method, _, meant), decided, answer in zip(calls, batch.requests, answers, strict=True):
-            if decided.method == pool.MOVE:
+            if decided.method == REFUSE:  # a step has reached a suspect
+                assert meant[1] in suspects, "P1: a call is refused for no reason"
+                expected = None
+            elif decided.method == pool.MOVE:
                 origin = unpack(decided.arguments)[0][0]
                 self.left |= {origin: self.model.pop(origin)} if origin in self.model else {}
                 expected = None
@@ -172,7 +176,7 @@ def test_members_answer_as_they_would_alone():
 
 @pytest.mark.parametrize("mistake", read_patches(Path(__file__).with_name("pool.diff")), ids=lambda each: each.name)
 def test_a_mistake_is_caught(mistake):
-    names = mutate(rehearsal, mistake.name, mistake.edits, {}, parts=(members, roster, pool))
+    names = mutate(pool_sessions, mistake.name, mistake.edits, {}, parts=(members, roster, pool, rehearsal))
     with pytest.raises(AssertionError, match=mistake.told_by):  # noqa: PT012
         for seed in range(2_000):
             World(seed, names).run()
