@@ -25,7 +25,7 @@ from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import settled
 from tests.actors.test_storing import lose
 
-ACTORS, ROUNDS, CALLS = 50, 40, 500
+ACTORS, ROUNDS, CALLS = 50, 80, 250
 
 
 def memory(*pids):
@@ -68,10 +68,13 @@ def compare(ways):
                 one, began = next(turn), time.perf_counter()
                 call(one)
                 times[what].append(time.perf_counter() - began)
-    first = statistics.median(next(iter(times.values())))
-    for what, each in times.items():
-        p50, p99 = statistics.median(each), percentile(each, 99)
-        print(f"  {what}: {1e6 * p50:.0f} us, {p50 / first:.2f} x; p99 {1e6 * p99:.0f} us", flush=True)
+    # A call takes up to three times as long in rounds in which the kernel has caller and leader on one processor.
+    rounds = {what: [statistics.median(each[at : at + CALLS]) for at in range(0, len(each), CALLS)] for what, each in times.items()}
+    figures = {what: (percentile(rounds[what], 25), statistics.median(each), percentile(each, 99)) for what, each in times.items()}
+    first = next(iter(figures.values()))
+    for what, each in figures.items():
+        quick, p50, p99 = (f"{1e6 * own:.0f} us, {own / other:.2f} x" for own, other in zip(each, first, strict=True))
+        print(f"  {what}: in the quickest quarter of rounds {quick}; p50 {p50}; p99 {p99}", flush=True)
 
 
 class Key:
