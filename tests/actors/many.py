@@ -69,8 +69,14 @@ def compare(ways):
                 call(one)
                 times[what].append(time.perf_counter() - began)
     # A call takes up to three times as long in rounds in which the kernel has caller and leader on one processor.
-    rounds = {what: [statistics.median(each[at : at + CALLS]) for at in range(0, len(each), CALLS)] for what, each in times.items()}
-    figures = {what: (percentile(rounds[what], 25), statistics.median(each), percentile(each, 99)) for what, each in times.items()}
+    rounds = {
+        what: [statistics.median(each[at : at + CALLS]) for at in range(0, len(each), CALLS)]
+        for what, each in times.items()
+    }
+    figures = {
+        what: (percentile(rounds[what], 25), statistics.median(each), percentile(each, 99))
+        for what, each in times.items()
+    }
     first = next(iter(figures.values()))
     for what, each in figures.items():
         quick, p50, p99 = (f"{1e6 * own:.0f} us, {own / other:.2f} x" for own, other in zip(each, first, strict=True))

@@ -16,6 +16,7 @@ import pytest
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
+from rayrdma.actors.objects.names import names
 from rayrdma.actors.objects.object_info import find
 from tests.actors.leftovers import wait_for
 from tests.actors.test_storing import Shop, lose
@@ -80,3 +81,15 @@ def test_calls_wait_for_a_bucket_and_nothing_is_lost(on_ray: str, server: Server
     shop = rayrdma.replicated(storage_path=server.uri)(Shop).options(name="shop", get_if_exists=True).remote()
     assert shop.sell(32) == 63
     shop.stop()
+
+
+def test_a_pool_is_found_in_a_bucket_by_the_name_of_one_of_its_objects(on_ray: str, server: Server) -> None:
+    uri = server.uri
+    pooled = rayrdma.replicated(storage_path=uri, flush_seconds=0, shares="shops")(Shop)
+    shop = pooled.options(name="shop").remote()
+    assert shop.sell(1) == 1
+    lose((status := shop.status()).pool, status.leader.pid)
+    shop = rayrdma.get_actor("shop", storage_path=uri)
+    assert shop.sell(2) == 3
+    shop.stop()
+    wait_for(lambda: not names(), "the pool to end, which takes its storage")

@@ -5,6 +5,7 @@ import random
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 
 import pytest
 import ray
@@ -13,8 +14,20 @@ from ray.util.queue import Full
 
 import rayrdma
 from rayrdma import UsageError
+from rayrdma.actors.objects.class_code import NO_CODE
+from rayrdma.actors.objects.elsewhere import elsewhere
+from rayrdma.actors.objects.limits import POOL_SHAPE
 from rayrdma.actors.objects.names import names
+from rayrdma.actors.objects.object_modules import ObjectModules, pool_loading
+from rayrdma.actors.objects.other_python import REFUSED
+from rayrdma.actors.objects.replicated import _as_pooled
+from rayrdma.actors.objects.stored_object import Snapshot
+from rayrdma.actors.objects.stored_pool import POOL, in_stored, replay_pool
 from rayrdma.cli import main
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.epochs import Stored
+from rayrdma.replication.members import MemberRecord, pack_state, read_class
+from rayrdma.replication.pool import Pool
 from tests.actors.bank import Account
 from tests.actors.leftovers import wait_for
 from tests.actors.pool_kills import PoolKills
@@ -226,6 +239,24 @@ def test_the_next_cluster_has_each_of_them_and_each_has_a_backup(on_ray, tmp_pat
         each.stop()
     wait_for(lambda: not names(), "the pool to end")
     assert gone("a")
+
+
+@pytest.mark.parametrize("has_module", [True, False])
+def test_another_python_takes_the_classes_of_members_from_their_modules(has_module):
+    class Local:
+        def get(self):
+            return 5
+
+    value, pool = Account._kind(5) if has_module else Local(), Pool(pool_loading(ObjectModules()))
+    key, pooled, _ = _as_pooled(type(value), state := pack_state(value), False)
+    pool.add(MemberRecord("a", "0" * 16, "Account", "", False, 1 << 20, 0.0, key, True, state), read_class(pooled))
+    stored = Stored(1, 0, ENCODE(Snapshot(POOL, NO_CODE, pool.snapshot(), b"", 0, python="3.0")), (), {})
+    restored = elsewhere(partial(replay_pool, POOL_SHAPE, stored))
+    if has_module:
+        stored = stored._replace(state=ENCODE(restored))
+        assert in_stored("here", stored, lambda pool: pool.wake("0" * 16).value.get()) == 5
+    else:
+        assert restored == REFUSED
 
 
 @live
