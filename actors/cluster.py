@@ -30,7 +30,7 @@ RETRIES = {"core_worker_internal_heartbeat_ms": 50, "task_actor_unavailable_retr
 PATIENCE = 5
 """Seconds for which Ray goes on asking one that refuses this process, instead of 20."""
 RUNNING = "auto"
-"""The address of whatever Ray runs on this machine."""
+"""The address of the Ray that this user has started on this machine."""
 
 # Waits for the end of its standard input, that is, of the process that holds the other end, however that
 # ends. Then ends the processes of the Ray that keeps its logs in the folder: after a kill -9 of the driver some of
@@ -128,9 +128,9 @@ def _connected(address: str | None, object_store_bytes: int) -> Iterator[bool]:
     address = address or os.environ.get("RAY_ADDRESS")
     if address:
         try:
-            knock(address)
+            knock(found := _current_cluster() if address == RUNNING else address)
             with _changed([(constants, "NUM_REDIS_GET_RETRIES", PATIENCE)]):
-                _connect(address=address)
+                _connect(address=found)
         except (OSError, RuntimeError, ValueError, RayError) as error:
             if "AuthenticationError" in f"{type(error)} {error.__cause__}":
                 where = "on this machine" if address == RUNNING else f"at {address}"
@@ -139,7 +139,9 @@ def _connected(address: str | None, object_store_bytes: int) -> Iterator[bool]:
                     "with the token of that Ray"
                 ) from error
             if address == RUNNING:
-                raise EnvironmentProblem("no Ray runs on this machine; name another one's in RAY_ADDRESS") from error
+                raise EnvironmentProblem(
+                    "no Ray of yours runs on this machine; name another one by --address, or in RAY_ADDRESS"
+                ) from error
             raise EnvironmentProblem(
                 f"no Ray answers at {address} ({_line(error)}); start one there (ray start --head), or name another "
                 "one; without --address and RAY_ADDRESS a run starts its own"
@@ -151,6 +153,22 @@ def _connected(address: str | None, object_store_bytes: int) -> Iterator[bool]:
         return
     with _own_ray(max(OBJECT_STORE_BYTES, 2 * object_store_bytes)):
         yield True
+
+
+def _current_cluster() -> str:
+    """The address that this user's Ray folder names. Ray itself would take any in the list of processes.
+
+    Raises:
+        OSError: it names none.
+    """
+    folder = Path(os.environ.get("RAY_TMPDIR") or os.environ.get("TMPDIR") or "/tmp", "ray")
+    # `ray start` writes the first one, with an address; `ray.init()` only the second one, with a port.
+    for file in folder / "ray_current_cluster", *folder.glob("session_latest/gcs_server_port_*"):
+        with contextlib.suppress(OSError):
+            if file.stat().st_uid == os.getuid() and (said := file.read_text().strip()):
+                knock(address := f"{ray.util.get_node_ip_address()}:{said}" if said.isdecimal() else said)
+                return address
+    raise ConnectionError(f"{folder} names no Ray of this user that answers")
 
 
 def _connect(**options: Any) -> None:

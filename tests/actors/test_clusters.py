@@ -139,3 +139,20 @@ def test_a_ray_that_takes_another_token_is_named(on_ray: str, tmp_path: Path, mo
     assert done.returncode == 69
     *_, line = done.stderr.splitlines()  # Ray itself says something before
     assert line.startswith(f"rayrdma: the Ray at {os.environ['RAY_ADDRESS']} refuses this process; set RAY_AUTH_MODE=")
+
+
+@pytest.mark.live
+def test_status_takes_only_the_ray_that_the_users_folder_names(on_ray: str, tmp_path: Path) -> None:
+    """Another Ray is in the list of processes all the while."""
+    environment = os.environ | {"RAY_TMPDIR": str(tmp_path)}
+    address = environment.pop("RAY_ADDRESS")
+
+    def status() -> subprocess.CompletedProcess[str]:
+        return subprocess.run(
+            [sys.executable, "-m", "rayrdma", "status"], env=environment, capture_output=True, text=True
+        )
+
+    assert status().stderr.startswith("rayrdma: no Ray of yours runs on this machine; name another one by --address")
+    (tmp_path / "ray").mkdir()
+    (tmp_path / "ray" / "ray_current_cluster").write_text(address)
+    assert status().stdout.startswith("no replicated object is here")
