@@ -36,7 +36,7 @@ from rayrdma.actors.objects.notes import Watchdog
 from rayrdma.actors.objects.object_modules import ObjectModules
 from rayrdma.actors.objects.object_spec import NotRestored, ObjectSpec
 from rayrdma.actors.objects.reachable import closed
-from rayrdma.actors.objects.status import ALL, NO_PART, ReplicaStatus, Status
+from rayrdma.actors.objects.status import ALL, NO_PART, ReplicaStatus, Status, may_lose
 from rayrdma.actors.objects.storing import expect_stored_here
 from rayrdma.actors.objects.turns import Turns
 from rayrdma.actors.objects.upgrade_trial import try_upgrade
@@ -65,6 +65,8 @@ ANSWERS = 1.0
 """Seconds that the other actors have to answer `status`."""
 SHORT_LIFE = 2.0
 """Seconds after which it was not the log that has ended a process: that would do so at once."""
+ENOUGH, LARGE = 2, 1 << 26
+"""So many replicas on one machine hold a state of so many bytes. Ray starts one again that is lost."""
 
 BOUNDS = [0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 1.0]
 """Upper bounds, in seconds, of the buckets in which the metric counts calls."""
@@ -248,19 +250,30 @@ class Gateway:
         told = self._ask_all(members)
         known = [replica for said in told.values() for replica in said or ()]
         pids = {folder.pid(process) or 0 for process in folder.appeared()} - {replica.pid for replica in known}
+        joined = tuple(sorted(pid for pid in pids if not is_ending(pid)))
+        answering = [len(share.memories) for share in folder.shares if not closed(share, ANSWERS)]
+        holds = None not in told.values() and all(replica.process != NO_PART for replica in known)
+        led = not self._spec.replicas or bool(joined) or any(replica.leads for replica in known)
         return Status(
             name=self._name,
             kind=self._spec.kind,
             machines=tuple(here.get(share.machine, "one that is lost") for share in folder.shares),
             memories=self._spec.memories,
-            silent=sum(len(share.memories) for share in folder.shares if closed(share, ANSWERS)),
+            silent=self._spec.memories - sum(answering),
             applied=max((replica.applied for replica in known), default=0),
             replicas={actor: said[0] if said else None for actor, said in told.items() if said != []},
-            joined=tuple(sorted(pid for pid in pids if not is_ending(pid))),
+            joined=joined,
             leaders=max((replica.leaders for replica in known), key=lambda leaders: leaders[-1:], default=()),
             storage="" if self._spec.storage is None else self._spec.storage.where,
             moved=self._spec.moved,
+            may_lose=may_lose(answering, self._spec.memories),
+            whole=holds and led and len(answering) == len(self._spec.machines) and self._are_enough(known),
         )
+
+    def _are_enough(self, replicas: list[ReplicaStatus]) -> bool:
+        """Whether these are as many as the object is to have. Of a large state a machine holds fewer."""
+        large = self._folder.whole and any(replica.size > LARGE // 2 for replica in replicas)
+        return len(replicas) >= (min(ENOUGH, self._spec.replicas) if large else self._spec.replicas)
 
     def _ask_all(self, members: str = "") -> dict[str, list[ReplicaStatus] | None]:
         """What each of the object's actors says of its replica; None: it does not answer."""

@@ -19,7 +19,7 @@ import ray
 from ray.exceptions import RayError
 
 from rayrdma.actors.machines import raylet, this_machine, was_here
-from rayrdma.actors.objects.gateway import TAKES_CALLS, Gateway, gateways_of
+from rayrdma.actors.objects.gateway import ENOUGH, LARGE, TAKES_CALLS, Gateway, gateways_of
 from rayrdma.actors.objects.large_specs import drop, take_out
 from rayrdma.actors.objects.log_folder import LogFolder, MachineShare
 from rayrdma.actors.objects.memory_placement import MemoryPlacement, end
@@ -35,8 +35,6 @@ TENDED = 5.0
 """Seconds between two looks at the object's health."""
 GLANCE = 0.5
 """Seconds between two looks at its size, which may grow by 100 MB a second."""
-ENOUGH, LARGE = 2, 1 << 26
-"""So many replicas on one machine hold a state of so many bytes. Ray starts one again that is lost."""
 PATIENCE = 1.0
 """Seconds that actors on other machines have to answer, once one of them has."""
 

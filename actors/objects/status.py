@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import collections
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from itertools import pairwise
 from threading import Thread
 from traceback import walk_stack
@@ -13,6 +13,7 @@ import msgspec
 from msgspec.structs import replace
 from ray.util.metrics import Counter, Gauge
 
+from rayrdma.model.quorums import majority
 from rayrdma.replication.machine import ObjectMachine
 from rayrdma.replication.mail import FAILURES, Mail, Receiver
 from rayrdma.replication.pool import Pool
@@ -117,6 +118,8 @@ class Status(msgspec.Struct, frozen=True):
         storage: the folder or bucket that it is stored in; empty: it ends with its Ray.
         pool: the name of the pool whose processes, log and storage it shares; empty: it has its own.
         moved: why it has left its pool, if it was in one.
+        may_lose: so many machines, whichever they are, can be lost now, and it goes on. -1: it has lost too many.
+        whole: whether it has a leader, and all its machines, memories and replicas.
     """
 
     name: str
@@ -131,6 +134,8 @@ class Status(msgspec.Struct, frozen=True):
     storage: str = ""
     pool: str = ""
     moved: str = ""
+    may_lose: int = 0
+    whole: bool = False
 
     @property
     def leader(self) -> ReplicaStatus | None:
@@ -192,10 +197,16 @@ class Status(msgspec.Struct, frozen=True):
 
     @property
     def fatal(self) -> int:
-        """So many machines have so many of its memories that it can be lost with them."""
+        """So many machines have so many of its memories that it can be lost with them, if all of those live."""
         memories = range(self.memories)
         shares = [len(memories[site :: len(self.machines)]) for site in range(len(self.machines))]
         return next(count for count in range(1, 1 + len(shares)) if 2 * sum(shares[:count]) >= self.memories)
+
+
+def may_lose(answering: Sequence[int], memories: int) -> int:
+    """How many machines an object may lose if so many of its memories answer on each."""
+    left = sorted(answering)
+    return sum(sum(left[:kept]) >= majority(memories) for kept in range(1, len(left) + 1)) - 1
 
 
 def mail_status(mails: dict[str, Mail], trouble: Trouble) -> MailStatus:
@@ -265,6 +276,7 @@ class Metrics:
         self._fail_overs = Counter("rayrdma_fail_overs", "How often another process became the leader.", ("object",))
         self._unstored = Gauge("rayrdma_unstored_calls", "Calls that are not in the storage yet.", ("object",))
         self._due = Gauge("rayrdma_due_messages", "Messages that wait for their receivers.", ("object",))
+        self._may_lose = Gauge("rayrdma_may_lose_machines", "Machines that an object may lose now.", ("object",))
         self._objects = Gauge("rayrdma_objects", "Objects of a class in a pool.", ("object", "kind"))
         self._moved = Gauge("rayrdma_moved_objects", "Objects that have had to leave a pool.", ("object",))
         self._kinds: dict[str, int] = {}
@@ -278,6 +290,7 @@ class Metrics:
                 self._applied.set(replica.applied, tags)
                 self._lag.set(status.applied - replica.applied, tags)
                 self._ring.set(replica.ring, tags)
+        self._may_lose.set(status.may_lose, {"object": status.name})
         self._due.set(status.messages.due, {"object": status.name})
         if (objects := status.objects) is not None:
             for kind, count in (dict.fromkeys(self._kinds, 0) | objects.kinds).items():

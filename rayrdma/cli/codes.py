@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-VIOLATED, INTERRUPTED = 1, 130
+VIOLATED, BLOCKED, INTERRUPTED = 1, 2, 130
 
 EXPLAINED = (
     "Exit codes: 0 decided, or what was looked at holds. 1 violated: a check, or what is claimed, does not hold. 2 "

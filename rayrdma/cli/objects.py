@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Iterator
+from enum import StrEnum
 from functools import partial
 from typing import TYPE_CHECKING, Annotated
 
@@ -13,29 +13,50 @@ from rich.console import Console
 
 from rayrdma.results.terminal import show_facts
 
+from .codes import BLOCKED
 from .options import AsJson
 from .working import put
 
 if TYPE_CHECKING:
     from rayrdma.actors.objects.status import ReplicaStatus, Status
 
+TICK = 0.5
+"""Seconds between two looks of --wait."""
+
+
+class Awaited(StrEnum):
+    """What --wait waits for."""
+
+    WHOLE = "whole"
+
 
 def status(
     name: Annotated[str | None, typer.Argument(help="Of an object or a group; without it, all are shown.")] = None,
     as_json: AsJson = False,
+    address: Annotated[
+        str | None, typer.Option(envvar="RAY_ADDRESS", help="Of a Ray; without it, your own here.")
+    ] = None,
+    wait: Annotated[
+        Awaited | None, typer.Option(help="Until each object has a leader, and all its machines and replicas.")
+    ] = None,
+    timeout: Annotated[float, typer.Option(min=0, help="Seconds after which --wait ends with exit code 2.")] = 300.0,
 ) -> int:
-    """Show the replicated objects of the Ray that runs here, or at RAY_ADDRESS: who leads, how far each replica is."""
+    """Show the replicated objects of a Ray: who leads, how far each replica is, how many machines may be lost."""
     from rayrdma.actors.cluster import RUNNING, ray_session  # it imports Ray
     from rayrdma.actors.objects.overview import overview
 
-    with ray_session(os.environ.get("RAY_ADDRESS", RUNNING)):
-        put(overview(name), as_json, partial(_show, name is not None))
-    return 0
+    with ray_session(address or RUNNING):
+        until, found = time.monotonic() + timeout, overview(name)
+        while (waits := wait is not None and not all(each.whole for each in found)) and time.monotonic() < until:
+            time.sleep(TICK)
+            found = overview(name)
+        put(found, as_json, partial(_show, name is not None))
+    return BLOCKED if waits else 0
 
 
 def _show(named: bool, console: Console, found: list[Status]) -> None:
     if not found:
-        console.print("no replicated object is here; name another Ray in RAY_ADDRESS")
+        console.print("no replicated object is here; name another Ray by --address")
     for status in found:
         if not status.pool or (named and status is found[0]):
             facts = [*_members([member for member in found if member.pool == status.name]), *_facts(status)]
@@ -83,7 +104,10 @@ def _facts(status: Status) -> Iterator[tuple[str, str]]:
     for since, process in reversed(status.leaders):
         yield "leader", f"process {process} since {time.strftime('%F %T', time.localtime(since))}"
     machines = ", ".join(status.machines)
-    lost = f"the machine {machines}" if len(status.machines) == 1 else f"{status.fatal} of the machines {machines}"
+    if len(status.machines) > 1 and status.may_lose >= 0:
+        yield "may lose", f"{status.may_lose or 'no'} machine{'s' * (status.may_lose > 1)} now"
+    fatal = f"{max(1, status.may_lose + 1)}{' more' * bool(status.silent)}"
+    lost = f"the machine {machines}" if len(status.machines) == 1 else f"{fatal} of the machines {machines}"
     yield "lost with", f"{lost}, until it is restored from its storage" if status.storage else lost
 
 

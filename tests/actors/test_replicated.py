@@ -25,7 +25,7 @@ from rayrdma.actors.objects import object_manager, remote_calls
 from rayrdma.actors.objects.far_folder import FarFolder
 from rayrdma.actors.objects.gateway import gateways_of
 from rayrdma.actors.objects.replicated import Handle
-from rayrdma.actors.objects.status import ReplicaStatus
+from rayrdma.actors.objects.status import ReplicaStatus, may_lose
 from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.entries import Command
@@ -279,6 +279,23 @@ def test_many_that_make_one_at_once_get_the_same(on_ray: str) -> None:
     rayrdma.get_actor("one").stop()
 
 
+@pytest.mark.parametrize(
+    ("answering", "memories", "spare"),
+    [
+        ([3], 3, 0),
+        ([1, 1, 1], 3, 1),
+        ([1, 1], 3, 0),
+        ([2, 1], 3, 0),
+        ([1], 3, -1),
+        ([], 3, -1),
+        ([2, 2, 1], 5, 1),
+        ([1] * 5, 5, 2),
+    ],
+)
+def test_it_says_how_many_machines_it_may_lose(answering: list[int], memories: int, spare: int) -> None:
+    assert may_lose(answering, memories) == spare
+
+
 @pytest.mark.live
 def test_its_status_is_shown(tally: Handle, capsys: pytest.CaptureFixture[str]) -> None:
     ray.get(tally.add.remote("a"))
@@ -289,9 +306,10 @@ def test_its_status_is_shown(tally: Handle, capsys: pytest.CaptureFixture[str]) 
         assert f"joined     pid {os.getpid()}\n" in (shown := capsys.readouterr().out)
     assert shown.startswith(f"tally  {__name__}.Tally\n")
     assert "leads" in shown
-    assert main(["status", "--json"]) == 0
+    os.kill(tally.status().leader.pid, signal.SIGKILL)
+    assert main(["status", "--json", "--wait", "whole"]) == 0
     (status,) = json.loads(capsys.readouterr().out)
-    assert (status["memories"], len(status["replicas"])) == (3, 3)
+    assert (status["memories"], sum(map(bool, status["replicas"].values())), status["may_lose"]) == (3, 3, 0)
     assert main(["status", "nobody"]) == 64
     assert capsys.readouterr().err == "rayrdma: there is no object 'nobody'; there are tally\n"
 

@@ -155,14 +155,17 @@ with ThreadPoolExecutor() as threads:
 money = a.get()
 a.send(b, 1, after=0.5)
 b.send(slow, 2, after=0.5)
+before = wait_for(lambda: (status := pool.status()).whole and status, "the pool to be whole").may_lose
 act("kill 1")
 wait_for(lambda: (rayrdma.together(a.get, b.get), slow.get()) == ([money - 1, 4], 8), "both messages")
-tell([rayrdma.Counter("new", shares="bank").add()])
+after = pool.status()
+tell([rayrdma.Counter("new", shares="bank").add(), before, after.may_lose, after.whole])
 """
 
 
 @pytest.mark.usefixtures("machines")
 def test_a_pool_moves_a_bad_neighbour_and_goes_on_without_a_machine(tmp_path: Path) -> None:
-    (spread, waited, answer, why), (made,) = run("-c", POOL.replace("FOLDER", repr(str(tmp_path))))
+    (spread, waited, answer, why), (made, *losses) = run("-c", POOL.replace("FOLDER", repr(str(tmp_path))))
     print(f"the neighbour waited {waited:.2f} s")
     assert (spread, answer, why, made) == (3, 6, "wait_for has not ended after 0.4 s", 1)
+    assert losses == [1, 0, False], "how many machines it may lose before and after, and whether it is whole then"
