@@ -39,7 +39,7 @@ from rayrdma.replication.machine import (
     is_command,
     is_inside,
 )
-from rayrdma.replication.members import PooledClass
+from rayrdma.replication.member_record import PooledClass
 from rayrdma.replication.packing import LACKING, pack, unpack
 from rayrdma.replication.pool import LIST, MOST, read_list
 from rayrdma.replication.rehearsal import POOL_LACKS

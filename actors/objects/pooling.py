@@ -21,7 +21,7 @@ from rayrdma.actors.objects.storage_options import tell_that_it_ends, tell_where
 from rayrdma.actors.objects.stored_pool import PREFIX, SHARES
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.members import MemberRecord
+from rayrdma.replication.member_record import MemberRecord
 from rayrdma.replication.packing import LACKING
 from rayrdma.replication.pool import EXPORT, MAKE, PoolFull
 from rayrdma.replication.roster import NotHere

@@ -70,7 +70,8 @@ from rayrdma.replication.machine import (
     expect_outside,
     is_inside,
 )
-from rayrdma.replication.members import MemberRecord, PooledClass, first_state, key_of
+from rayrdma.replication.member_record import MemberRecord, PooledClass, key_of
+from rayrdma.replication.members import first_state
 from rayrdma.replication.rehearsal import LARGE
 
 logger = logging.getLogger(__name__)

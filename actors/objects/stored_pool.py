@@ -33,7 +33,7 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.replication.entries import LogShape
 from rayrdma.replication.epochs import Epochs, Stored, read_newest
 from rayrdma.replication.machine import join_snapshot
-from rayrdma.replication.members import MemberRecord, PooledClass
+from rayrdma.replication.member_record import MemberRecord, PooledClass
 from rayrdma.replication.pool import EMPTY, Pool
 from rayrdma.transports.storage_files import StorageFiles, files_in, run
 from rayrdma.transports.storage_places import place_of, without_keys

@@ -30,7 +30,8 @@ from rayrdma.model.regions import ENCODE, Record
 
 from .copies import dump, load
 from .machine import CLASS_VERSION, REFUSE, Moment, OtherCode
-from .members import Load, MemberRecord, Notes, PooledClass, read_class, read_record
+from .member_record import MemberRecord, PooledClass, read_class, read_record
+from .members import Load, Notes
 from .packing import raised, unpack
 from .roster import NotHere, Roster
 

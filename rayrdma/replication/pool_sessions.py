@@ -8,10 +8,8 @@ from typing import Any
 from .copies import load
 from .entries import Command, CommandPart, MemorySet, Request
 from .machine import Moment, StateMachine, StateTooLarge
-from .members import (
-    HANDLES,
-    MemberRecord,
-)
+from .member_record import MemberRecord
+from .members import HANDLES
 from .packing import may_import, pack
 from .pool import EXPIRE, MOVE, OWN_READS, TOGETHER, WHERE, Pool
 from .rehearsal import LARGE, OUTGROWN, Instead, Twins

@@ -19,17 +19,8 @@ from .class_state import expect_same, of_class
 from .copies import load
 from .machine import REFUSE, UPGRADE, Moment, OtherCode, StateTooLarge
 from .mail import MAIL, Mail
-from .members import (
-    CALL_BYTES,
-    KEPT_BYTES,
-    Member,
-    MemberRecord,
-    Members,
-    PooledClass,
-    apart,
-    read_class,
-    read_record,
-)
+from .member_record import MemberRecord, PooledClass, read_class, read_record
+from .members import CALL_BYTES, KEPT_BYTES, Member, Members, apart
 from .packing import error_in, largest_number, pack, raised
 from .pool import MAKE, MOVE, TOGETHER, Pool
 from .roster import IMPORT, QUICK

@@ -12,18 +12,8 @@ from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from .copies import dump, load
 from .machine import CLASS_VERSION, NEVER, REFUSE, UPGRADE, Moment, NoRead, OtherCode
 from .mail import MAIL, Mail
-from .members import (
-    CALL_BYTES,
-    HANDLES,
-    KEPT_BYTES,
-    Load,
-    Member,
-    MemberRecord,
-    Members,
-    Notes,
-    PooledClass,
-    read_class,
-)
+from .member_record import MemberRecord, PooledClass, read_class
+from .members import CALL_BYTES, HANDLES, KEPT_BYTES, Load, Member, Members, Notes
 from .packing import may_import, raised
 
 QUICK, LONG, IMPORT = 0.4, 5.0, 60.0

@@ -94,11 +94,11 @@ def messages():
 def first_answer(size):
     with tempfile.TemporaryDirectory(dir=DISK) as folder:
         with ray_session():
-            fill(rayrdma.Dict("shelf", storage_path=folder).__setitem__, size)
+            fill(rayrdma.Dict("shelf", storage_path=folder, shares=None).__setitem__, size)
         began = time.perf_counter()
         with ray_session():
             started = time.perf_counter() - began
-            assert len(rayrdma.Dict("shelf", storage_path=folder)) == size // VALUE
+            assert len(rayrdma.Dict("shelf", storage_path=folder, shares=None)) == size // VALUE
             took = time.perf_counter() - began
     print(f"{size // MB} MB, stored: the first answer after {took:.1f} s, of which Ray's start takes {started:.1f} s")
 

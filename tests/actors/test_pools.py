@@ -26,7 +26,8 @@ from rayrdma.actors.objects.stored_pool import POOL, in_stored, replay_pool
 from rayrdma.cli import main
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.epochs import Stored
-from rayrdma.replication.members import MemberRecord, pack_state, read_class
+from rayrdma.replication.member_record import MemberRecord, read_class
+from rayrdma.replication.members import pack_state
 from rayrdma.replication.pool import Pool
 from tests.actors.bank import Account
 from tests.actors.leftovers import wait_for

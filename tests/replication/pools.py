@@ -9,7 +9,8 @@ import cloudpickle
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.entries import Batch, Command, MemorySet, Open
 from rayrdma.replication.machine import READS
-from rayrdma.replication.members import MemberRecord, PooledClass, key_of, pack_state
+from rayrdma.replication.member_record import MemberRecord, PooledClass, key_of
+from rayrdma.replication.members import pack_state
 from rayrdma.replication.packing import pack, unpack
 from rayrdma.replication.pool import MAKE, Pool
 from rayrdma.replication.pool_sessions import sessions_of
