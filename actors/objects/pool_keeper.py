@@ -31,7 +31,7 @@ from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.actors.objects.stored_object import Description, Snapshot
 from rayrdma.actors.objects.stored_pool import exported, read_export
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
-from rayrdma.replication.pool import CHORES, CLOSE, EXPORT, MOVE, MOVED, STUCK, TIDY, WHERE, Chores
+from rayrdma.replication.pool import AT_ONCE, CHORES, CLOSE, EXPORT, MOVE, MOVED, STUCK, TIDY, WHERE, Chores
 from rayrdma.replication.roster import NotHere
 
 TICK = 0.25
@@ -84,7 +84,7 @@ class PoolKeeper(threading.Thread):
         if chores.moved and now > self._looked + AGAIN:
             self._looked, there = now, named()
             ended = [origin for origin, name in chores.moved.items() if name not in there]
-        more = bool((chores.expired or ended) and pool.ask(TIDY, chores.expired, ended))
+        gone = pool.ask(TIDY, chores.expired, ended) if chores.expired or ended else 0
         for origin in chores.asked:
             with contextlib.suppress(NotHere):
                 pool.ask(WHERE, origin)
@@ -97,7 +97,7 @@ class PoolKeeper(threading.Thread):
             self._ends = now + LINGERS
         elif now > self._ends and pool.ask(CLOSE):
             self._end()
-        return more
+        return gone == AT_ONCE  # each look goes through all members, so a few are not worth another one
 
     def _move(self, origin: str) -> None:
         _, pause = self._tries.get(origin, (0.0, AGAIN))
