@@ -11,7 +11,19 @@ from types import ModuleType
 
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import PROTOCOLS, broadcast, paxos, preferential_paxos, robust_backup, transmission, views
-from rayrdma.replication import leader, log, reads, replicated_log, requests, serving, sessions, snapshots, state, waits
+from rayrdma.replication import (
+    leader,
+    log,
+    pool_sessions,
+    reads,
+    replicated_log,
+    requests,
+    serving,
+    sessions,
+    snapshots,
+    state,
+    waits,
+)
 from rayrdma.replication.moving import MovingLog
 from rayrdma.replication.replicated_log import ReplicatedLog
 
@@ -23,7 +35,7 @@ def known(protocol: type[Protocol], *parts: ModuleType) -> list[Mutant]:
     return Mutant.read(Path(__file__).with_name(f"{protocol.name.replace('-', '_')}.diff"), protocol, parts)
 
 
-LOG = sessions, snapshots, reads, requests, state, waits, leader, log, serving
+LOG = sessions, pool_sessions, snapshots, reads, requests, state, waits, leader, log, serving
 MUTANTS: tuple[Mutant, ...] = (
     *known(PROTOCOLS["paxos"]),
     *known(PROTOCOLS["fast-paxos"]),
