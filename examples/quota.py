@@ -1,7 +1,7 @@
 """A web service with 10,000 users, each with a quota, that loses no count when its processes are killed.
 
 pip install 'ray[serve]'
-python examples/quota.py          # sends 30,000 requests, and kills processes meanwhile; watch http://127.0.0.1:8000
+python examples/quota.py          # 30,000 requests and many kills, in ten minutes; watch http://127.0.0.1:8000
 python examples/quota.py 500 8001 # so many requests, on this port
 """
 
