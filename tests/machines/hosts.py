@@ -14,7 +14,9 @@ from typing import Any
 
 MACHINES = str(Path(__file__).with_name("machines.sh"))
 TOOLS = ("ip", "nft", "unshare", "nsenter")
-ENVIRONMENT = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "CLUSTER": "rtest"}
+CLUSTER = os.environ.get("CLUSTER", "rtest")
+"""Keeps the machines of several checkouts apart; at most six letters."""
+ENVIRONMENT = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "CLUSTER": CLUSTER}
 NOTICING = {"RAY_health_check_period_ms": "1000", "RAY_health_check_timeout_ms": "2000"}
 """For a Ray that says after a quarter of a minute that a machine is lost, not after a whole one."""
 FAULTS = ("cut", "heal", "kill", "join")
@@ -29,7 +31,7 @@ def missing() -> str | None:
 def _may_make_machines() -> bool:
     """Whether this user may make a network, and the other parts of a machine."""
     own = ["unshare", "--mount", "--pid", "--uts", "--fork", "mount", "-t", "proc", "proc", "/proc"]
-    cut = ["ip", "netns", "exec", "rtest-switch", "nft", "add", "table", "inet", "cut"]
+    cut = ["ip", "netns", "exec", f"{CLUSTER}-switch", "nft", "add", "table", "inet", "cut"]
     steps = ([MACHINES, "up", "0"], cut, own)
     tried = [subprocess.run(command, env=ENVIRONMENT, capture_output=True) for command in steps]
     on_machines("down")
@@ -44,7 +46,7 @@ def machines(**options: str) -> Iterator[None]:
         yield
     finally:
         on_machines("down")
-    assert "rtest" not in subprocess.run(["ip", "netns"], capture_output=True, text=True, check=True).stdout
+    assert f"{CLUSTER}-" not in subprocess.run(["ip", "netns"], capture_output=True, text=True, check=True).stdout
 
 
 def on_machines(*arguments: str, **options: str) -> None:
