@@ -47,7 +47,12 @@ def on_ray(shared_ray: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[str]:
     monkeypatch.setenv("RAY_ADDRESS", ray.get_runtime_context().gcs_address)
     files = shared_files(shared_ray)
     yield shared_ray
-    wait_until_gone(lambda: actors(shared_ray))
+    try:
+        wait_until_gone(lambda: actors(shared_ray))
+    except AssertionError:  # else each later test would wait for them, and fail
+        for pid in actors(shared_ray):
+            os.kill(pid, signal.SIGKILL)
+        raise
     wait_until_gone(lambda: shared_files(shared_ray) - files)
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from io import BytesIO
 from typing import Any
 
@@ -11,6 +12,9 @@ from ray._private.state import actors
 from ray.actor import ActorHandle
 
 from rayrdma.model.errors import UsageError
+
+REGISTERED, TICK = 30.0, 0.005
+"""Seconds within which Ray's control store knows of a new actor, and between two looks there."""
 
 
 def expect_lasting(value: Any, data: bytes, where: str, stored: bool = False) -> None:
@@ -26,6 +30,14 @@ def expect_lasting(value: Any, data: bytes, where: str, stored: bool = False) ->
     # Few have these names in them, and to look for them takes little time.
     if data.find(b"ObjectRef") >= 0 or data.find(b"ActorHandle") >= 0:
         Search(where, stored).dump(value)
+
+
+def is_detached(actor: ActorHandle) -> bool:
+    """Whether an actor outlives its owner. Ray gives a handle first, and tells its control store afterwards."""
+    until = time.monotonic() + REGISTERED
+    while not (known := actors(actor._actor_id.hex())) and time.monotonic() < until:
+        time.sleep(TICK)
+    return bool(known.get("IsDetached"))
 
 
 class Search(cloudpickle.Pickler):  # type: ignore[misc]
@@ -47,7 +59,7 @@ class Search(cloudpickle.Pickler):  # type: ignore[misc]
                 f"{self._where} has the handle of an actor, which ends with this Ray while a stored object does not; "
                 "give the actor's name"
             )
-        if isinstance(part, ActorHandle) and not actors(part._actor_id.hex())["IsDetached"]:
+        if isinstance(part, ActorHandle) and not is_detached(part):
             raise UsageError(
                 f"{self._where} has the handle of an actor that is not detached, which Ray ends with its owner; "
                 'make the actor with lifetime="detached"'

@@ -11,6 +11,7 @@ import pytest
 import ray
 
 import rayrdma
+from rayrdma.actors.objects.lasting import is_detached
 from rayrdma.actors.objects.replicated import Handle
 from rayrdma.model.errors import UsageError
 
@@ -139,6 +140,15 @@ def test_what_ray_forgets_is_not_kept(shelf: Handle) -> None:
     shelf.keep(["ObjectRef", "ActorHandle", ray.ObjectRef])
     assert shelf.get() == ["ObjectRef", "ActorHandle", ray.ObjectRef]
     ray.kill(actor)  # Ray keeps an actor whose handle was pickled
+
+
+def test_an_actor_that_was_just_made_is_known(on_ray: str) -> None:
+    for lifetime in [None, "detached"] * 5:
+        actor = ray.remote(num_cpus=0)(Plain).options(lifetime=lifetime).remote()
+        try:
+            assert is_detached(actor) == bool(lifetime)
+        finally:
+            ray.kill(actor)
 
 
 def test_an_array_is_the_objects_own(shelf: Handle) -> None:
