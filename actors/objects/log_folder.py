@@ -10,8 +10,6 @@ import contextlib
 import fcntl
 import os
 import shutil
-import subprocess
-import sys
 from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol, TypeAlias
@@ -21,6 +19,7 @@ from ray.exceptions import ActorDiedError
 
 from rayrdma.actors.omega import goes_on, heartbeat_region, is_ending
 from rayrdma.actors.robust_mutex import RobustMutex
+from rayrdma.actors.sweeper import make_swept
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record, Region
@@ -30,24 +29,6 @@ from rayrdma.transports import SHARED_MEMORY
 from rayrdma.transports.local_socket import LocalSocketClient
 from rayrdma.transports.shm import BadSegment, Segment
 from rayrdma.transports.tcp import TcpCaller
-
-# Removes the folder when the process that it is told of has ended, or ends itself when somebody else removed it.
-# Those who are still writing there when it begins may add a file, so it looks again.
-_SWEEPER = """
-import ctypes, os, select, shutil, sys
-folder, pid = sys.argv[1], int(sys.argv[2])
-if os.fork():
-    os._exit(0)
-ended = select.poll()
-try:
-    ended.register(ctypes.CDLL(None).syscall(434, pid, 0), select.POLLIN)  # pidfd_open, which conda's Python lacks
-    while not ended.poll(1000) and os.path.exists(folder):
-        pass
-except ValueError:
-    pass  # it had ended before, so that was -1
-while os.path.exists(folder):
-    shutil.rmtree(folder, ignore_errors=True)
-"""
 
 
 class ReplicaId(NamedTuple):
@@ -153,12 +134,7 @@ class LogFolder:
         if (self.path / "shape").exists():
             return
         shutil.rmtree(self.path, ignore_errors=True)
-        self.path.mkdir(mode=0o700)
-        subprocess.run(
-            [sys.executable, "-S", "-E", "-c", _SWEEPER, str(self.path), str(until)],
-            stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
-            start_new_session=True, check=True,
-        )  # fmt: skip
+        make_swept(self.path, until)
         self._write("shape", (shape, processes))
 
     def take(self, shares: MachineShares, here: MachineShare | None, own: Sequence[Region] = ()) -> MachineShares:
