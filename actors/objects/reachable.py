@@ -7,6 +7,7 @@ import socket
 from rayrdma.actors.machines import this_machine
 from rayrdma.actors.objects.log_folder import MachineShare, MachineShares
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.transports.endpoints import host_and_port
 
 OPENING = 3.0
 """Seconds within which a port answers, also if the first packet is lost."""
@@ -20,7 +21,7 @@ def expect_open(shares: MachineShares) -> None:
     """
     for share in shares:
         if error := closed(share, OPENING):
-            host, port = _address(share)
+            host, port = host_and_port(share.address)
             raise EnvironmentProblem(
                 f"port {port} of {host} can not be reached from this machine ({error}); an object on several takes "
                 "any free port, so open all between them, or keep it on one with machines=1"
@@ -32,12 +33,7 @@ def closed(share: MachineShare, seconds: float) -> OSError | None:
     if share.machine == this_machine():
         return None
     try:
-        socket.create_connection(_address(share), seconds).close()
+        socket.create_connection(host_and_port(share.address), seconds).close()
     except OSError as error:
         return error
     return None
-
-
-def _address(share: MachineShare) -> tuple[str, int]:
-    host, _, port = share.address.removeprefix("tcp://").partition("|")[0].rpartition(":")
-    return host, int(port)

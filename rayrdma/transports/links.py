@@ -26,8 +26,9 @@ import zmq
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE, UNREADABLE, Record
 
+from .endpoints import TCP
 from .guard import SENDER, guard
-from .sockets import TCP, connect, context, listen
+from .sockets import connect, context, listen
 
 CARRIER = "zeromq"
 HIGH_WATER_MARK = 10_000

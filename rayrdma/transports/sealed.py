@@ -20,6 +20,8 @@ from nacl.bindings import crypto_secretbox, crypto_secretbox_open  # a SecretBox
 from nacl.exceptions import CryptoError
 from nacl.public import Box, PrivateKey, PublicKey
 
+from .endpoints import family
+
 ALIVE = 1
 """Seconds without a sign of life from the other machine that end a connection."""
 LENGTH = 4
@@ -163,7 +165,7 @@ class ConnectingWire(Wire):
     """
 
     def __init__(self, host: str, port: int, key: str, says: bytes) -> None:
-        super().__init__(socket.socket())
+        super().__init__(socket.socket(family(host)))
         self._new = PrivateKey.generate()
         self._lasting = Seal(self._new, bytes.fromhex(key), 0)
         self.socket.connect_ex((host, port))  # `receive` tells what came of it

@@ -7,11 +7,13 @@ secret whom they speak for; nobody can overhear it.
 
 from __future__ import annotations
 
+from socket import AF_INET6
 from typing import Any
 
 import zmq
 
-TCP = "tcp://"
+from .endpoints import TCP, family, host_and_port
+
 ALIVE_MS, HANDSHAKE_MS = 1_000, 5_000
 """Without a sign of life for so long, or without having agreed on keys, who connects tries again."""
 
@@ -43,6 +45,7 @@ def listen(socket: Any, endpoint: str, key: str = "") -> str:
         socket.set(zmq.CURVE_SERVER, 1)
         socket.set(zmq.CURVE_SECRETKEY, key.encode())
         socket.set(zmq.ZAP_ENFORCE_DOMAIN, 1)  # only where there is a guard, he is asked
+    _choose_family(socket, endpoint)
     socket.bind(endpoint)
     return f"{socket.get(zmq.LAST_ENDPOINT).decode()}{public}"
 
@@ -59,4 +62,10 @@ def connect(socket: Any, address: str, key: str = "") -> None:
         socket.set(zmq.HEARTBEAT_IVL, ALIVE_MS)
         socket.set(zmq.CONNECT_TIMEOUT, ALIVE_MS)
         socket.set(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)
+    _choose_family(socket, endpoint)
     socket.connect(endpoint)
+
+
+def _choose_family(socket: Any, endpoint: str) -> None:
+    """ZeroMQ knows IPv6 only if it is told to, and then would write an IPv4 address as one of IPv6."""
+    socket.set(zmq.IPV6, endpoint.startswith(TCP) and family(host_and_port(endpoint)[0]) == AF_INET6)

@@ -23,13 +23,13 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.process import LIFE
 from rayrdma.model.regions import ENCODE, UNREADABLE, Record
 
+from .endpoints import endpoint_of, family, host_and_port
 from .frames import decode_request
 from .local_socket import LocalSocketClient
 from .sealed import AcceptedWire, ConnectingWire, new_key, public
 from .service import Serves
 
 TCP = "tcp"
-PREFIX = "tcp://"
 AGAIN = 0.2
 """Seconds that another machine has to answer who connects; then it tries again."""
 STRANGERS = 256
@@ -88,13 +88,13 @@ class TcpServer(threading.Thread):
         super().__init__(name="tcp", daemon=True)
         self._secret, self._memory, self._socket_path = secret, memory, socket_path
         self._key = key or new_key()
-        host, _, port = endpoint.removeprefix(PREFIX).rpartition(":")
+        host, port = host_and_port(endpoint)
         try:
-            self._listens = socket.create_server((host, 0 if port == "*" else int(port)), backlog=STRANGERS)
+            self._listens = socket.create_server((host, port), family=family(host), backlog=STRANGERS)
         except OSError as error:
             raise EnvironmentProblem(f"memories can not be served at {endpoint}: {error}") from error
         self._listens.setblocking(False)
-        self.address = f"{PREFIX}{host}:{self._listens.getsockname()[1]}|{public(self._key)}"
+        self.address = f"{endpoint_of(host, self._listens.getsockname()[1])}|{public(self._key)}"
         self._lines: dict[bytes, _Line] = {}
         self._guests: dict[int, _Guest] = {}  # by the descriptors of their connections
         self._strangers: dict[int, _Guest] = {}  # those who have not said who they are
@@ -194,8 +194,8 @@ class _Client:
     """One process here, and one thing on another machine. One message is under way at a time."""
 
     def __init__(self, address: str, part: int | None, process: int) -> None:
-        endpoint, self._key, secret = address.removeprefix(PREFIX).split("|")
-        self._host, _, self._port = endpoint.rpartition(":")
+        endpoint, self._key, secret = address.split("|")
+        self._host, self._port = host_and_port(endpoint)
         self._says = ENCODE((secret, part, process))
         self._wire: ConnectingWire | None = None
         self._waits_for = 0
@@ -256,7 +256,7 @@ class _Client:
         self._lose()
         self._due = time.monotonic() + AGAIN
         with contextlib.suppress(OSError):
-            wire = self._wire = ConnectingWire(self._host, int(self._port), self._key, self._says)
+            wire = self._wire = ConnectingWire(self._host, self._port, self._key, self._says)
             self._waits_for = wire.events
             self._events.register(wire.socket, self._waits_for)
 

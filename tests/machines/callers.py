@@ -73,7 +73,7 @@ def call(folder: Path, name: str) -> None:
 
 def nodes(machine: int) -> set[str]:
     """Ray's names of it, as long as Ray takes it for alive: each life has another one."""
-    address = f".{machine + 1}"
+    address = f".{machine + 1}", f":{machine + 1}"
     return {node["NodeID"] for node in ray.nodes() if node["Alive"] and node["NodeManagerAddress"].endswith(address)}
 
 

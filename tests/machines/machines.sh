@@ -13,13 +13,21 @@
 #   machines.sh ps [I]          its processes
 #   machines.sh down            end it all, and leave nothing
 #
-# CLUSTER=name (at most 6 letters) and NET=10.77.0 keep several apart.
+# CLUSTER=name (at most 6 letters) and NET=10.77.0 keep several apart. After `NET=fd77:: machines.sh up N` the
+# machines have IPv6 only, and no IPv4 address but that of their loopback.
 set -euo pipefail
-CLUSTER=${CLUSTER:-rr} NET=${NET:-10.77.0}
-STATE=/run/machines/$CLUSTER HEAD=$NET.1:6379
+CLUSTER=${CLUSTER:-rr}
+STATE=/run/machines/$CLUSTER
+NET=$(cat "$STATE/net" 2>/dev/null || echo "${NET:-10.77.0}")
+if [[ $NET == *:* ]]; then  # without nodad an IPv6 address can not be used for its first second or two
+    PREFIX=$NET MASK="64 nodad" FAMILY=ip6 HEAD_HOST=[${NET}1]
+else
+    PREFIX=$NET. MASK=24 FAMILY=ip HEAD_HOST=$NET.1
+fi
+HEAD=$HEAD_HOST:6379
 export RAY_AUTH_MODE=${RAY_AUTH_MODE:-disabled} RAY_USAGE_STATS_ENABLED=0
 
-ip_of() { echo "$NET.$(($1 + 1))"; }
+ip_of() { echo "$PREFIX$(($1 + 1))"; }
 ns() { echo "$CLUSTER-$1"; }
 all() { ls "$STATE" 2>/dev/null | grep -E '^[0-9]+$' | sort -n || true; }
 enter() {  # I CMD...
@@ -27,11 +35,15 @@ enter() {  # I CMD...
     RAY_ADDRESS=$HEAD nsenter -t "$(cat "$STATE/$i")" --net --mount --pid --uts -- \
         sh -c 'cd "$0" && exec "$@"' "$PWD" "$@"
 }
+plug() {  # I; a link that was down has lost its IPv6 address
+    # shellcheck disable=SC2086
+    ip -n "$(ns "$1")" addr replace "$(ip_of "$1")"/$MASK dev eth0
+    ip -n "$(ns "$1")" link set eth0 up
+}
 wire() {  # plug I into the switch
     ip link add "$CLUSTER-s$1" netns "$(ns switch)" type veth peer name eth0 netns "$(ns "$1")"
     ip -n "$(ns switch)" link set "$CLUSTER-s$1" master br0 up
-    ip -n "$(ns "$1")" addr add "$(ip_of "$1")/24" dev eth0
-    ip -n "$(ns "$1")" link set eth0 up
+    plug "$1"
     ip -n "$(ns "$1")" link set lo up
 }
 boot() {  # the machine itself: its first process holds the namespaces, and all ends with it
@@ -67,8 +79,8 @@ cut_() {  # which way, I, J...
         ip netns exec "$(ns "$i")" nft "add chain inet cut $chain { type filter hook $chain priority 0; }"
     done
     for j in $others; do
-        [ "$way" = out ] || ip netns exec "$(ns "$i")" nft add rule inet cut input ip saddr "$(ip_of "$j")" drop
-        [ "$way" = in ] || ip netns exec "$(ns "$i")" nft add rule inet cut output ip daddr "$(ip_of "$j")" drop
+        [ "$way" = out ] || ip netns exec "$(ns "$i")" nft add rule inet cut input $FAMILY saddr "$(ip_of "$j")" drop
+        [ "$way" = in ] || ip netns exec "$(ns "$i")" nft add rule inet cut output $FAMILY daddr "$(ip_of "$j")" drop
     done
 }
 heal() { for i in ${*:-$(all)}; do ip netns exec "$(ns "$i")" nft delete table inet cut 2>/dev/null || true; done; }
@@ -87,13 +99,14 @@ case $command in
 up)
     [ -e "$STATE" ] && { echo "$CLUSTER is up already; $0 down" >&2; exit 1; }
     mkdir -p "$STATE"
+    echo "$NET" >"$STATE/net"
     trap 'down' ERR
     ip netns add "$(ns switch)"
     ip -n "$(ns switch)" link add br0 type bridge
     ip -n "$(ns switch)" link set br0 up
     for i in $(seq 0 $((${1:?how many?} - 1))); do ip netns add "$(ns "$i")"; wire "$i"; boot "$i"; done
     for i in $(all); do join "$i"; done
-    echo "$(all | wc -l) machines, Ray at $HEAD, dashboard http://$NET.1:8265 (reach both from within: $0 exec 0 ...)" ;;
+    echo "$(all | wc -l) machines, Ray at $HEAD, dashboard http://$HEAD_HOST:8265 (reach both from within: $0 exec 0 ...)" ;;
 exec) enter "$@" ;;
 cut) cut_ both "$@" ;;
 cut-out) cut_ out "$@" ;;
@@ -105,7 +118,7 @@ kill)
 join)
     kill -9 "$(cat "$STATE/$1")" 2>/dev/null || true
     boot "$1"
-    ip -n "$(ns "$1")" link set eth0 up
+    plug "$1"
     join "$@" ;;
 ps) for i in ${*:-$(all)}; do enter "$i" ps -eo pid,ppid,stat,rss,args --sort=pid | sed "s/^/$i: /" | cut -c1-160; done ;;
 down) down ;;

@@ -71,9 +71,10 @@ with Coordinator.start(scenario) as coordinator:
 """
 
 
-@pytest.mark.usefixtures("machines")
 def test_rounds_go_on_whatever_becomes_of_another_machine() -> None:
-    told = run("-c", ROUNDS)
+    """These machines have IPv6 only; those of the other tests have IPv4."""
+    with hosts.machines(NET="fd77::"):
+        told = run("-c", ROUNDS)
     print(told)
     (_, paused), (_, cut), _, (_, lost, dead), (_, after), (_, ended, applied) = told
     assert paused > 0.5, "p1 stood still, on another machine"

@@ -21,9 +21,9 @@ class Note(Record, frozen=True):
     text: str
 
 
-@pytest.fixture(params=["ipc", "tcp"])
+@pytest.fixture(params=["ipc", "127.0.0.1", "[::1]"])
 def endpoint(request: pytest.FixtureRequest, tmp_path: Path) -> str:
-    return f"ipc://{tmp_path}/inbox" if request.param == "ipc" else "tcp://127.0.0.1:*"
+    return f"ipc://{tmp_path}/inbox" if request.param == "ipc" else f"tcp://{request.param}:*"
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -67,6 +67,19 @@ def test_what_is_sent_again_over_another_connection_is_carried_out_once() -> Non
     end.close()
 
 
+@pytest.mark.parametrize("host", ["::1", "[::1]"])
+def test_a_server_with_an_address_of_ipv6_is_reached(host: str) -> None:
+    """Ray names a machine without brackets; a server that comes back reads its own address, which has them."""
+    slow = Slow()
+    slow.may_go_on.set()
+    server = TcpServer(f"tcp://{host}:*", lambda process: "secret", lambda part, process: slow)
+    assert re.match(r"tcp://\[::1\]:\d+\|", server.address)
+    end = TcpEnd(f"{server.address}|secret", 0, process=1, life=0)
+    end.submit(operation := frame(end.number()))
+    wait_for(end, operation)
+    end.close()
+
+
 def test_a_server_that_comes_back_is_found_by_its_address() -> None:
     slow = Slow()
     slow.may_go_on.set()
