@@ -15,6 +15,7 @@ from ray.exceptions import RayError
 from ray.util import list_named_actors
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
+from rayrdma.actors.head import head
 from rayrdma.clusters.needs import ANY, Needs, Node
 from rayrdma.model.errors import EnvironmentProblem
 
@@ -48,8 +49,28 @@ def raylet() -> int:
 
 
 def addresses() -> dict[str, str]:
-    """Of all machines that live."""
+    """The IP address of every live Ray node, by node id."""
+    head().expect()
     return {node["NodeID"]: node["NodeManagerAddress"] for node in ray.nodes() if node["Alive"]}
+
+
+def draining() -> set[str]:
+    """The machines that Ray has been told will go away. No actor can be started there.
+
+    Ray has no public way to ask. Without the private one, a drain is met as the loss that follows it.
+    """
+    try:
+        from ray._private.state import state
+
+        return set(state.get_draining_nodes())
+    except (ImportError, AttributeError):
+        return set()
+
+
+def _staying() -> list[Node]:
+    head().expect()
+    nodes, leaving = ray.nodes(), draining()
+    return [node for node in nodes if node["NodeID"] not in leaving]
 
 
 def answers(node: Node, patience: float = 1.5) -> bool:
@@ -63,7 +84,7 @@ def answers(node: Node, patience: float = 1.5) -> bool:
 
 def machines_with(needs: Needs) -> Iterator[str]:
     """Those that have it and answer: this one, and then the others by their addresses."""
-    return needs.among(ray.nodes(), this_machine(), answers)
+    return needs.among(_staying(), this_machine(), answers)
 
 
 def first_machines(count: int | None = None, needs: Needs = ANY) -> tuple[str, ...]:
@@ -73,7 +94,7 @@ def first_machines(count: int | None = None, needs: Needs = ANY) -> tuple[str, .
         UsageError: there are not so many.
     """
     here = this_machine()  # which also starts Ray, where nobody has: ray.nodes() does not
-    return needs.first(count, ray.nodes(), here, answers)
+    return needs.first(count, _staying(), here, answers)
 
 
 @contextlib.contextmanager
@@ -101,6 +122,7 @@ def on(machine: str) -> dict[str, Any]:
 
 def named() -> set[str]:
     """The names of all our actors."""
+    head().expect()
     return {actor["name"] for actor in list_named_actors(all_namespaces=True) if actor["namespace"] == NAMESPACE}
 
 

@@ -254,7 +254,7 @@ class LiveOmega(threading.Thread):
         self._mutex = mutex
         self._steps = steps
         self._step: int | None = None
-        self._looks = 0
+        self._stood = 0.0
         self._count = life * LIFE
         self._last = [-1] * n
         self._silent: list[float] = [0] * n
@@ -271,11 +271,18 @@ class LiveOmega(threading.Thread):
             self._held = own  # what the kernel shall free has to stay in memory for longer than this thread
         while not self._stopped.is_set():
             if not self._hangs():
-                self._count += 1
+                self._count = self._next_count()
                 self._board.show(self._count)
             self.step(self._board.look())
             self._new = max(0, self._new - 1)
             self._rest()
+
+    def _next_count(self) -> int:
+        return self._count + 1
+
+    def _missed(self, process: int) -> float:
+        """How many heartbeats of a process are missing after one more step without any."""
+        return 1
 
     def _rest(self) -> None:
         """Until the next step, or until the leader is killed."""
@@ -286,7 +293,10 @@ class LiveOmega(threading.Thread):
                 self._bury(self.leader)
                 self._new = 0
         else:
-            self._stopped.wait(self._period)
+            self._sleep()
+
+    def _sleep(self) -> None:
+        self._stopped.wait(self._period)
 
     def _bury(self, process: int) -> None:
         """Suspect it for ever in this life."""
@@ -299,10 +309,10 @@ class LiveOmega(threading.Thread):
         process that was stopped does not hang."""
         step = self._steps()
         if step is None or step != self._step:
-            self._step, self._looks = step, 0
+            self._step, self._stood = step, 0.0
             return False
-        self._looks += 1
-        return self._looks * self._period >= HANGS
+        self._stood += self._period
+        return self._stood >= HANGS
 
     def step(self, counts: Mapping[int, int]) -> None:
         """Take the counts of one look into account."""
@@ -317,7 +327,7 @@ class LiveOmega(threading.Thread):
                 self._last[process] = count
                 self._silent[process] = 0
             elif self._silent[process] < self._patience[process]:
-                self._silent[process] += 1
+                self._silent[process] += self._missed(process)
                 if process == self.leader and self._was_killed(process):
                     self._bury(process)
                 elif process == self.leader and self._stands_still(process):

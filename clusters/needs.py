@@ -40,6 +40,11 @@ class Needs:
             if self._met(node) and (node["NodeID"] == here or answers(node)):
                 yield node["NodeID"]
 
+    @property
+    def words(self) -> str:
+        """What is needed, for people to read."""
+        return ", ".join(_words(self.resources, self.labels))
+
     def _met(self, node: Node) -> bool:
         enough = all(node["Resources"].get(name, 0) >= least for name, least in self.resources.items())
         return node["Alive"] and enough and self.labels.items() <= node["Labels"].items()
@@ -53,7 +58,7 @@ class Needs:
         found = tuple(islice(self.among(nodes, here, answers), count))
         if len(found) >= (count or 1):
             return found
-        wanted = ", ".join(_words(self.resources, self.labels))
+        wanted = self.words
         if found:
             raise UsageError(
                 f"it is to be on {count} machines{wanted and f' with {wanted}'}, and Ray has {len(found)} that can be "

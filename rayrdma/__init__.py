@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 from .former import Forwarding
 
 if TYPE_CHECKING:
+    from rayrdma.actors.head import HeadLost
     from rayrdma.actors.objects.barriers import Barrier
     from rayrdma.actors.objects.collections import Agreement, Counter, Dict
     from rayrdma.actors.objects.group import Group, Membership
@@ -48,6 +49,7 @@ if TYPE_CHECKING:
     from rayrdma.results.result import Result, Round
 
 _MODULES = {
+    "actors.head": "HeadLost",
     "actors.objects.group": "Group Membership",
     "actors.objects.joined": "Joined",
     "actors.objects.barriers": "Barrier",
@@ -97,6 +99,7 @@ __all__ = [
     "Failures",
     "Group",
     "Handle",
+    "HeadLost",
     "Joined",
     "Lock",
     "LostCompletion",

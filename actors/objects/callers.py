@@ -14,7 +14,6 @@ import contextlib
 import time
 import uuid
 from collections.abc import Callable, Iterable, Iterator
-from functools import lru_cache
 from typing import Any
 from weakref import WeakKeyDictionary
 
@@ -22,13 +21,14 @@ import msgspec
 import ray
 from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 
+from rayrdma.actors.head import head
 from rayrdma.actors.machines import NAMESPACE
 from rayrdma.actors.objects.async_caller import AsyncCaller
 from rayrdma.actors.objects.async_wait import LoopClient, LoopWaiter
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.local_replica import ASK_AFTER, LocalReplica
 from rayrdma.actors.objects.log_client import LogClient, Teller, nothing
-from rayrdma.actors.objects.log_folder import Folder, LogFolder
+from rayrdma.actors.objects.log_folder import Folder
 from rayrdma.model.cached import cached_property
 from rayrdma.replication.entries import Command
 from rayrdma.replication.serving import ReadCall
@@ -146,12 +146,6 @@ class Caller:
         self.client.close()
 
 
-@lru_cache(maxsize=256)
-def callers_of(name: str, folder: str) -> Callers:
-    """Those of this process, for the object that has this folder: all its handles share them."""
-    return Callers(name, LogFolder(folder))
-
-
 class Callers:
     """All of this process, for one object. Threads may share them; a process that forks has others than its child.
 
@@ -238,8 +232,9 @@ class Callers:
 
         Raises:
             OtherCode: all machines lack something that the object's class needs.
+            HeadLost: Ray is ending.
         """
-        if self.replica is None and ray.is_initialized() and not forks.ray_stayed:
+        if not forks.ray_stayed and head().check() and self.replica is None and ray.is_initialized():
             with contextlib.suppress(ValueError, RayActorError, GetTimeoutError):  # it may be starting again, too
                 manager = ray.get_actor(self._name, namespace=NAMESPACE)
                 try:

@@ -2,11 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
+from functools import lru_cache
+from typing import Any
+
 import ray
 from ray.exceptions import RayActorError, RayError
 
+from rayrdma.actors.head import get, head
+from rayrdma.actors.machines import NAMESPACE, connection
+from rayrdma.actors.objects.callers import Callers
+from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.gateways import Gateways
-from rayrdma.actors.objects.log_folder import MachineShares, MajorityLost, ObjectStopped
+from rayrdma.actors.objects.log_folder import LogFolder, MachineShares, MajorityLost, ObjectStopped
 from rayrdma.actors.objects.reachable import OPENING, closed
 from rayrdma.transports.tcp import TcpCaller
 
@@ -18,7 +26,7 @@ class FarFolder:
 
     def __init__(self, gateways: Gateways) -> None:
         self._gateways = gateways
-        self._shares: MachineShares = ray.get(gateways.present().shares.remote())
+        self._shares: MachineShares = get(gateways.present().shares.remote())
         self._asked: ray.ObjectRef | None = None
 
     @property
@@ -60,6 +68,8 @@ class FarFolder:
             MajorityLost: nothing can be decided any more.
             ObjectStopped: it was stopped.
         """
+        if self._gateways.connection != connection():  # its actors and ObjectRefs are of no use any more
+            self._gateways, self._asked = found_again(self._gateways.name, self._gateways.spec.birth), None
         if self._asked is None:
             self._asked = self._gateways.present().shares.remote()
         if not ray.wait([self._asked], timeout=0)[0]:
@@ -76,3 +86,36 @@ class FarFolder:
                 raise ObjectStopped from None
         except RayError:
             pass  # the next time it may know
+
+
+class NearFolder(LogFolder):
+    """The folder of an object that has a part here, as callers use it. They go on by tcp if the object moves away."""
+
+    def __init__(self, folder: str, name: str, birth: str) -> None:
+        super().__init__(folder)
+        self._object = name, birth
+
+    @property
+    def moved(self) -> bool:
+        return self.vacated or super().moved
+
+    def anew(self) -> Any:
+        if self.vacated and ray.is_initialized() and not forks.ray_stayed:
+            return FarFolder(found_again(*self._object))
+        return NearFolder(self.path.name, *self._object)
+
+
+def found_again(name: str, birth: str) -> Gateways:
+    """The actors of an object, or ObjectStopped if its name is free by now, or that of another one."""
+    if ray.is_initialized():
+        head().expect()
+        with contextlib.suppress(ValueError, RayActorError):
+            if (found := Gateways(name, ray.get_actor(name, namespace=NAMESPACE))).spec.birth == birth:
+                return found
+    raise ObjectStopped
+
+
+@lru_cache(maxsize=256)
+def callers_of(name: str, birth: str, folder: str) -> Callers:
+    """Those of this process, for the object that has this folder here: all its handles share them."""
+    return Callers(name, NearFolder(folder, name, birth))

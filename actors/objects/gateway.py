@@ -25,7 +25,8 @@ from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorErr
 from ray.util.metrics import Histogram
 
 import rayrdma.version
-from rayrdma.actors.machines import actors_of, addresses, this_machine
+from rayrdma.actors.head import HeadLost, head
+from rayrdma.actors.machines import actors_of, addresses, draining, this_machine
 from rayrdma.actors.objects.callers import Callers
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.forwarding import Forwarder
@@ -123,7 +124,8 @@ class Gateway:
         replica = self._replica  # which may leave meanwhile, here as below
         present = replica.version if replica is not None else b""
         spec = self._spec if begins else replace(self._spec, first=b"")
-        return self._refusal or spec.upgraded(present), this_machine(), os.getpid()
+        machine = "" if self._folder.vacated else this_machine()  # callers there are to go elsewhere, too
+        return self._refusal or spec.upgraded(present), machine, os.getpid()
 
     @method(concurrency_group=OVERVIEW)  # type: ignore[untyped-decorator]
     def shares(self) -> MachineShares:
@@ -252,6 +254,7 @@ class Gateway:
         pids = {folder.pid(process) or 0 for process in folder.appeared()} - {replica.pid for replica in known}
         joined = tuple(sorted(pid for pid in pids if not is_ending(pid)))
         answering = [len(share.memories) for share in folder.shares if not closed(share, ANSWERS)]
+        staying = {share.machine for share in folder.shares} & here.keys() - draining()
         holds = None not in told.values() and all(replica.process != NO_PART for replica in known)
         led = not self._spec.replicas or bool(joined) or any(replica.leads for replica in known)
         return Status(
@@ -267,8 +270,22 @@ class Gateway:
             storage="" if self._spec.storage is None else self._spec.storage.where,
             moved=self._spec.moved,
             may_lose=may_lose(answering, self._spec.memories),
-            whole=holds and led and len(answering) == len(self._spec.machines) and self._are_enough(known),
+            lacks=self._lacks(len(staying)),
+            whole=holds
+            and led
+            and len(answering) == len(staying) == len(self._spec.machines)
+            and self._are_enough(known),
         )
+
+    def _lacks(self, machines: int) -> str:
+        """What the object waits for while it has only so many machines that stay."""
+        lacking = len(self._spec.machines) - machines
+        if not lacking:
+            return ""
+        if self._folder.whole or not self._spec.replicas:
+            return "a machine that is not lost or drained, but it can not move"
+        needs = self._spec.needs.words
+        return f"{lacking} more machine{'s' * (lacking > 1)}{needs and f' with {needs}'} and room for it"
 
     def _are_enough(self, replicas: list[ReplicaStatus]) -> bool:
         """Whether these are as many as the object is to have. Of a large state a machine holds fewer."""
@@ -287,7 +304,9 @@ class Gateway:
 
     @method(concurrency_group=OVERVIEW)  # type: ignore[untyped-decorator]
     def expect_replica(self) -> None:
-        """Raise OtherCode if no replica is left, and none will come: then nobody answers any more."""
+        """Raise OtherCode if no replica is left, and none will come, or HeadLost: then nobody answers any more."""
+        if not head().check():
+            return
         if not self._excluded or list(self._folder.living()):  # a process that has joined the object holds one, too
             return
         if all(said and said[0].process == NO_PART for said in self._ask_all().values()):
@@ -298,7 +317,7 @@ class Gateway:
         """While this machine is being lost, have Ray make the call again: it starts this actor on another one."""
         try:
             yield
-        except (MajorityLost, OtherCode):
+        except (MajorityLost, OtherCode, HeadLost):
             raise
         except EnvironmentProblem:
             if self._folder.whole:

@@ -2,15 +2,17 @@
 
 from __future__ import annotations
 
-import contextlib
 import time
 from typing import Any, NamedTuple
 
 import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError
 
+from rayrdma.actors.head import head
 from rayrdma.actors.machines import connection, this_machine
+from rayrdma.actors.objects.far_answers import far_answers
 from rayrdma.actors.objects.gateway import gateways_of
+from rayrdma.actors.objects.log_folder import LogFolder, ObjectStopped
 from rayrdma.actors.objects.object_spec import ObjectSpec, expect_spec
 from rayrdma.actors.omega import goes_on
 from rayrdma.version import FORMAT
@@ -53,10 +55,13 @@ class Gateways:
     spec: ObjectSpec
 
     def __init__(self, name: str, manager: Any) -> None:
-        self._name, self.manager = name, manager
+        self.name, self.manager = name, manager
         self._look_at = 0.0
+        self._others: list[Any] = []
+        self._ended = False
         self.choose()
         self.connection = connection()
+        self._folder = LogFolder(self.spec.folder(name, this_machine()))
 
     @property
     def near(self) -> bool:
@@ -68,26 +73,43 @@ class Gateways:
         if (now := time.monotonic()) > self._look_at:
             _, pid, leads = self._chosen
             self._look_at = now + LOOK
-            if (leads and now > self._again) or (pid and not goes_on(pid)):
-                with contextlib.suppress(RayActorError):  # the object was stopped, as calls will say
+            if ((leads or not pid) and now > self._again) or (pid and (not goes_on(pid) or self._folder.vacated)):
+                try:
                     self.choose()
+                except RayActorError:  # the object was stopped, as calls will say
+                    self._ended = True
         return self._chosen.actor
 
+    def expect(self) -> None:
+        """Raise ObjectStopped if they are dead, as far as that is known without waiting for them."""
+        self.present()
+        if self._ended:
+            raise ObjectStopped
+
+    def watched(self, answer: ray.ObjectRef) -> ray.ObjectRef:
+        """The answer to a call of the present one. It is cancelled if it could never come, for Ray's head is lost."""
+        if not self._chosen.pid:
+            far_answers.add(answer, self.connection)
+        return answer
+
     def choose(self) -> None:
-        """Find the best one.
+        """Find the best one: on this machine, and not the leader; else the manager, for that outlives its machine.
 
         Raises:
             RayActorError: there is none any more.
         """
         found: dict[tuple[bool, bool], Gateway] = {}  # the best have the lowest keys
         asked = {self.manager.describe.remote(FORMAT): self.manager}
-        for name, actor in gateways_of(self._name).items():
-            if name != self._name:  # Ray tells the user of each call that it makes again, and one that ends is no loss
-                asked[actor.describe.options(max_task_retries=0).remote(FORMAT)] = actor
+        if head().answers():  # else those will do that are known: no call needs the head
+            self._others = [actor for name, actor in gateways_of(self.name).items() if name != self.name]
+        for actor in self._others:  # Ray tells the user of each call that it makes again, and one that ends is no loss
+            asked[actor.describe.options(max_task_retries=0).remote(FORMAT)] = actor
         until = None
-        while asked and (False, False) not in found:
-            left = None if until is None else max(0.0, until - time.monotonic())
-            answered, _ = ray.wait(list(asked), timeout=left)
+        while asked and not self._is_best(min(found, default=None)):
+            answered, _ = ray.wait(list(asked), timeout=1.0 if until is None else max(0.0, until - time.monotonic()))
+            if not answered and until is None:
+                head().check()
+                continue
             if not answered:
                 break
             actor = asked.pop(answered[0])
@@ -97,12 +119,20 @@ class Gateways:
                 if actor is self.manager:
                     raise
                 continue
-            spec = expect_spec(self._name, told)
+            spec = expect_spec(self.name, told)
             if spec.birth != getattr(self, "spec", spec).birth:  # that one was stopped, and another one has its name
                 continue
             self.spec = spec
             until = until or time.monotonic() + (PATIENCE if len(self.spec.machines) == 1 else FAR_PATIENCE)
             here, leads = machine == this_machine(), actor is self.manager
-            found.setdefault((not here, leads), Gateway(actor, pid[0] if here else 0, leads))
+            found.setdefault((not here, leads == here), Gateway(actor, pid[0] if here else 0, leads))
         self._chosen = found[min(found)]
         self._again = time.monotonic() + ANOTHER
+
+    def _is_best(self, key: tuple[bool, bool] | None) -> bool:
+        """Whether no better one can answer any more. One on a machine that is lost would keep everybody waiting."""
+        if key is None or key[0] == key[1]:
+            return key == (False, False)
+        if key[0]:  # the manager, which is elsewhere
+            return not LogFolder(self.spec.folder(self.name, this_machine())).has_part
+        return self.spec.replicas <= len(self.spec.machines)

@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import copy
 import inspect
+import time
 from collections.abc import Awaitable, Callable, Iterator
 from functools import lru_cache, partial
 from typing import Any, TypeVar
@@ -18,12 +19,13 @@ from rayrdma.actors.objects.class_code import code_of, read_code
 from rayrdma.actors.objects.gateway import gateways_of
 from rayrdma.actors.objects.joined import Joined
 from rayrdma.actors.objects.local_replica import LocalReplica
-from rayrdma.actors.objects.log_client import packed, result
+from rayrdma.actors.objects.log_client import NOTHING, packed, result
 from rayrdma.actors.objects.log_folder import ObjectStopped
 from rayrdma.actors.objects.member_info import MemberCalls, MemberInfo, pool_of, remote_calls_of
 from rayrdma.actors.objects.object_info import ObjectInfo
 from rayrdma.actors.objects.pooling import leave_for_modules, leave_pool
 from rayrdma.actors.objects.remote_calls import RemoteCalls, answer_of, references
+from rayrdma.actors.objects.restoring import GONE, PAUSE, can_restore, restored, unknown
 from rayrdma.actors.objects.status import Status
 from rayrdma.actors.objects.upgrading import expect_upgrade, renew
 from rayrdma.model.cached import cached_property
@@ -55,6 +57,8 @@ ELSEWHERE = NotHere, *LACKING
 
 class Handle:
     """A replicated actor. It can be sent to any process, and then calls for itself."""
+
+    _called = 0.0  # when it last looked whether its stored object is there, or called that
 
     def __init__(self, info: ObjectInfo) -> None:
         self._info = info
@@ -103,13 +107,48 @@ class Handle:
         if is_inside():
             info = self._info
             return unpack(call_inside(info.name, info.address[1:], method, pack(args, kwargs)))
+        if (spec := self._info.spec).storage is not None and self._has_paused() and not spec.only_reads(method):
+            self._look_for_object(timeout)
         try:
             return self._call_here(method, args, kwargs, timeout, stale)
         except ELSEWHERE as error:
             home = self._follow(error, timeout)
+        except GONE as error:
+            home = self._restore(error, again=spec.only_reads(method))
         return home._anywhere(
             lambda at: at._call_here(method, args, kwargs, timeout, stale, isinstance(at._info, MemberInfo))
         )
+
+    def _has_paused(self) -> bool:
+        before, self._called = self._called, time.monotonic()
+        return self._called > before + PAUSE
+
+    def _look_for_object(self, timeout: float | None = None) -> None:
+        """Restore the object if it was lost during a pause. Of a command nobody could tell that it came too late."""
+        if (callers := self._info.callers) is None:
+            return
+        try:
+            callers.call(CLASS_VERSION + self._info.address, NOTHING, True, timeout)
+        except GONE as error:
+            self._restore(error)
+
+    def _find_processes(self) -> None:
+        """Restore the object if its actors are known to be dead."""
+        try:
+            self._info.gateways.expect()
+        except GONE as error:
+            self._restore(error)
+
+    def _restore(self, error: Exception, again: bool = True) -> Handle:
+        """Go on with the object from its storage, after an error of `GONE`; or raise that.
+
+        Args:
+            again: whether the call that raised it can be made again. Else this raises an error all the same.
+        """
+        self._go_to(restored(self._info, error))
+        if not again:
+            raise unknown(self._info) from None
+        return self
 
     def _call_here(
         self,
@@ -142,6 +181,8 @@ class Handle:
                 return call(home)
             except ELSEWHERE as error:
                 home = home._follow(error)
+            except GONE as error:
+                home._restore(error, again=False)
 
     def _follow(self, error: Exception, timeout: float | None = None) -> Handle:
         """The handle to repeat a call by that has raised an error. That is raised again unless it came of a pool."""
@@ -169,7 +210,12 @@ class Handle:
         expect_outside()
         if isinstance(calls := self._remote_calls, MemberCalls) and calls.has_moved():
             self._follow(NotHere())
-        return self._remote_calls.call(method, args, kwargs)
+        if can_restore(self._info):
+            self._find_processes()
+        try:
+            return self._remote_calls.call(method, args, kwargs)
+        except GONE as error:  # nothing was sent
+            return self._restore(error)._remote_calls.call(method, args, kwargs)
 
     def _settle(self) -> None:
         """Wait for the calls of a member that are under way through Ray."""
@@ -188,6 +234,10 @@ class Handle:
             arguments = info.spec.pack(args, kwargs)
             return result(await info.callers.in_loop().call(method + info.address, arguments, reads, stale))
 
+        try:
+            return await self._anywhere_in_loop(call)
+        except GONE as error:
+            await asyncio.to_thread(self._restore, error, self._info.spec.only_reads(method))
         return await self._anywhere_in_loop(call)
 
     async def _anywhere_in_loop(self, call: Callable[[Handle, bool], Awaitable[T]], again: bool = False) -> T:
@@ -279,11 +329,17 @@ class Handle:
 
     def status(self) -> Status:
         """How it is: who leads, how far each replica is, and with which machine it is lost."""
-        return self._info.status()
+        try:
+            return self._info.status()
+        except GONE as error:
+            return self._restore(error)._info.status()
 
     def stop(self) -> None:
         """End it, with its state. Calls through any handle fail from now on."""
         expect_no_step("stop an object")
+        with contextlib.suppress(*GONE):  # it was stopped before
+            if can_restore(self._info):
+                self._find_processes()
         self._info.stop()
 
 

@@ -15,6 +15,7 @@ from typing import Any, ClassVar, cast
 import msgspec
 
 from rayrdma.actors.live_process import TOGETHER, Clockwork, LiveProcess, kill_this_process
+from rayrdma.actors.objects.calm_omega import CalmOmega
 from rayrdma.actors.objects.connecting import connect, connect_pulses
 from rayrdma.actors.objects.elsewhere import elsewhere
 from rayrdma.actors.objects.limits import room
@@ -23,12 +24,13 @@ from rayrdma.actors.objects.notes import SharedNotes
 from rayrdma.actors.objects.object_modules import Modules, ObjectModules
 from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.actors.objects.stored_log import StoredLog
-from rayrdma.actors.omega import LiveOmega, MemoryBoard, goes_on
+from rayrdma.actors.omega import MemoryBoard, goes_on
 from rayrdma.model.errors import RayrdmaError
 from rayrdma.model.protocol import Protocol
-from rayrdma.model.regions import UNREADABLE, Region, Value
+from rayrdma.model.regions import UNREADABLE, Record, Region, Value
 from rayrdma.model.signatures import Identity, Signer, Verifier
 from rayrdma.model.tasks import Completion
+from rayrdma.model.waits import Change, Watch
 from rayrdma.replication.blame import blame, retrace
 from rayrdma.replication.entries import LOG, Command, LogShape, MemorySet
 from rayrdma.replication.log import Replica
@@ -43,6 +45,8 @@ NAP, LONG_NAP, LONGEST_NAP = 0.01, 0.08, 1.0
 """Pauses, in seconds, of a follower between two looks at what the leader has decided: the shortest one; the longest one
 while the leader writes; and while it does not. Nobody waits for that, and many slots cost little more than one. A
 request and a new leader wake it at once."""
+CALM_NAP = 5.0
+"""The same while the process is calm, for memories on other machines, too. A write to one here ends it."""
 GLANCE = 0.2
 """Seconds after which it sees at the latest that the leader writes again."""
 PERIOD, FAR_PERIOD = 0.2, 0.02
@@ -61,9 +65,27 @@ class Diverged(RayrdmaError):
 
 
 class ObjectProcess(LiveProcess):
-    """One that tells what each slot decides, if that is to be stored."""
+    """One that tells what each slot decides, if that is to be stored, and does little while nobody asks it."""
 
     stored: StoredLog | None = None
+    _omega: CalmOmega
+
+    def _take_message(self, sender: int, payload: msgspec.Raw, depth: int) -> None:
+        if self._omega.calm:
+            self.look_now()
+        self._omega.wake()
+        super()._take_message(sender, payload, depth)
+
+    def _send(self, to: int, message: Record, depth: int) -> None:
+        if type(message) is Redirect:
+            self._omega.expect(message.leader)
+        super()._send(to, message, depth)
+
+    def _await_change(self, watch: Watch, change: Change) -> None:
+        if self._omega.calm:
+            self._lookers.append((time.monotonic() + CALM_NAP, change, self.current.depth))
+        else:
+            super()._await_change(watch, change)
 
     def _on_decide(self) -> None:
         if self.stored is not None:
@@ -173,9 +195,12 @@ class Incarnation:
         self._folder = folder
         id, n, shape = replica_id.process, folder.processes, folder.shape
         regions = [*shape.regions(n), *own]
-        near = [folder.attach(memory, id) for memory in folder.present.memories] if folder.whole else []
+        here = [folder.attach(memory, id) for memory in folder.here(folder.present.memories)]
+        near = here if folder.whole else []
         fans = {region.name: ShmFan(near, region, id, 0) for region in regions} if near else {}
         self._log = fans.get(LOG)
+        log = next(region for region in regions if region.name == LOG)
+        self._log_here = self._log or ShmFan(here, log, id, 0)
         self._elected, self._ended = elected, False
         self._seen = 0  # how often the log had changed at the end of the last rest
         self._looked: int | None = 0  # how often the log had changed when this replica last had all of it
@@ -188,7 +213,7 @@ class Incarnation:
         if not near:
             self._connections = connect(folder, replica_id, regions, socket.watch)
         self._pulses = connect_pulses(folder, replica_id)
-        self.omega = LiveOmega(
+        self.omega = CalmOmega(
             id,
             n,
             MemoryBoard(id, self._pulses),
@@ -202,7 +227,7 @@ class Incarnation:
         )
         signer, notes = Signer(id), SharedNotes(folder.path) if spec.is_pool else None
         served = {"spec": spec, "modules": modules, "shape": shape, "memories": folder.present, "socket": socket}
-        self.process = ObjectProcess(
+        self.process: ObjectProcess = ObjectProcess(
             id,
             n,
             {region.name: region for region in regions},
@@ -231,6 +256,7 @@ class Incarnation:
         self.omega.start()
 
     def _changed(self, led: bool) -> None:
+        self.omega.wake()
         self.socket.ring()
         self._elected(self.omega.leader, led)
 
@@ -268,6 +294,7 @@ class Incarnation:
             last = message[0], request
         if last is None:
             return False
+        self.omega.wake()
         server.take(last[0], last[1], False)
         self.process.run_ready()
         return last[1].number > 0
@@ -280,10 +307,11 @@ class Incarnation:
         """
         until, seen = time.monotonic() + seconds, self._seen
         while (left := until - time.monotonic()) > 0:
-            if self.socket.is_ready(min(left, GLANCE)) or (self._log is not None and self._log.changes() != seen):
+            if self.socket.is_ready(min(left, GLANCE)) or self._log_here.changes() != seen:
                 break
-        if self._log is not None:
-            self._seen = self._log.changes()
+        self._seen = self._log_here.changes()
+        if self._seen != seen:
+            self.omega.wake()
         return self._seen != seen
 
     async def refresh(self, request: Command | ReadCall) -> bytes | None:

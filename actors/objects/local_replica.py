@@ -25,7 +25,7 @@ from typing import Any
 from rayrdma.actors.objects.busy_wait import BusyWait
 from rayrdma.actors.objects.effects import refuse_effects
 from rayrdma.actors.objects.forks import forks
-from rayrdma.actors.objects.incarnation import LONGEST_NAP, NAP, Awaited, Diverged, Incarnation
+from rayrdma.actors.objects.incarnation import CALM_NAP, LONGEST_NAP, NAP, Awaited, Diverged, Incarnation
 from rayrdma.actors.objects.limits import room
 from rayrdma.actors.objects.log_folder import LogFolder, ReplicaId
 from rayrdma.actors.objects.object_modules import USERS, Modules
@@ -152,13 +152,16 @@ class LocalReplica:
             while not self._left.is_set() and incarnation.error is None:
                 self._step()
                 if time.monotonic() > look:
-                    if not self._folder.path.exists():  # the object was stopped
+                    if self._is_gone():
                         self._left.set()
                     elif self._folder.moved:
                         break
                     look = time.monotonic() + LOOK
                 if rests := incarnation.process.rests:
-                    nap = NAP if incarnation.rest(min(rests, nap)) else min(2 * nap, LONGEST_NAP)
+                    calm = incarnation.omega.calm
+                    nap = NAP if incarnation.rest(min(rests, nap)) else min(2 * nap, CALM_NAP if calm else LONGEST_NAP)
+                    if calm and not incarnation.omega.calm:
+                        incarnation.process.look_now()
                     if self._folder.whole:  # else a look takes a message
                         self._serve(incarnation)
                         incarnation.process.look_now()
@@ -175,8 +178,14 @@ class LocalReplica:
                 self._left.wait(AGAIN)
             with self._turn:
                 incarnation.end()
+                if self._is_gone():
+                    self._left.set()
                 if not self._left.is_set():
                     self._incarnation = self._begin()
+
+    def _is_gone(self) -> bool:
+        """Whether the object was stopped, or has left this machine."""
+        return not self._folder.path.exists() or self._folder.vacated
 
     def _serve(self, incarnation: Incarnation) -> None:
         """As the leader, answer callers as long as they follow each other closely, and do nothing else meanwhile."""
@@ -252,6 +261,12 @@ class LocalReplica:
             self._turn.release()
 
     @property
+    def news(self) -> tuple[int, int, int]:
+        """Something that is different after each slot, and whenever a process of the log comes or goes."""
+        incarnation = self._incarnation
+        return incarnation.replica.state.applied, incarnation.omega.leader, incarnation.omega.trusted()
+
+    @property
     def left(self) -> bool:
         """Whether this replica has ended."""
         return self._left.is_set()
@@ -280,6 +295,7 @@ class LocalReplica:
         """
         if isinstance(request, ReadCall):
             return self.look(request)
+        self._incarnation.omega.wake()
         if not self.leads:
             return None
         answers: SimpleQueue[Any] = SimpleQueue()
@@ -365,14 +381,15 @@ class LocalReplica:
                 self._turn.release()
         elif state.applied == applied > 0:  # else it is catching up
             running = running_method(self._thread)
-        memories = state.sessions.memories.memories  # none before it has a snapshot of a log that has moved
-        used = max(0, state.applied - state.snapshots.covered(memories)) if memories else 0
+        base, memories = state.sessions.memories.base, state.sessions.memories.memories  # none before its snapshot
+        # It may not have seen the last snapshot yet, but there is one less than a ring ago (L7).
+        covered = max(base, state.snapshots.covered(memories), applied - state.shape.ring) if memories else applied
         return ReplicaStatus(
             incarnation.replica_id.process,
             os.getpid(),
             self.leads,
             state.applied,
-            used / state.shape.ring,
+            max(0, applied - covered) / state.shape.ring,
             tuple(self._leaders),
             running or self._trouble or ("" if incarnation.stored is None else incarnation.stored.trouble),
             state.sessions.size,

@@ -10,7 +10,7 @@ import contextlib
 import fcntl
 import os
 import shutil
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, Protocol, TypeAlias
 
@@ -156,6 +156,7 @@ class LogFolder:
             Segment.create(self._pulse(memory), n, [heartbeat_region(n)]).close()
         if here is not None:
             self._write("ids", here.ids)
+            (self.path / "vacated").unlink(missing_ok=True)
         self._write(f"shares-{first}", shares)
         return shares
 
@@ -233,6 +234,27 @@ class LogFolder:
         except FileNotFoundError:
             return range(0)
 
+    @property
+    def has_part(self) -> bool:
+        """Whether this user's processes of this machine can have such numbers now."""
+        return os.access(self.path / "ids", os.F_OK)
+
+    def vacate(self, shares: MachineShares, memories: MemorySet) -> None:
+        """Have no part of the log here any more, and say where it is. The processes here leave it."""
+        (self.path / "ids").unlink(missing_ok=True)  # first, for processes of another machine get these numbers
+        (self.path / "vacated").touch()
+        self.take(shares, None)
+        self.settle(memories)
+        self._end(lambda memory: True)
+        for said in self.path.glob("shares-*"):  # of a move that was given up
+            if int(said.name.partition("-")[2]) > memories.memories[0]:
+                said.unlink()
+
+    @property
+    def vacated(self) -> bool:
+        """Whether the object has left this machine, which still lives."""
+        return os.access(self.path / "vacated", os.F_OK)
+
     def lose(self) -> None:
         """Say that a majority of the memories is lost."""
         (self.path / "lost").touch()
@@ -258,8 +280,11 @@ class LogFolder:
 
     def tidy(self) -> list[int]:
         """End the memories that the log has left: their numbers."""
+        return self._end(lambda memory: memory < self.present.memories[0])
+
+    def _end(self, chosen: Callable[[int], bool]) -> list[int]:
         places = {int(place.name.partition("-")[2]): place for place in self.path.glob("memory-*")}
-        left = [memory for memory in places if memory < self.present.memories[0]]
+        left = [memory for memory in places if chosen(memory)]
         for memory in left:
             Segment.attach(places[memory]).crash(0)
             places[memory].unlink()
@@ -309,10 +334,10 @@ class LogFolder:
             EnvironmentProblem: the log has gone on without this machine.
         """
         shares = self.shares_from(memory - memory % len(self.present.memories)) or ()
-        for share in shares:
+        for share in () if self.vacated else shares:
             if memory in share.memories:
                 return share
-        raise EnvironmentProblem("the object has gone on without this machine, which was taken for lost")
+        raise EnvironmentProblem("the object has gone on without this machine, which was drained or taken for lost")
 
     def claim_id(self, leads: bool = False, process: int | None = None) -> ReplicaId:
         """Become a process of the log: ``process``, or any that is free.

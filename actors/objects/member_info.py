@@ -16,6 +16,7 @@ import msgspec
 import ray
 from ray.exceptions import ActorDiedError, GetTimeoutError
 
+from rayrdma.actors.head import get
 from rayrdma.actors.objects.callers import Callers
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.gateways import Gateways
@@ -168,7 +169,7 @@ class MemberInfo(ObjectInfo):
         """How it is, and its pool."""
         while True:
             try:
-                pool: Status = ray.get(self.gateways.present().status.remote(self.facts.origin))
+                pool: Status = get(self.gateways.present().status.remote(self.facts.origin))
             except ActorDiedError:
                 raise ObjectStopped from None
             if members := pool.members():

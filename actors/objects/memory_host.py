@@ -103,6 +103,10 @@ class ObjectMemoryHost:
         """Say which ones the log is on."""
         self._folder.settle(memories)
 
+    def vacate(self, shares: MachineShares, memories: MemorySet) -> None:
+        """End the memories here. Callers on this machine go on with the log where it is now."""
+        self._folder.vacate(shares, memories)
+
     def lose(self) -> None:
         """Say that a majority of the memories is lost."""
         self._folder.lose()

@@ -1,31 +1,41 @@
-"""The machines that share an object. When one is lost, the log moves to new memories on others."""
+"""The machines that share an object. When one is lost or drained, the log moves to new memories on others."""
 
 from __future__ import annotations
 
 import contextlib
 import itertools
+import logging
 import time
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from itertools import pairwise
 from typing import Any
 
 import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError
 
-from rayrdma.actors.machines import actors_of, addresses, first_machines, machines_with, on
+from rayrdma.actors.machines import actors_of, addresses, draining, first_machines, machines_with, on, this_machine
 from rayrdma.actors.objects.log_client import LogClient
 from rayrdma.actors.objects.log_folder import MachineShare, MachineShares
 from rayrdma.actors.objects.memory_host import ObjectMemoryActor
 from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.clusters.needs import ANY, Needs
-from rayrdma.model.errors import UsageError
+from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.quorums import majority
 from rayrdma.replication.entries import Configure, MemorySet
 
 TICK = 0.02
 """Seconds between two looks whether the memories that the log moves to have a snapshot."""
+MOVES = 10.0
+"""Seconds that the log has to decide that it moves. Then the machines are looked at again, for more may be lost."""
+GRACE = 2.0
+"""Seconds for which the actors of a machine that the object has left go on with the calls that they have."""
+FULL = 60.0
+"""Seconds for which a machine is not tried again that had no room for the object."""
 ENDED = 5.0
 """Seconds that the actors of an object have to end in order. Who does not answer is on a machine that is lost."""
+
+
+logger = logging.getLogger(__name__)
 
 
 def choose(memories: int, machines: int | None, needs: Needs = ANY) -> tuple[str, ...]:
@@ -55,7 +65,8 @@ class MemoryPlacement:
 
     def __init__(self, name: str, spec: ObjectSpec) -> None:
         self._name, self._spec = name, spec
-        self._untidy = True
+        self._untidy = True  # whether a move may have been begun, or have left something behind
+        self._full: dict[str, float] = {}  # since when machines have no room
         self.memories, self.shares = self._present() or self._begin()
 
     def _present(self) -> tuple[MemorySet, MachineShares] | None:
@@ -108,41 +119,104 @@ class MemoryPlacement:
 
     def left(self) -> int:
         """How many of the memories are on machines that live."""
-        here = addresses()
-        return sum(len(share.memories) for share in self.shares if share.machine in here)
+        return _on_live(self.shares)
 
     def lose(self) -> None:
         """Say on the machines that live that too many are lost."""
         self._on(self.shares, "lose")
 
+    def spare(self) -> Iterator[str]:
+        """The machines that could take the place of one of the object's."""
+        used = {share.machine for share in self.shares}
+        used |= {machine for machine, since in self._full.items() if time.monotonic() < since + FULL}
+        return (machine for machine in machines_with(self._spec.needs) if machine not in used)
+
     def mend(self, client: LogClient) -> bool:
-        """Go on without machines that are lost, and on others that there are instead: whether there was need to.
+        """Go on without lost or drained machines, and on others that there are instead: whether there was need to.
 
         It can be begun again after any step, also by another one of these: a machine keeps what it was told first.
         """
         here, spec = addresses(), self._spec
-        kept = [share for share in self.shares if share.machine in here]
-        used = {share.machine for share in kept}
-        unused = (machine for machine in machines_with(spec.needs) if machine not in used)
-        others = list(itertools.islice(unused, len(spec.machines) - len(kept)))
+        alive = [share for share in self.shares if share.machine in here]
+        kept, others = self._plan(alive, draining())
         first = self.memories.memories[-1] + 1
-        begun = next(filter(None, self._on(kept, "shares", first)), None)
+        begun = next(filter(None, self._on(alive, "shares", first)), None) if self._untidy else None
         if len(kept) == len(self.shares) and not others and begun is None:
             if self._untidy:  # by now all processes have seen that the log has moved
                 self._on(kept, "tidy")
+                self._dismiss()
                 self._untidy = False
             return False
+        self._untidy = True
         shares = begun or self._divide(first, kept, others)
+        if begun is None and not self._has_room(shares, others):
+            self._dismiss()
+            return False
         if any(taken != shares for taken in self._on(shares, "take", shares)):
             return False
+        # Replicas that stay behind are never told of the new memories, for others get their numbers.
+        for replica in self._actors("replica", without=shares):
+            replica.hold.options(max_task_retries=0).remote(False)
         numbers = tuple(range(first, first + spec.memories))
-        memories: MemorySet = client.ask(Configure(self.memories.base, numbers))
+        memories: MemorySet = client.ask(Configure(self.memories.base, numbers), MOVES)
         while sum(self._on(shares, "covers", memories)) < majority(spec.memories):
+            if _on_live(shares) < majority(spec.memories):
+                self.shares = shares  # the object is lost, as `left` will tell
+                return False
             time.sleep(TICK)
         # Now a process can begin there, and needs the others no more.
         self._on(shares, "settle", memories)
-        self.memories, self.shares, self._untidy = memories, shares, True
+        self.memories, self.shares = memories, shares
+        self._dismiss()
         return True
+
+    def _plan(self, alive: list[MachineShare], leaving: set[str]) -> tuple[list[MachineShare], list[str]]:
+        """The shares that stay where they are, and the machines for new ones.
+
+        One drained machine is left at a time, the manager's last, so that replicas which stay decide each move.
+        """
+        drained = sorted(
+            (one for one in alive if one.machine in leaving), key=lambda one: one.machine == this_machine()
+        )
+        kept = [share for share in alive if share not in drained[:1]] or alive
+        others = list(itertools.islice(self.spare(), len(self._spec.machines) - len(kept)))
+        return kept if others or len(drained) < len(alive) else alive, others
+
+    def _has_room(self, shares: MachineShares, others: Sequence[str]) -> bool:
+        """Whether the new machines take their shares. The others are told only then, for they never forget it."""
+        new = [share for share in shares if share.machine in others]
+        for share in new:
+            try:
+                if self._on([share], "take", shares) != [shares]:  # it was told of an earlier try
+                    return False
+            except EnvironmentProblem as error:
+                self._full[share.machine] = time.monotonic()
+                why = str(error).strip().rpartition("\n")[2]
+                logger.error("%r can not move to %s: %s", self._name, addresses().get(share.machine), why)
+                return False
+        return len(new) == len(others)  # else an actor of an earlier try still had the name
+
+    def _actors(self, kind: str, without: MachineShares) -> list[Any]:
+        """The actors of a kind, but for those of these shares."""
+        each, hosts = self._spec.replicas if kind == "replica" else 1, {share.host for share in without}
+        found = actors_of(self._name, rf"/{kind}-\d+")
+        return [actor for name, actor in found.items() if int(name.rpartition("-")[2]) // each not in hosts]
+
+    def _dismiss(self) -> None:
+        """End the actors of machines that the object has left. Then Ray can end a drained one."""
+        memories, replicas = (self._actors(kind, without=self.shares) for kind in ("memory", "replica"))
+        if asked := [host.vacate.remote(self.shares, self.memories) for host in memories]:
+            ray.wait(asked, num_returns=len(asked), timeout=ENDED)
+            if replicas and draining():
+                time.sleep(GRACE)
+        for actor in (*replicas, *memories):
+            ray.kill(actor)
+
+
+def _on_live(shares: MachineShares) -> int:
+    """How many memories of these are on machines that live."""
+    here = addresses()
+    return sum(len(share.memories) for share in shares if share.machine in here)
 
 
 def end(name: str) -> None:

@@ -32,6 +32,8 @@ from rayrdma.replication.members import Notes
 
 TICK, FAR_TICK = 0.1, 0.02
 """Seconds between two looks of a watchdog. With the second number other machines hear of a death before they lead."""
+CALM_TICK, CALM = 0.25, 10.0
+"""The same while no process here has noted anything for so many seconds."""
 REMEMBERED = 30.0
 """Seconds for which a strike counts."""
 _OUTER, _INNER = struct.Struct("=??QdI16s100s"), struct.Struct("=Q16s100s")
@@ -151,19 +153,26 @@ class Watchdog(threading.Thread):
         self._tick = TICK if tell is None else FAR_TICK
         self._seen: dict[int, tuple[Note, float, dict[str, int]]] = {}  # a note, its seconds, and `_waits`
         self._told: set[Path] = set()
+        self._noted, self._since = 0, time.monotonic()  # the sum of the numbers of all notes, and since when it is that
         self.start()
 
     def run(self) -> None:
         """Look again and again."""
         while self._folder.exists():
             began = time.monotonic()
-            time.sleep(self._tick)
+            time.sleep(CALM_TICK if began > self._since + CALM else self._tick)
             with contextlib.suppress(FileNotFoundError):
                 self._look(min(time.monotonic() - began, 2 * self._tick))  # the whole machine may have stood still
 
     def _look(self, passed: float) -> None:
         seen, self._seen = self._seen, {}
-        for pid, note in _notes(self._folder):
+        notes = dict(_notes(self._folder))
+        noted = sum(note.number for note in notes.values())
+        if noted != self._noted or any(note.stands for note in notes.values()):
+            self._noted, self._since = noted, time.monotonic()
+        elif time.monotonic() > self._since + CALM:
+            return
+        for pid, note in notes.items():
             if not (note.stands and note.seconds) or _bury(self._folder, pid, note) or not goes_on(pid):
                 continue
             last, seconds, before = seen.get(pid, (None, 0.0, {}))

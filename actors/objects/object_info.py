@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import math
 import time
 from collections.abc import Collection
 from dataclasses import replace
@@ -13,10 +12,11 @@ import ray
 from ray.exceptions import ActorDiedError, ActorUnschedulableError, GetTimeoutError, RayActorError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
+from rayrdma.actors.head import get, head
 from rayrdma.actors.machines import NAMESPACE, connection, named, naming_lost, on, this_machine
-from rayrdma.actors.objects.callers import Callers, callers_of
+from rayrdma.actors.objects.callers import Callers
 from rayrdma.actors.objects.class_code import NO_CODE
-from rayrdma.actors.objects.far_folder import FarFolder
+from rayrdma.actors.objects.far_folder import FarFolder, callers_of
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.gateways import Gateways
 from rayrdma.actors.objects.large_specs import drop, hand_in
@@ -26,7 +26,7 @@ from rayrdma.actors.objects.names import full_name
 from rayrdma.actors.objects.object_manager import ObjectManagerActor
 from rayrdma.actors.objects.object_spec import NotRestored, ObjectSpec, expect_spec
 from rayrdma.actors.objects.reachable import expect_open
-from rayrdma.actors.objects.replica_host import make_replicas
+from rayrdma.actors.objects.replica_host import make_replicas, replica_places
 from rayrdma.actors.objects.status import Status
 from rayrdma.actors.objects.storage_options import tell_that_it_ends, tell_where
 from rayrdma.actors.objects.storing import end_epoch
@@ -92,7 +92,7 @@ class ObjectInfo:
         home = self._home
         with contextlib.suppress(EnvironmentProblem, PermissionError):  # it is elsewhere, or belongs to another user
             self.folder()
-            return callers_of(self.name, home)
+            return callers_of(self.name, self.spec.birth, home)
         folder = FarFolder(self.gateways)
         return Callers(self.name, folder) if folder.open else None
 
@@ -150,7 +150,7 @@ class ObjectInfo:
         until, answer = time.monotonic() + timeout, None
         while answer is None:  # it has taken long, so this is to be asked again
             left = max(0.0, until - time.monotonic())
-            answer = ray.get(self._wait_by_ray(call), timeout=None if left == math.inf else left)
+            answer = get(self._wait_by_ray(call), left)
         return answer
 
     async def wait_in_loop(self, call: WaitCall) -> Any:
@@ -162,12 +162,13 @@ class ObjectInfo:
         return answer
 
     def _wait_by_ray(self, call: WaitCall) -> ray.ObjectRef:
-        return self.gateways.present().wait.remote(ENCODE(self.addressed(call)))
+        gateways = self.gateways
+        return gateways.watched(gateways.present().wait.remote(ENCODE(self.addressed(call))))
 
     def status(self) -> Status:
         """How it is."""
         try:
-            return ray.get(self.gateways.present().status.remote())  # type: ignore[no-any-return]
+            return get(self.gateways.present().status.remote())  # type: ignore[no-any-return]
         except ActorDiedError:
             raise ObjectStopped from None
 
@@ -175,6 +176,7 @@ class ObjectInfo:
         """End it, for everybody."""
         try:
             manager = self.gateways.manager
+            head().expect()
             ray.get(manager.stop.remote(), timeout=ENDED)
         except ObjectStopped:
             return
@@ -205,6 +207,7 @@ def find(name: str) -> ObjectInfo:
     """
     expect_outside()
     forks.expect_ray()
+    head().expect()
     try:
         manager = ray.get_actor(name, namespace=NAMESPACE)
     except ValueError as error:
@@ -276,7 +279,7 @@ def _start(name: str, spec: ObjectSpec, get_if_exists: bool, new: bool) -> Objec
     except ValueError as error:
         raise taken(name) from error
     if new and spec.storage is None:  # they start while it does; what is stored may not come
-        make_replicas(name, spec.replicas, dict(enumerate(spec.machines)), spec.machines[0])
+        make_replicas(name, replica_places(name, spec, dict(enumerate(spec.machines)), spec.machines[0]))
     try:
         return _info(name, Gateways(name, manager))
     except (RayActorError, ActorUnschedulableError):

@@ -14,29 +14,30 @@ import contextlib
 import threading
 import time
 from functools import partial
+from itertools import islice
 
 import ray
 from ray.exceptions import RayError
+from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.machines import raylet, this_machine, was_here
+from rayrdma.actors.machines import NAMESPACE, addresses, draining, raylet, this_machine, was_here
 from rayrdma.actors.objects.gateway import ENOUGH, LARGE, TAKES_CALLS, Gateway, gateways_of
 from rayrdma.actors.objects.large_specs import drop, take_out
 from rayrdma.actors.objects.log_folder import LogFolder, MachineShare
 from rayrdma.actors.objects.memory_placement import MemoryPlacement, end
+from rayrdma.actors.objects.news import News
 from rayrdma.actors.objects.object_spec import NotRestored, ObjectSpec
-from rayrdma.actors.objects.replica_host import give_back_memory, make_replicas
+from rayrdma.actors.objects.replica_host import give_back_memory, make_replicas, replica_places
 from rayrdma.actors.objects.status import NO_PART, Metrics, Status
 from rayrdma.actors.objects.storing import begin_epoch, end_epoch, show_life
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.quorums import majority
 from rayrdma.replication.entries import MemorySet
 
-TENDED = 5.0
-"""Seconds between two looks at the object's health."""
+TENDED, SELDOM = 5.0, 30.0
+"""Seconds between two looks at the object's health; the second number while it is whole and nothing happens."""
 GLANCE = 0.5
 """Seconds between two looks at its size, which may grow by 100 MB a second."""
-PATIENCE = 1.0
-"""Seconds that actors on other machines have to answer, once one of them has."""
 
 
 class ObjectManager(Gateway):
@@ -75,12 +76,16 @@ class ObjectManager(Gateway):
                 raise
             folder.settle(MemorySet(0, memories))
         give_back_memory()
+        self._prepared: set[str] = set()  # machines that have the object's runtime_env
+        self._joins = threading.Lock()
         self._fill()
         self._join()
         self._stopped, self._began = threading.Event(), time.time()
         threading.Thread(target=self._tend, name="object manager", daemon=True).start()
+        if self._placement is not None:
+            threading.Thread(target=self._keep_placed, args=(self._placement,), name="placement", daemon=True).start()
         if spec.keeper is not None:
-            spec.keeper(name, spec, self._folder.path.name, self._end)
+            spec.keeper(name, spec, self._folder.path.name, self._end, self._news())
 
     def _follow(self, placement: MemoryPlacement) -> None:
         """Note where the log is, also if none of its memories is on this machine."""
@@ -90,33 +95,48 @@ class ObjectManager(Gateway):
 
     def _join(self) -> None:
         """Hold a replica here, which leads, if this machine has a part of the log."""
-        folder, spec = self._folder, self._spec
-        if self._replica is None and not self._excluded and spec.replicas and folder.ids and self._may_hold():
-            self._hold(partial(folder.claim_id, leads=True))
+        with self._joins:
+            folder, spec = self._folder, self._spec
+            if self._replica is None and not self._excluded and spec.replicas and folder.ids and self._may_hold():
+                self._hold(partial(folder.claim_id, leads=True))
 
     def _fill(self) -> None:
         """Have a replica on every machine that has memories of the log: it takes the calls of that machine."""
-        machines = {share.host: share.machine for share in self._folder.shares}
-        make_replicas(self._name, self._spec.replicas, machines, this_machine())
+        staying = addresses().keys() - draining()
+        machines = {share.host: share.machine for share in self._folder.shares if share.machine in staying}
+        self._places = replica_places(self._name, self._spec, machines, this_machine())
+        make_replicas(self._name, self._places)
 
     def _tend(self) -> None:
-        """Every few seconds, report the metrics and replace what is lost."""
-        metrics = Metrics()
-        while True:
-            if self._placement is not None:
-                with contextlib.suppress(RayError, EnvironmentProblem):  # more is being lost; the next time it is known
-                    self._mend(self._placement)
-            if self._rest():
-                return
+        """Every few seconds, report the metrics, and see that as many replicas are held as there are to be."""
+        metrics, news = Metrics(), self._news()
+        status, again = None, 0.0
+        while not self._rest():
             if self._folder.left:
-                self._give_way()
+                return self._give_way()
+            # The object has just been stopped, or a machine is being lost. The next look tells.
+            with contextlib.suppress(FileNotFoundError, RayError, EnvironmentProblem):
+                self._join()
+                if news.any() or status is None or not status.whole or time.monotonic() > again:
+                    status, again = self.status(), time.monotonic() + SELDOM
+                    if self._placement is None:
+                        self._spare(status)
+                    else:
+                        self._level(status)
+            if status is not None:
+                metrics.take(status)  # Ray exports no gauge that is not set again and again
+
+    def _news(self) -> News:
+        return News(lambda: None if (replica := self._replica) is None else replica.news)
+
+    def _keep_placed(self, placement: MemoryPlacement) -> None:
+        """Replace machines that are lost or drained. That may take long, so the metrics have another thread."""
+        while True:
+            with contextlib.suppress(RayError, EnvironmentProblem):  # more is being lost; the next time it is known
+                if self._mend(placement):
+                    continue
+            if self._stopped.wait(TENDED):
                 return
-            self._join()
-            with contextlib.suppress(FileNotFoundError):  # the object has just been stopped
-                status = self.status()
-                metrics.take(status)
-                if self._placement is None:
-                    self._spare(status)
 
     def _rest(self) -> bool:
         """Wait for the next look, or until the state has become large. Return whether the object was stopped."""
@@ -142,16 +162,48 @@ class ObjectManager(Gateway):
             for name in hosts.keys() - status.replicas.keys():
                 hosts[name].hold.remote(True)
 
-    def _mend(self, placement: MemoryPlacement) -> None:
+    def _level(self, status: Status) -> None:
+        """Have an actor hold no replica while this one does so in its place, for Ray has started it on that machine."""
+        holding = {name for name, replica in status.replicas.items() if replica and name != self._name}
+        spare = holding - self._places.keys() if self._replica is not None and status.whole else set()
+        for name in spare | self._places.keys() - status.replicas.keys():
+            with contextlib.suppress(ValueError):  # its machine is lost
+                ray.get_actor(name, namespace=NAMESPACE).hold.remote(name not in spare)
+
+    def _mend(self, placement: MemoryPlacement) -> bool:
+        """Do what the loss or the drain of a machine asks for, and return whether the log has moved."""
         if placement.left() < majority(self._spec.memories):
             self._folder.lose()
             placement.lose()
-        elif self._spec.replicas and placement.mend(self._client()):  # a group stays where its registers are
-            self._follow(placement)
-            self._fill()
+            if self._spec.storage is not None:  # its next caller restores it
+                self._give_way()
+            return False
+        if not self._spec.replicas:  # a group stays where its registers are
+            return False
+        if this_machine() in (leaving := draining()):
+            if any(share.machine not in leaving for share in placement.shares):
+                ray.kill(ray.get_runtime_context().current_actor, no_restart=False)  # Ray starts it on one that stays
+        elif leaving:
+            self._fill()  # somebody has to decide the move
+        self._prepare(placement)
+        if not placement.mend(self._client()):
+            return False
+        self._follow(placement)
+        self._fill()
+        self._join()
+        return True
+
+    def _prepare(self, placement: MemoryPlacement) -> None:
+        """Have Ray install the object's runtime_env on a spare machine now. After a loss that would take minutes."""
+        if ray.get_runtime_context().runtime_env.keys() & {"pip", "uv", "conda"}:
+            for machine in set(islice(placement.spare(), 1)) - self._prepared:
+                self._prepared.add(machine)
+                strategy = NodeAffinitySchedulingStrategy(machine, soft=False)
+                ray.remote(num_cpus=0, scheduling_strategy=strategy)(lambda: None).remote()
 
     def _give_way(self) -> None:
-        """End it here, for another cluster has it. Who asks for it by its name gets it from the storage again."""
+        """End it here, for it is lost or another cluster has it. Who asks for it gets it from the storage again."""
+        self._stopped.set()
         end(self._name)
         self._folder.remove()
         drop(self._spec)

@@ -6,6 +6,7 @@ import contextlib
 
 import ray
 
+from rayrdma.actors.head import get
 from rayrdma.actors.machines import named
 from rayrdma.actors.objects.log_folder import ObjectStopped
 from rayrdma.actors.objects.names import names
@@ -32,6 +33,6 @@ def overview(name: str | None) -> list[Status]:
     found = []
     for each in there if name is None else [name]:
         with contextlib.suppress(ValueError, ObjectStopped, ray.exceptions.ActorDiedError):  # it has just ended
-            status: Status = ray.get(find(each).gateways.present().status.remote(ALL))
+            status: Status = get(find(each).gateways.present().status.remote(ALL))
             found += [status.without_members(), *status.members()]
     return found

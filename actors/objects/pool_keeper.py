@@ -26,6 +26,7 @@ from rayrdma.actors.objects.elsewhere import elsewhere
 from rayrdma.actors.objects.limits import free_memory
 from rayrdma.actors.objects.member_info import PoolInfo, pool_of
 from rayrdma.actors.objects.names import SEPARATOR
+from rayrdma.actors.objects.news import News
 from rayrdma.actors.objects.object_info import ObjectInfo, make
 from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.actors.objects.stored_object import Description, Snapshot
@@ -59,12 +60,15 @@ class PoolKeeper(threading.Thread):
     Args:
         name, spec, home: of the pool, as `ObjectInfo` takes them.
         end: ends the pool's processes.
+        news: of the pool.
     """
 
-    def __init__(self, spec_of: SpecOf, name: str, spec: ObjectSpec, home: str, end: Callable[[], None]) -> None:
+    def __init__(
+        self, spec_of: SpecOf, name: str, spec: ObjectSpec, home: str, end: Callable[[], None], news: News
+    ) -> None:
         super().__init__(name="pool keeper", daemon=True)
         self._spec_of, self._pool, self._end = spec_of, pool_of(ObjectInfo(name, spec, home)), end
-        self._ends = time.monotonic() + WAITS
+        self._news, self._ends = news, time.monotonic() + WAITS
         self._tries: dict[str, tuple[float, float]] = {}  # when each move is tried next, and the pause after that
         self._mover: threading.Thread | None = None
         self._looked = 0.0  # at whether those that have moved still live
@@ -72,9 +76,13 @@ class PoolKeeper(threading.Thread):
 
     def run(self) -> None:
         """Work until the pool has ended."""
+        chores = None
         while True:
             with contextlib.suppress(RayError, RayrdmaError):  # processes come and go, or the pool is being stopped
-                if self._work(_read_chores(self._pool.ask(CHORES, time.time_ns()))):
+                if self._news.any() or chores is None or chores.asked or time.time_ns() >= chores.expires:
+                    chores = None  # they are asked for until there is an answer
+                    chores = _read_chores(self._pool.ask(CHORES, time.time_ns()))
+                if self._work(chores):
                     continue
             time.sleep(TICK)
 

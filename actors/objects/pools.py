@@ -12,6 +12,7 @@ import ray
 from ray.exceptions import RayActorError
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
 
+from rayrdma.actors.head import head
 from rayrdma.actors.machines import NAMESPACE, connection, named
 from rayrdma.actors.objects.log_folder import MajorityLost, ObjectStopped
 from rayrdma.actors.objects.member_info import MemberInfo, PoolInfo, pool_of
@@ -127,6 +128,7 @@ def holding(name: str) -> Iterator[None]:
     """Be the only one who looks whether a name is free and takes it, for it may be taken in any pool or by an actor."""
     key, own = b"name " + blake2b(name.encode(), digest_size=16).digest(), uuid.uuid4().bytes
     holder, since = None, 0.0
+    head().expect()
     try:
         while _internal_kv_put(key, own, overwrite=False, namespace=NAMESPACE):
             if (now := _internal_kv_get(key, namespace=NAMESPACE)) != holder:

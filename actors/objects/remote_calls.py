@@ -22,8 +22,9 @@ from weakref import WeakSet
 
 import msgspec
 import ray
-from ray.exceptions import GetTimeoutError, RayError, RayTaskError
+from ray.exceptions import GetTimeoutError, RayError, RayTaskError, TaskCancelledError
 
+from rayrdma.actors.head import get, head
 from rayrdma.actors.machines import connection
 from rayrdma.actors.objects.callers import Callers
 from rayrdma.actors.objects.forks import forks
@@ -106,7 +107,7 @@ class RemoteCalls:
         gateway = gateways.present()
         if self._info.spec.skips_log(method) and not self._some_wait:  # else it has its place in the log, behind them
             take = gateway.call_in_turn if resolves or callers is None or self._info.spec.is_pool else gateway.call
-            return take.remote(ENCODE((ReadCall(method, arguments), names)), *apart)
+            return gateways.watched(take.remote(ENCODE((ReadCall(method, arguments), names)), *apart))
         with self._turn:
             self._forget_disconnected(gateways.connection)
             if len(self._under_way) >= self._look_at:
@@ -135,12 +136,12 @@ class RemoteCalls:
                 raise
             if not self.watched:
                 _watch.add(self)
-            return answer
+            return gateways.watched(answer)
 
     def _open(self) -> int:
         nonce, callers = uuid.uuid4().hex, self._info.callers
         if callers is None:
-            return ray.get(self._info.gateways.present().open.remote(nonce))  # type: ignore[no-any-return]
+            return get(self._info.gateways.present().open.remote(nonce))  # type: ignore[no-any-return]
         with callers.one() as caller:
             return caller.client.open(nonce)
 
@@ -205,7 +206,7 @@ class RemoteCalls:
             first = self._under_way[0].command
             ended = msgspec.structs.replace(first, number=first.number - 1)
         if self._info.callers is None:
-            ray.get(self._info.gateways.present().fill.remote(ENCODE(ended)))
+            get(self._info.gateways.present().fill.remote(ENCODE(ended)))
             return True
         if ended.number:
             with self._info.callers.one() as caller:
@@ -259,7 +260,10 @@ class RemoteCalls:
 def answer_of(call: ray.ObjectRef, timeout: float | None = None) -> Any:
     """What a method has returned that was called through Ray. What it has raised is raised here."""
     try:
-        return ray.get(call, timeout=timeout)
+        return get(call, timeout)
+    except TaskCancelledError:
+        head().check()  # which says why
+        raise
     except RayTaskError as error:
         raise error.cause from error
 

@@ -10,10 +10,10 @@ from collections.abc import Mapping
 
 import ray
 
-from rayrdma.actors.machines import NAMESPACE, addresses, on, this_machine
+from rayrdma.actors.machines import NAMESPACE, on, this_machine
 from rayrdma.actors.objects.gateway import CALLS, SHORT_LIFE, TAKES_CALLS, Gateway, method
 from rayrdma.actors.objects.log_folder import LogFolder
-from rayrdma.actors.objects.object_spec import expect_spec
+from rayrdma.actors.objects.object_spec import ObjectSpec, expect_spec
 from rayrdma.version import FORMAT
 
 MMAP_THRESHOLD, THRESHOLD = -3, 1 << 20
@@ -59,7 +59,7 @@ class ReplicaHost(Gateway):
                 replica.leave()
                 del replica
                 give_back_memory()
-            elif replica is None and holds and not self._excluded:
+            elif replica is None and holds and not self._excluded and not self._folder.vacated:
                 self._hold(self._folder.anew().claim_id)
 
 
@@ -67,19 +67,24 @@ ReplicaActor = ray.remote(**TAKES_CALLS)(ReplicaHost)
 """`ReplicaHost` as a Ray actor."""
 
 
-def make_replicas(name: str, count: int, machines: Mapping[int, str], manager: str) -> None:
-    """Make these actors, unless they are there.
+def replica_places(name: str, spec: ObjectSpec, machines: Mapping[int, str], manager: str) -> dict[str, str]:
+    """The actors that are to hold an object's replicas, by their names, each with its machine.
+
+    The replicas go to the machines by turns. Those of a lost machine are left out until there is another one.
 
     Args:
-        count: of replicas, with the one that the actor that made the object holds if its machine has a part.
-        machines: that have a part of the object, by the numbers of their `MachineShare`; each gets one, and more by
-            turns.
-        manager: the machine of that actor.
+        machines: that have a part of the object, by the numbers of their `MachineShare`.
+        manager: the machine of the actor that the object is found by. That holds one, too, if a part is there.
     """
-    alive = addresses()
-    places = [host for host, machine in machines.items() if machine != manager] or list(machines)
-    for number in range(count - (manager in machines.values())):
-        turn, place = divmod(number, len(places))
-        machine = machines[places[place]]
-        if machine in alive:
-            ReplicaActor.options(name=f"{name}/replica-{places[place] * count + turn}", **on(machine)).remote(name)
+    hosts = sorted(machines, key=lambda host: machines[host] != manager)
+    return {
+        f"{name}/replica-{host * spec.replicas + turn}": machines[host]
+        for place, host in enumerate(hosts)
+        for turn in range(len(range(place, spec.replicas, len(spec.machines))) - (machines[host] == manager))
+    }
+
+
+def make_replicas(name: str, places: Mapping[str, str]) -> None:
+    """Make the actors of these `replica_places`, unless they are there."""
+    for actor, machine in places.items():
+        ReplicaActor.options(name=actor, **on(machine)).remote(name)

@@ -119,7 +119,8 @@ class Status(msgspec.Struct, frozen=True):
         pool: the name of the pool whose processes, log and storage it shares; empty: it has its own.
         moved: why it has left its pool, if it was in one.
         may_lose: so many machines, whichever they are, can be lost now, and it goes on. -1: it has lost too many.
-        whole: whether it has a leader, and all its machines, memories and replicas.
+        whole: whether it has a leader, and all its machines, memories and replicas. A drained machine is none.
+        lacks: the machines that it waits for, in place of lost or drained ones; empty: it has all.
     """
 
     name: str
@@ -136,6 +137,7 @@ class Status(msgspec.Struct, frozen=True):
     moved: str = ""
     may_lose: int = 0
     whole: bool = False
+    lacks: str = ""
 
     @property
     def leader(self) -> ReplicaStatus | None:

@@ -22,7 +22,7 @@ from rayrdma.model.errors import EnvironmentProblem, NotWritten, RayrdmaError, U
 from .codes import EXPLAINED, INTERRUPTED
 from .graphs import scale, topology, tradeoff
 from .machine import bench, compare, doctor
-from .objects import status
+from .objects import resume, status
 from .runs import play, replay, run, table
 from .searches import explore, impossibility, linearizable, mutants
 from .storage import backup, ls, restore
@@ -31,7 +31,7 @@ from .working import Interrupted
 
 COMMANDS = (
     *(run, replay, play, explore, mutants, impossibility, linearizable),
-    *(table, topology, scale, tradeoff, bench, doctor, status),
+    *(table, topology, scale, tradeoff, bench, doctor, status, resume),
     *(ls, backup, restore),
 )
 """In the order in which the help shows them."""

@@ -11,10 +11,12 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from rich.console import Console
 
+from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.results.terminal import show_facts
 
 from .codes import BLOCKED
 from .options import AsJson
+from .storage import VARIABLE
 from .working import put
 
 if TYPE_CHECKING:
@@ -22,6 +24,7 @@ if TYPE_CHECKING:
 
 TICK = 0.5
 """Seconds between two looks of --wait."""
+Address = Annotated[str | None, typer.Option(envvar="RAY_ADDRESS", help="Of a Ray; without it, your own here.")]
 
 
 class Awaited(StrEnum):
@@ -33,9 +36,7 @@ class Awaited(StrEnum):
 def status(
     name: Annotated[str | None, typer.Argument(help="Of an object or a group; without it, all are shown.")] = None,
     as_json: AsJson = False,
-    address: Annotated[
-        str | None, typer.Option(envvar="RAY_ADDRESS", help="Of a Ray; without it, your own here.")
-    ] = None,
+    address: Address = None,
     wait: Annotated[
         Awaited | None, typer.Option(help="Until each object has a leader, and all its machines and replicas.")
     ] = None,
@@ -52,6 +53,35 @@ def status(
             found = overview(name)
         put(found, as_json, partial(_show, name is not None))
     return BLOCKED if waits else 0
+
+
+def resume(
+    path: Annotated[str, typer.Argument(envvar=VARIABLE, help="The storage path: a folder or a bucket.")],
+    address: Address = None,
+    machines: Annotated[int, typer.Option(min=1, help="Wait until Ray has so many: objects spread only now.")] = 1,
+    take_over: Annotated[
+        bool, typer.Option("--take-over", help="Also from a Ray that still has them, as one of an older version.")
+    ] = False,
+) -> int:
+    """Have a Ray run all objects that are stored, with their timers, without waiting for somebody to call them."""
+    from rayrdma.actors.cluster import RUNNING, ray_session  # it imports Ray
+    from rayrdma.actors.machines import addresses
+    from rayrdma.actors.objects import restoring
+    from rayrdma.transports.storage_places import absolute, places_in, without_keys
+
+    if not places_in(path := absolute(path)):
+        print(f"no object is stored in {without_keys(path)}")
+        return 0
+    failed = 0
+    with ray_session(address or RUNNING):
+        if (there := len(addresses())) < machines:
+            print(f"Ray has {there} of {machines} machines; waiting for the others", flush=True)
+        while len(addresses()) < machines:
+            time.sleep(TICK)
+        for name, trouble in restoring.resume(path, take_over):
+            print(f"{name!r} does not run: {trouble}" if trouble else f"{name!r} runs", flush=True)
+            failed += bool(trouble)
+    return EnvironmentProblem.exit_code if failed else 0
 
 
 def _show(named: bool, console: Console, found: list[Status]) -> None:
@@ -106,6 +136,8 @@ def _facts(status: Status) -> Iterator[tuple[str, str]]:
     machines = ", ".join(status.machines)
     if len(status.machines) > 1 and status.may_lose >= 0:
         yield "may lose", f"{status.may_lose or 'no'} machine{'s' * (status.may_lose > 1)} now"
+    if status.lacks:
+        yield "lacks", status.lacks
     fatal = f"{max(1, status.may_lose + 1)}{' more' * bool(status.silent)}"
     lost = f"the machine {machines}" if len(status.machines) == 1 else f"{fatal} of the machines {machines}"
     yield "lost with", f"{lost}, until it is restored from its storage" if status.storage else lost

@@ -101,6 +101,7 @@ class Chores(Record, frozen=True):
         asked: the origins of those that need a command: it moves a suspect, and counts a neighbour's read as a call.
         leaving: the origins of those that wait for processes of their own.
         moved: the names of those that have them, by their origins.
+        expires: no ttl is over before this time, in nanoseconds.
     """
 
     members: int
@@ -108,6 +109,7 @@ class Chores(Record, frozen=True):
     asked: list[str]
     leaving: list[str]
     moved: dict[str, str]
+    expires: float
 
 
 class Pool(Roster):
@@ -294,7 +296,7 @@ class Pool(Roster):
         asked = [origin for origin in (*self.notes.suspects, *self.read_lately) if origin in self.records]
         leaving = [origin for origin in self._tickets if origin in self.records]
         moved = {origin: departure.name for origin, departure in self.moved.items()}
-        return ENCODE(Chores(len(self.records), expired, sorted({*asked} - {*leaving}), leaving, moved))
+        return ENCODE(Chores(len(self.records), expired, sorted({*asked} - {*leaving}), leaving, moved, self._expires))
 
     def _next_end(self) -> float:
         """The time at which the next ttl is over."""

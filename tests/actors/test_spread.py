@@ -15,6 +15,7 @@ import ray, rayrdma
 from ray.cluster_utils import Cluster
 from rayrdma.actors.cluster import _small
 from rayrdma.actors.fork_server import ForkServer
+from tests.actors.leftovers import wait_for
 
 # Workers are forks, as in our own Ray: these nodes start forty.
 folder = os.environ["RAY_TMPDIR"] + "/ray"
@@ -105,10 +106,12 @@ cluster.add_node(object_store_memory=2**27, include_dashboard=False)
 use_until(machines=3)
 with tally.join() as joined:
     told.append(joined.add())
+wait_for(lambda: (status := tally.status()).whole and len(status.replicas) == 3, "three replicas, and no more")
 ray.get(make.options(resources={"third": 1}).remote("pair", 2))
 pair = rayrdma.get_actor("pair")
 cluster.remove_node(nodes[2], allow_graceful=False)
 use_until(machines=2)
+assert tally.status().lacks == "1 more machine and room for it"
 assert told == list(range(2, 2 + len(told))), told
 assert ray.get(tally.now.remote()) == told[-1]
 try:

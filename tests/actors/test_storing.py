@@ -471,6 +471,30 @@ def test_the_next_cluster_finds_an_object_by_its_name(
 
 
 @pytest.mark.live
+@pytest.mark.parametrize("shares", [None, "pool"])
+def test_a_handle_goes_on_with_an_object_that_was_lost(
+    stored_job: None, shares: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop = rayrdma.replicated(shares=shares)(Shop).options(name="shop").remote()
+    idle, remote, stops = (rayrdma.get_actor("shop") for _ in range(3))
+    assert (shop.sell(1), idle.sell(1), ray.get(remote.sell.remote(1))) == (1, 2, 3)
+    status = wait_for(lambda: (status := shop.status()).whole and status, "all replicas")
+    lose(status.pool or "shop", status.leader.pid)
+    wait_for(lambda: all(is_ending(replica.pid) for replica in status.replicas.values()), "all of them to end")
+    monkeypatch.setattr("rayrdma.actors.objects.handle.PAUSE", 3_600)
+    with pytest.raises(ray.exceptions.ActorDiedError, match=r"^'shop' was lost during this call, and is back from its"):
+        shop.sell(100)
+    monkeypatch.setattr("rayrdma.actors.objects.handle.PAUSE", 0)
+    assert (shop.sell(1), idle.sell(1), ray.get(remote.sell.remote(1))) == (4, 5, 6)
+    stops.stop()
+    another = rayrdma.replicated(shares=shares)(Shop).options(name="shop").remote()
+    with pytest.raises(ray.exceptions.ActorDiedError, match="was stopped"):
+        shop.sell(1)
+    assert another.sell(1) == 1
+    another.stop()
+
+
+@pytest.mark.live
 def test_what_another_cluster_took_is_found_again_when_that_has_ended(stored_job: None) -> None:
     parts = rayrdma.Counter("parts")
     assert parts.add() == 1

@@ -1,4 +1,4 @@
-"""A program on machine 0: a replicated object is called on all machines while these are cut off, killed and replaced.
+"""A program on machine 0: an object is called on all machines while these are cut off, drained, killed and replaced.
 
 Every caller writes down what it asks for, when, and what comes of it; the clock is the same on all three machines.
 """
@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import json
 import random
+import subprocess
 import sys
 import time
 from itertools import count
@@ -18,6 +19,7 @@ from ray.exceptions import RayError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 import rayrdma
+from tests.actors.leftovers import wait_for
 from tests.machines.hosts import act, tell
 
 OVER = "over"
@@ -26,7 +28,7 @@ TEXT_SECONDS = 0.5
 KEPT = 200
 """Texts. Nobody asks for one so old any more."""
 DEATHS = 0.2
-"""Of all faults, but machine 0 has Ray's head and can not be spared."""
+"""Of all faults, half of them after a drain; but machine 0 has Ray's head and can not be spared."""
 CUT_SECONDS = 2.0
 """At most, for Ray must not take the machine for lost."""
 
@@ -60,15 +62,13 @@ def call(folder: Path, name: str) -> None:
             file.write(json.dumps([time.monotonic(), *what]) + "\n")
 
         for number in count():
-            if (folder / OVER).exists():
+            if (folder / OVER).exists() or (folder / f"{OVER}-{name}").exists():
                 break
             key, word = str(int(time.monotonic() / TEXT_SECONDS)), f"{name}.{number} "
-            if rng.random() < 0.5:
-                write(key, "read", None)
-                write(ray.get(texts.read.remote(key)))
-            else:
-                write(key, "append", word)
-                write(ray.get(texts.append.remote(key, word)))
+            name_of, args = ("read", [key]) if rng.random() < 0.5 else ("append", [key, word])
+            method = getattr(texts, name_of)
+            write(key, name_of, word if name_of == "append" else None)
+            write(method(*args) if rng.random() < 0.5 else ray.get(method.remote(*args)))
 
 
 def nodes(machine: int) -> set[str]:
@@ -83,6 +83,15 @@ def on(machine: int) -> dict[str, Any]:
     return {"scheduling_strategy": NodeAffinitySchedulingStrategy(node, soft=False)}
 
 
+def drain(machine: int) -> None:
+    """Tell Ray that it will go away, and wait until the object has left it."""
+    (node,) = nodes(machine)
+    reason = ["--reason", "DRAIN_NODE_REASON_PREEMPTION", "--reason-message", "a test"]
+    subprocess.run(["ray", "drain-node", "--node-id", node, *reason], check=True, stdout=subprocess.DEVNULL)
+    texts = rayrdma.get_actor("texts")
+    wait_for(lambda: not any(there.endswith(f".{machine + 1}") for there in texts.status().machines), "it to move", 120)
+
+
 def look_after(calls: list[Any], seconds: float | None) -> None:
     """Wait for callers, and raise what went wrong in one; that some were killed is no fault."""
     for ended in ray.wait(calls, num_returns=len(calls), timeout=seconds)[0]:
@@ -94,10 +103,9 @@ def look_after(calls: list[Any], seconds: float | None) -> None:
             calls.remove(ended)
 
 
-def main(folder: Path, faults: int, seed: str) -> None:
+def main(folder: Path, faults: int, seed: str, storage_path: str) -> None:
     ray.init(log_to_driver=False, logging_level="error")
     rng, caller = random.Random(seed), ray.remote(num_cpus=0, max_retries=0)(call)
-    storage_path = rng.choice(["", str(folder / "stored")])
     ray.get(ray.remote(num_cpus=0)(make).options(**on(1)).remote(storage_path))
     texts = rayrdma.get_actor("texts")
     names = ["0", "1", "2"]
@@ -108,14 +116,18 @@ def main(folder: Path, faults: int, seed: str) -> None:
         time.sleep(rng.uniform(0, CUT_SECONDS))
         machine = rng.randrange(3)
         dies = machine > 0 and rng.random() < DEATHS * 3 / 2
-        fault = "kill" if dies else rng.choice(("cut", "cut-in", "cut-out"))
+        fault = rng.choice(("kill", "drain")) if dies else rng.choice(("cut", "cut-in", "cut-out"))
         before = nodes(machine)
         tell([time.monotonic(), fault, machine])
-        act(f"{fault} {machine}")
+        if fault == "drain":
+            drain(machine)
+            time.sleep(rng.uniform(0, 2 * CUT_SECONDS))  # its caller goes on meanwhile
+        act(f"{'kill' if dies else fault} {machine}")
         if dies:
             act(f"join {machine}")
-            while before & nodes(machine) or len({*texts.status().machines} - {"one that is lost"}) < 3:
+            while before & nodes(machine) or not (status := texts.status()).whole:
                 look_after(calls, 0.1)
+            wait_for(lambda: len(texts.status().replicas) == 3, f"three replicas, and not {status.replicas}")
             names.append(f"{machine}-{number}")
             calls.append(caller.options(**on(machine)).remote(folder, names[-1]))
         else:
@@ -127,4 +139,4 @@ def main(folder: Path, faults: int, seed: str) -> None:
 
 
 if __name__ == "__main__":
-    main(Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3])
+    main(Path(sys.argv[1]), int(sys.argv[2]), sys.argv[3], sys.argv[4])

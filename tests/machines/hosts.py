@@ -14,12 +14,12 @@ from typing import Any
 
 MACHINES = str(Path(__file__).with_name("machines.sh"))
 TOOLS = ("ip", "nft", "unshare", "nsenter")
-CLUSTER = os.environ.get("CLUSTER", "rtest")
-"""Keeps the machines of several checkouts apart; at most six letters."""
+CLUSTER = os.environ.get("CLUSTER", "rt") + os.environ.get("PYTEST_XDIST_WORKER", "")[2:]
+"""Keeps the machines of several checkouts apart, and of tests that run side by side; at most six letters."""
 ENVIRONMENT = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "CLUSTER": CLUSTER}
 NOTICING = {"RAY_health_check_period_ms": "1000", "RAY_health_check_timeout_ms": "2000"}
 """For a Ray that says after a quarter of a minute that a machine is lost, not after a whole one."""
-FAULTS = ("cut", "heal", "kill", "join")
+FAULTS = ("cut", "heal", "kill", "join", "exec")
 
 
 def missing() -> str | None:
@@ -55,10 +55,10 @@ def on_machines(*arguments: str, **options: str) -> None:
     assert done.returncode == 0, done.stdout + done.stderr
 
 
-def run(*arguments: str) -> list[Any]:
-    """What a Python program on machine 0 told, while what it asked for was done."""
+def run(*arguments: str, machine: int = 0) -> list[Any]:
+    """What a Python program on a machine told, while what it asked for was done."""
     told = []
-    command = [MACHINES, "exec", "0", sys.executable, *arguments]
+    command = [MACHINES, "exec", str(machine), sys.executable, *arguments]
     pipe = subprocess.PIPE
     with subprocess.Popen(command, env=ENVIRONMENT, stdin=pipe, stdout=pipe, text=True) as started:
         assert started.stdin is not None

@@ -1,4 +1,4 @@
-"""Cuts, deaths and replacements of machines at random, one after the other, while a replicated object is called on all.
+"""Cuts, deaths, drains and replacements of machines at random, one after the other, while an object is called on all.
 
 The tests have a few of them. For a long run::
 
@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import math
 import random
 import tempfile
 from itertools import pairwise
@@ -21,15 +22,22 @@ from rayrdma.checks.specifications import Text
 from rayrdma.results.quantities import percentile
 from tests.machines.hosts import NOTICING, machines, run
 
-SOON = 5.0
-"""Seconds after a fault in which it is to blame for what takes long."""
 
-
-def storm(faults: int, seed: int) -> str:
-    """What became of all calls. Each has to be carried out once, and no answer may be older than another one was."""
+def storm(faults: int, seed: int, stored: bool) -> str:
+    """What became of all calls."""
     with machines(**NOTICING), tempfile.TemporaryDirectory() as name:
-        told = run("-m", "tests.machines.callers", name, str(faults), str(seed))
-        callers = {path.name: _lines(path) for path in Path(name).iterdir() if path.name not in ("over", "stored")}
+        told = run("-m", "tests.machines.callers", name, str(faults), str(seed), f"{name}/stored" if stored else "")
+        return judge(Path(name), told)
+
+
+def judge(folder: Path, faults: list[Any]) -> str:
+    """Each call has to be carried out once, and no answer may be older than another one was.
+
+    Args:
+        folder: where the callers have written.
+        faults: the time, the kind and the machine of each. It is to blame for all until the next one.
+    """
+    callers = {path.name: _lines(path) for path in folder.glob("[0-9]*")}
     events = sorted((time, caller, what) for caller, lines in callers.items() for time, *what in lines)
     history = History(Text())
     for _, caller, what in events:
@@ -39,18 +47,22 @@ def storm(faults: int, seed: int) -> str:
             history.ok(caller, *what)
     verdict = check_linearizability(history)
     assert verdict.linearizable, verdict
-    gaps: dict[str, list[float]] = {"cut": [], "kill": []}
-    for began, fault, machine in told:
-        others = [time for time, caller, what in events if caller[0] != str(machine) and len(what) == 1]
-        near = [after - before for before, after in pairwise(others) if after > began and before < began + SOON]
-        gaps[fault.partition("-")[0]].append(max(near))
+    calls = [
+        (began, ended, caller)
+        for caller, lines in callers.items()
+        for (began, *_), (ended, _) in zip(lines[::2], lines[1::2], strict=False)
+    ]
+    waits: dict[str, list[float]] = {}
+    for (since, fault, machine), (until, *_) in pairwise([*faults, [math.inf]]):
+        others = (
+            ended - began for began, ended, caller in calls if since < ended < until and caller[0] != str(machine)
+        )
+        waits.setdefault(fault.partition("-")[0], []).append(max(others, default=0.0))
     longest = "; ".join(
-        f"{len(found)} {fault}, longest time without an answer on the other machines p50 "
-        f"{1000 * percentile(found, 50):.0f} ms, p99 {1000 * percentile(found, 99):.0f} ms"
-        for fault, found in gaps.items()
-        if found
+        f"{len(found)} {fault}: p50 {percentile(found, 50):.2f} s, p99 {percentile(found, 99):.2f} s"
+        for fault, found in waits.items()
     )
-    return f"{verdict}; {longest}"
+    return f"{verdict}; the longest call on the other machines, after {longest}"
 
 
 def _lines(path: Path) -> list[Any]:
@@ -62,9 +74,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Cut, kill and replace machines at random.")
     parser.add_argument("--faults", type=int, default=100)
     parser.add_argument("--seed", type=int, default=random.randrange(10**6))
+    parser.add_argument("--stored", action="store_true")
     options = parser.parse_args()
     print(f"seed {options.seed}", flush=True)
-    print(storm(options.faults, options.seed))
+    print(storm(options.faults, options.seed, options.stored))
 
 
 if __name__ == "__main__":

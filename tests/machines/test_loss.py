@@ -14,13 +14,7 @@ from tests.schedules import schedules
 
 FAULTS = 6
 
-pytestmark = [pytest.mark.machines, pytest.mark.timeout(600)]
-
-
-@pytest.fixture(autouse=True, scope="module")
-def able() -> None:
-    if missing := hosts.missing():
-        pytest.skip(f"no machines can be made here: that takes {missing}")
+pytestmark = [pytest.mark.machines, pytest.mark.timeout(600), pytest.mark.usefixtures("able")]
 
 
 @pytest.fixture
@@ -87,7 +81,7 @@ def test_rounds_go_on_whatever_becomes_of_another_machine() -> None:
 
 def test_a_replicated_object_goes_on_whatever_becomes_of_its_machines() -> None:
     """Each call is carried out once, none reads what is old, and nobody waits until Ray knows of a loss."""
-    print(storm(FAULTS, schedules.first))
+    print(storm(FAULTS, schedules.first, stored=bool(schedules.first % 2)))
 
 
 SCALE = """

@@ -1,0 +1,80 @@
+"""What objects cost while nobody calls them, beside a plain actor, on three machines made on this one::
+
+python -m tests.machines.idle
+"""
+
+from __future__ import annotations
+
+import sys
+import time
+from pathlib import Path
+
+import ray
+
+import rayrdma
+from tests.actors.leftovers import wait_for
+from tests.machines.callers import Texts, on
+from tests.machines.hosts import machines, run, tell
+
+SETTLES, SECONDS = 20, 30
+PLAIN = b"ray::Texts"
+OURS = b"ray::Object", b"ray::Replica"
+KINDS = {
+    "an object on one machine": {"machines": 1},
+    "an object on three": {"machines": 3},
+    "a pool on three": {"shares": "pool"},
+}
+
+
+def used() -> dict[int, tuple[bytes, int, int]]:
+    """The title of each process of an actor or a folder, its nanoseconds on a processor, and the bytes that it has."""
+    found = {}
+    for process in Path("/proc").glob("[0-9]*"):
+        title = (process / "cmdline").read_bytes()
+        if title.startswith((PLAIN, *OURS)) or b"/dev/shm/rayrdma-" in title:
+            threads = sum(int(thread.read_text().split()[0]) for thread in process.glob("task/*/schedstat"))
+            sizes = dict(line.split()[:2] for line in (process / "smaps_rollup").read_text().splitlines()[1:])
+            found[int(process.name)] = title, threads, 1024 * int(sizes["Pss_Anon:"])
+    return found
+
+
+def measure() -> str:
+    """What the object takes on this machine, and a plain actor in the same seconds."""
+    before, began = used(), time.monotonic()
+    time.sleep(SECONDS)
+    after, seconds = used(), time.monotonic() - began
+    percent = {pid: (after[pid][1] - before[pid][1]) / 1e7 / seconds for pid in after}
+    (plain,) = (percent.pop(pid) for pid, (title, *_) in after.items() if title.startswith(PLAIN))
+    actors = sum(title.startswith(OURS) for title, *_ in after.values())
+    memory = sum(after[pid][2] for pid in percent)
+    shared = sum(512 * file.stat().st_blocks for file in Path("/dev/shm").glob("rayrdma-*/*"))
+    if not actors:
+        return ""
+    return (
+        f"{actors} actors, {memory / 1e6:.0f} MB, {shared / 1e6:.1f} MB of /dev/shm, {sum(percent.values()):.2f} % "
+        f"of a processor; as many plain actors take {actors * plain:.2f} %"
+    )
+
+
+def main() -> None:
+    ray.init(log_to_driver=False, logging_level="error")
+    plain = [ray.remote(num_cpus=0)(Texts).options(**on(machine)).remote() for machine in range(3)]
+    ray.get([actor.append.remote("key", "word") for actor in plain])
+    for name, options in KINDS.items():
+        texts = rayrdma.replicated(**options)(Texts).remote()
+        texts.append("key", "word")
+        wait_for(lambda texts=texts: texts.status().whole, "all replicas")
+        time.sleep(SETTLES)
+        for found in ray.get([ray.remote(num_cpus=0)(measure).options(**on(each)).remote() for each in range(3)]):
+            if found:
+                tell([f"{name}: {found}"])
+        texts.stop()
+
+
+if __name__ == "__main__":
+    if sys.argv[1:]:
+        main()
+    else:
+        with machines():
+            for (line,) in run("-m", "tests.machines.idle", "on machine 0"):
+                print(line)
