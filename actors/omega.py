@@ -84,6 +84,9 @@ class Beating(NamedTuple):
     region: str = HEARTBEATS
 
 
+LOOK = Beating(READ_REGION, 0, None)
+
+
 class MemoryBoard:
     """Counters in registers on every memory; any memory that answers will do.
 
@@ -97,17 +100,20 @@ class MemoryBoard:
         near = [[memory] for memory in everywhere if connections[memory].transport == "shm"]
         self._looks = cycle(near or [everywhere])
         self._busy: list[Beating | None] = [None] * len(connections)
+        self._unread: set[int] = set()  # memories on which a write was under way when it was time to read
         self._seen: dict[int, int] = {}
 
     def show(self, count: int) -> None:
-        """Write on every memory whose earlier operation is over."""
+        """Write on every memory whose earlier operation is over. Where answers take a while, reads take turns."""
         for memory in range(len(self._connections)):
-            self._post(memory, Beating(WRITE, self._owner, count))
+            self._post(memory, LOOK if memory in self._unread else Beating(WRITE, self._owner, count))
 
     def look(self) -> Mapping[int, int]:
         """Read all counters where it is time to, if no earlier operation is under way there."""
         for memory in next(self._looks):
-            self._post(memory, Beating(READ_REGION, 0, None))
+            if self._busy[memory] is not LOOK:
+                self._unread.add(memory)
+            self._post(memory, LOOK)
         return self._seen
 
     def _post(self, memory: int, operation: Beating) -> None:
@@ -117,6 +123,7 @@ class MemoryBoard:
             self._take(memory, connection.poll())
         if self._busy[memory] is None:
             self._busy[memory] = operation
+            self._unread.discard(memory)
             self._take(memory, connection.post(operation))
 
     def _take(self, memory: int, response: Any) -> None:

@@ -195,6 +195,35 @@ def test_heartbeats_go_through_any_memory_that_answers(crashed: tuple[int, ...])
     assert omega.leader == 1, "its heartbeats stopped"
 
 
+class Far(Local):
+    """Answers after the step in which it was asked, as over a network."""
+
+    transport = "tcp"
+    answer: object = PENDING
+    come = False
+
+    def post(self, operation: Beating) -> object:
+        self.answer, self.come = super().post(operation), False
+        return PENDING
+
+    def poll(self) -> object:
+        return self.answer if self.come else PENDING
+
+
+def test_heartbeats_are_shown_and_seen_where_no_answer_comes_within_a_step() -> None:
+    memory = Memory([heartbeat_region(2)])
+    connections = [Far(memory, process) for process in (0, 1)]
+    boards = [MemoryBoard(process, [connections[process]]) for process in (0, 1)]
+    omega = LiveOmega(1, 2, boards[1])
+    for count in range(1, 2 * PATIENCE):
+        for board, connection in zip(boards, connections, strict=True):
+            board.show(count)
+            seen = board.look()
+            connection.come = True
+        omega.step(seen)
+        assert omega.leader == 0
+
+
 def test_who_is_silent_and_was_killed_on_this_host_is_suspected_at_once_and_for_ever() -> None:
     with subprocess.Popen(["sleep", "60"]) as living, subprocess.Popen(["sleep", "60"]) as dying:
         omega = LiveOmega(2, 3, Silence(), pid={0: dying.pid, 1: living.pid}.get)
