@@ -23,7 +23,10 @@ class LazyConnection:
         self._connect = connect
 
     def __getattr__(self, name: str) -> Any:
-        return getattr(self._connection, name)
+        found = getattr(self._connection, name)
+        if callable(found) or name == "transport":  # these stay the same, and each operation asks for them
+            setattr(self, name, found)
+        return found
 
     @cached_property
     def _connection(self) -> Connection:
