@@ -5,7 +5,7 @@ pip:
   - cloudpickle>=3
   - msgspec>=0.19
   - numpy>=1.26
-  - pynacl>=1.5
+  - pynacl>=1.6
   - pyzmq>=26
   - rich>=13
   - typer>=0.12

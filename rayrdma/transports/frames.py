@@ -48,6 +48,13 @@ class FrameReply(msgspec.Struct, frozen=True, array_like=True):
     value: Any
 
 
+class Numbered(msgspec.Struct, frozen=True, array_like=True):
+    """A request or a reply, of which nothing else is read."""
+
+    number: int
+
+
+decode_numbered = msgspec.msgpack.Decoder(Numbered).decode
 decode_request = msgspec.msgpack.Decoder(FrameRequest).decode
 decode_reply = msgspec.msgpack.Decoder(FrameReply).decode
 
@@ -116,11 +123,9 @@ class FrameCodec:
         return ENCODE((number, self._instance, operation.kind, operation.region, operation.register, argument))
 
     def response(self, reply: FrameReply) -> Any:
-        """What a reply means to the operation."""
+        """What a reply that is no ack means to the operation."""
         operation = self._operation
         assert operation is not None
-        if reply.answer == ACKED:
-            return ACK
         if reply.answer == REFUSED:
             return NAK
         region = self._regions[operation.region]
@@ -157,11 +162,13 @@ class FrameConnection:
     def __init__(self, end: FrameEnd, regions: Sequence[Region], instance: int = 0) -> None:
         self._end = end
         self._codec = FrameCodec(regions, instance)
-        self._number = 0
+        self._number = 0  # of the operation under way, if there is one
         self.transport = end.transport
 
     def start(self, instance: int) -> None:
         """Operations belong to ``instance`` from now on; the answer to an older one is not waited for."""
+        if self._number:  # but if it has come, it is not in the way of the next one
+            self._end.take()
         self._codec.start(instance)
         self._number = 0
 
@@ -178,12 +185,14 @@ class FrameConnection:
 
     def poll(self) -> Any | Pending:
         """The response to the operation under way, or ``PENDING``."""
-        frame = self._end.take()
-        if frame is None:
-            return PENDING
-        reply = decode_reply(frame)
-        if reply.number != self._number:  # to an operation of an earlier instance
-            return PENDING
+        while (frame := self._end.take()) is not None:
+            reply = decode_reply(frame)
+            if reply.number == self._number:  # else it is to an operation of an earlier instance
+                self._number = 0
+                return ACK if reply.answer == ACKED else self._response(reply)
+        return PENDING
+
+    def _response(self, reply: FrameReply) -> Any | Pending:
         number = self._end.number()
         again = self._codec.retry(number, reply)
         if again is None:

@@ -16,7 +16,8 @@ import select
 import socket
 from abc import ABC, abstractmethod
 
-from nacl.bindings import crypto_secretbox, crypto_secretbox_open  # a SecretBox takes twice as long
+# This is libsodium itself. PyNaCl's functions around it copy each message, and take three times as long.
+from nacl._sodium import ffi, lib  # type: ignore[import-not-found]
 from nacl.exceptions import CryptoError
 from nacl.public import Box, PrivateKey, PublicKey
 
@@ -29,6 +30,9 @@ LENGTH = 4
 FIRST_BYTES = 1024
 """The most that is taken from somebody of whom nothing is known yet."""
 PIECE = 1 << 16
+NONCE, TAG = Box.NONCE_SIZE, lib.crypto_secretbox_macbytes()
+"""Bytes of a message's number, and those that a sealed message is longer by."""
+CHARS = ffi.typeof("char[]")
 
 
 def new_key() -> str:
@@ -52,10 +56,13 @@ class Seal:
         self._key = Box(mine, PublicKey(theirs)).shared_key()
         self._next, self._expected = turn, 1 - turn
 
-    def close(self, message: bytes) -> bytes:
+    def close(self, message: bytes) -> memoryview:
         """Seal the next message."""
-        number, self._next = self._next, self._next + 2
-        return crypto_secretbox(message, number.to_bytes(Box.NONCE_SIZE, "little"), self._key)
+        number, size = self._next, len(message)
+        self._next = number + 2
+        sealed = ffi.new(CHARS, TAG + size)
+        lib.crypto_secretbox_easy(sealed, message, size, number.to_bytes(NONCE, "little"), self._key)
+        return ffi.buffer(sealed)  # type: ignore[no-any-return]
 
     def open(self, data: bytes) -> bytes:
         """The next message.
@@ -63,11 +70,12 @@ class Seal:
         Raises:
             ConnectionError: somebody has changed it, or it is another one.
         """
-        number, self._expected = self._expected, self._expected + 2
-        try:
-            return crypto_secretbox_open(data, number.to_bytes(Box.NONCE_SIZE, "little"), self._key)
-        except CryptoError as error:
-            raise ConnectionError("this message is not what was sent next") from error
+        number, size = self._expected, len(data)
+        self._expected = number + 2
+        message = ffi.new(CHARS, size)
+        if lib.crypto_secretbox_open_easy(message, data, size, number.to_bytes(NONCE, "little"), self._key):
+            raise ConnectionError("this message is not what was sent next")
+        return ffi.unpack(message, size - TAG)  # type: ignore[no-any-return]
 
 
 class Wire(ABC):
@@ -75,6 +83,7 @@ class Wire(ABC):
 
     Attributes:
         events: to wait for, as `select.epoll` knows them.
+        come: what was received and is no message yet, or a further one. No event tells of it.
     """
 
     def __init__(self, end: socket.socket) -> None:
@@ -86,16 +95,8 @@ class Wire(ABC):
         end.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 1000 * ALIVE)
         self.socket = end
         self._seal: Seal | None = None
-        self._unsent, self._come = bytearray(), bytearray()
-
-    @property
-    def events(self) -> int:
-        return select.EPOLLIN | select.EPOLLOUT if self._unsent else select.EPOLLIN
-
-    @property
-    def agreed(self) -> bool:
-        """Whether it knows the other end's new key, so that it can send."""
-        return self._seal is not None
+        self._unsent, self.come = bytearray(), bytearray()
+        self.events = select.EPOLLIN
 
     def send(self, message: bytes) -> None:
         """Send a message, or as much of it as there is room for; `receive` sends the rest.
@@ -104,11 +105,18 @@ class Wire(ABC):
             OSError: the connection has ended.
         """
         assert self._seal is not None, "no keys are agreed on yet"
-        self._put(self._seal.close(message))
-        self._flush()
+        data = (TAG + len(message)).to_bytes(LENGTH, "little") + self._seal.close(message)
+        try:
+            sent = 0 if self._unsent else self.socket.send(data)
+        except BlockingIOError:
+            sent = 0
+        if sent < len(data):
+            self._unsent += memoryview(data)[sent:]
+            self.events = select.EPOLLIN | select.EPOLLOUT
 
-    def _put(self, data: bytes) -> None:
+    def _put(self, data: bytes | memoryview) -> None:
         self._unsent += len(data).to_bytes(LENGTH, "little") + data
+        self.events = select.EPOLLIN | select.EPOLLOUT
 
     def _flush(self) -> None:
         while self._unsent:
@@ -117,6 +125,7 @@ class Wire(ABC):
             except BlockingIOError:
                 return
             del self._unsent[:sent]
+        self.events = select.EPOLLIN
 
     def receive(self) -> bytes | None:
         """The next message, if all of it is there.
@@ -124,26 +133,29 @@ class Wire(ABC):
         Raises:
             OSError: the connection has ended.
         """
-        self._flush()
-        while True:
-            if (data := self._take()) is not None:
-                return self._first(data) if self._seal is None else self._seal.open(data)
+        if self._unsent:
+            self._flush()
+        seal = self._seal
+        while not self.come or (data := self._take()) is None:
             try:
                 piece = self.socket.recv(PIECE)
             except BlockingIOError:
                 return None
             if not piece:
                 raise ConnectionError("the other end is gone")
-            self._come += piece
+            if seal and not self.come and len(piece) == LENGTH + int.from_bytes(piece[:LENGTH], "little"):
+                return seal.open(piece[LENGTH:])  # most pieces are one whole message
+            self.come += piece
+        return self._first(data) if seal is None else seal.open(data)
 
     def _take(self) -> bytes | None:
-        come = self._come
+        come = self.come
         end = LENGTH + int.from_bytes(come[:LENGTH], "little")
         if self._seal is None and end > FIRST_BYTES:
             raise ConnectionError("this is nobody of ours")
-        if len(come) < max(end, LENGTH):
+        if len(come) < end:
             return None
-        data = bytes(come[LENGTH:end])
+        data = bytes(memoryview(come)[LENGTH:end])
         del come[:end]
         return data
 
@@ -174,7 +186,7 @@ class ConnectingWire(Wire):
     @property
     def reached(self) -> bool:
         """Whether the other machine has answered."""
-        return self.agreed or not self._unsent
+        return self._seal is not None or not self._unsent
 
     def _first(self, data: bytes) -> bytes:
         self._seal = Seal(self._new, self._lasting.open(data), 0)

@@ -8,7 +8,6 @@ process's permissions.
 
 from __future__ import annotations
 
-import contextlib
 import os
 import time
 from collections.abc import Sequence
@@ -67,9 +66,10 @@ class MemoryService:
         if request.instance != self._instance:
             self._instance = request.instance
             self._connection.start(request.instance)
-        response: Any = NAK
-        with contextlib.suppress(LookupError, TypeError, ValueError):
+        try:
             response = self.carry_out(request)
+        except (LookupError, TypeError, ValueError):
+            response = NAK
         if response is PENDING:
             return None
         if request.kind == CHANGE_PERMISSION:

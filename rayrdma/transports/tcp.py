@@ -24,7 +24,7 @@ from rayrdma.model.process import LIFE
 from rayrdma.model.regions import ENCODE, UNREADABLE, Record
 
 from .endpoints import endpoint_of, family, host_and_port
-from .frames import decode_request
+from .frames import decode_numbered
 from .local_socket import LocalSocketClient
 from .sealed import AcceptedWire, ConnectingWire, new_key, public
 from .service import Serves
@@ -34,6 +34,8 @@ AGAIN = 0.2
 """Seconds that another machine has to answer who connects; then it tries again."""
 STRANGERS = 256
 """So many may be connected without having said who they are; with one more, the one is forgotten that came first."""
+EVENTS = 32
+"""So many connections are heard of at a time; the others come next."""
 
 
 class _Line:
@@ -46,7 +48,7 @@ class _Line:
 
     def apply(self, frame: bytes) -> bytes | None:
         """The reply, also if the operation was carried out before; None if it is an older one."""
-        number = decode_request(frame).number
+        number = decode_numbered(frame).number
         if number > self._last:
             self._last, self._reply = number, self._memory.apply(self._process, frame)
         return self._reply if number == self._last else None
@@ -106,13 +108,13 @@ class TcpServer(threading.Thread):
     def run(self) -> None:
         """Serve, for as long as this process lives."""
         while True:
-            for descriptor, _ in self._events.poll():
-                if descriptor == self._listens.fileno():
-                    self._let_in()
-                elif guest := self._guests.get(descriptor):
+            for descriptor, _ in self._events.poll(-1, EVENTS):
+                if guest := self._guests.get(descriptor):
                     self._serve(guest, self._take)
                 elif guest := self._callers.get(descriptor):
                     self._serve(guest, self._answer)
+                elif descriptor == self._listens.fileno():
+                    self._let_in()
 
     def _let_in(self) -> None:
         with contextlib.suppress(OSError):  # it has gone again
@@ -142,6 +144,8 @@ class TcpServer(threading.Thread):
                 guest.caller.send(msgspec.Raw(message))
             else:
                 self._introduce(guest, message)
+            if not guest.wire.come:  # an event tells of what the kernel has
+                return
 
     def _introduce(self, guest: _Guest, says: bytes) -> None:
         secret, part, process = msgspec.msgpack.decode(says)
@@ -198,6 +202,7 @@ class _Client:
         self._host, self._port = host_and_port(endpoint)
         self._says = ENCODE((secret, part, process))
         self._wire: ConnectingWire | None = None
+        self._agreed = False  # on the keys of the present connection
         self._waits_for = 0
         self._due = 0.0
         self._frame: bytes | None = None
@@ -214,40 +219,50 @@ class _Client:
     def submit(self, frame: bytes) -> None:
         """Send it, until it is answered."""
         self._frame = frame
-        if self._wire is None:
-            return self._connect()
-        if not self._wire.agreed:
-            return None  # it is sent as soon as they have
-        try:
-            self._wire.send(frame)
-        except OSError:
-            return self._lose()
-        return self._watch(self._wire)
+        wire = self._wire
+        if wire is None:
+            self._connect()
+        elif self._agreed:  # else it is sent as soon as they have
+            try:
+                wire.send(frame)
+            except OSError:
+                return self._lose()
+            if self._waits_for != wire.events:
+                self._watch(wire)
 
     def take(self) -> bytes | None:
         """An answer to what was sent last, if one is there."""
-        answer = None
+        wire = self._wire
+        if wire is None or not self._agreed:
+            self._agree()
+            return self.take() if self._agreed else None
+        if not (wire.come or self._events.poll(0, 1)):  # to receive nothing takes longer, for it raises an error
+            return None
+        try:
+            answer = wire.receive()
+        except OSError:
+            self._lose()
+            self._connect()
+            return None
+        if answer is not None:
+            self._frame = None
+        if self._waits_for != wire.events:
+            self._watch(wire)
+        return answer
+
+    def _agree(self) -> None:
+        """Go on connecting; once both ends have agreed on keys, send what waits."""
         if self._wire is not None:
             try:
-                answer = self._receive(self._wire)
+                self._agreed = self._wire.receive() is not None
+                if self._agreed and self._frame is not None:
+                    self._wire.send(self._frame)
             except OSError:
                 self._lose()
         if self._wire is None or not self._wire.reached:
             self._connect()
-        else:
+        elif self._waits_for != self._wire.events:
             self._watch(self._wire)
-        return answer
-
-    def _receive(self, wire: ConnectingWire) -> bytes | None:
-        if not wire.agreed:
-            if wire.receive() is None:
-                return None
-            if self._frame is not None:
-                wire.send(self._frame)
-        answer = wire.receive()
-        if answer is not None:
-            self._frame = None
-        return answer
 
     def _connect(self) -> None:
         """Connect, or do so again if the other machine has not answered for a while."""
@@ -261,11 +276,11 @@ class _Client:
             self._events.register(wire.socket, self._waits_for)
 
     def _watch(self, wire: ConnectingWire) -> None:
-        if self._waits_for != wire.events:
-            self._waits_for = wire.events
-            self._events.modify(wire.socket, self._waits_for)
+        self._waits_for = wire.events
+        self._events.modify(wire.socket, self._waits_for)
 
     def _lose(self) -> None:
+        self._agreed = False
         if self._wire is not None:
             self._wire.close()
             self._wire = None

@@ -13,13 +13,14 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from nacl.public import Box, PrivateKey
 
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.operations import READ
 from rayrdma.model.regions import ENCODE
-from rayrdma.transports import tcp
+from rayrdma.transports import sealed, tcp
 from rayrdma.transports.local_socket import LocalSocket
-from rayrdma.transports.sealed import ConnectingWire, new_key, public
+from rayrdma.transports.sealed import AcceptedWire, ConnectingWire, Seal, new_key, public
 from rayrdma.transports.tcp import TcpCaller, TcpEnd, TcpServer
 
 
@@ -166,6 +167,37 @@ def test_what_was_recorded_means_nothing_later() -> None:
     assert slow.frames == [frame(1)]
     for one in (end, client, there):
         one.close()
+
+
+@pytest.mark.parametrize("message", [b"", b"\0short\0", bytes(range(256)) * 400], ids=len)
+def test_a_sealed_message_is_a_box_of_pynacl_and_opens_only_as_it_was_sent(message: bytes) -> None:
+    mine, theirs = PrivateKey.generate(), PrivateKey.generate()
+    seal = Seal(mine, bytes(theirs.public_key), 0)
+    first, second = bytes(seal.close(message)), bytes(seal.close(message))
+    assert Box(theirs, mine.public_key).decrypt(second, (2).to_bytes(Box.NONCE_SIZE, "little")) == message
+    assert Seal(theirs, bytes(mine.public_key), 1).open(first) == message
+    for other in (second, first[:-1], first + b"\0", first[:-1] + bytes([first[-1] ^ 1]), b""):
+        with pytest.raises(ConnectionError, match="not what was sent next"):
+            Seal(theirs, bytes(mine.public_key), 1).open(other)
+
+
+@pytest.mark.parametrize("piece", [1, 3, 20, 21, 25, 1000])
+def test_messages_come_whole_however_the_network_cuts_them(monkeypatch: pytest.MonkeyPatch, piece: int) -> None:
+    monkeypatch.setattr(sealed, "PIECE", piece)
+    key, messages = new_key(), [b"a", b"", b"hello", bytes(100), b"z"]
+    with socket.create_server(("127.0.0.1", 0)) as listens:
+        here = ConnectingWire(*listens.getsockname(), public(key), b"it is I")
+        there = AcceptedWire(listens.accept()[0], key)
+    heard = []
+    while here.receive() is None:
+        heard.append(there.receive())
+    for message in messages:
+        here.send(message)
+    while heard[-1] != messages[-1]:
+        heard.append(there.receive())
+    assert [message for message in heard if message is not None] == [b"it is I", *messages]
+    here.close()
+    there.close()
 
 
 def test_a_door_is_reached_from_afar(tmp_path: Path) -> None:
