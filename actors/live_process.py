@@ -375,6 +375,11 @@ class LiveProcess(Process):
         return self._incoming.wait(seconds, others)
 
     @property
+    def asked(self) -> Sequence[int]:
+        """The memories that have not answered yet."""
+        return self._pending
+
+    @property
     def rests(self) -> float:
         """For so many seconds it has nothing to do unless a message comes; 0 while a memory may answer."""
         # Shared memory answers at once, or it has crashed and never will; other machines wake who waits at his door.

@@ -188,20 +188,25 @@ class Loop:
         self._prepare([process.id for process in processes])
         deadline = time.monotonic() + timeout
         refused = {process.id: self._seats[process.id].refused for process in processes}
-        for process in processes:
-            process.begin(self._scenario.inputs[process.id])
         queues = {
             port.completions.descriptor: port.completions
             for seat in self._seats.values()
             if seat.ports is not None and (port := seat.ports.protocol) is not None
         }
-        answers = [end for seat in self._seats.values() for each in seat.dialled if (end := each.answers) is not None]
-        idle, self._running = 0, True
+        far = any(each.answers is not None for seat in self._seats.values() for each in seat.dialled)
+        # All that this one waits for wakes it, and a look in vain takes the processor from a memory on this machine.
+        alone = processes[0] if far and len(processes) == 1 and not queues else None
         # A Byzantine process may go on for ever; alone in its actor it does so until the coordinator ends the round.
         awaited = [process for process in processes if process.instead is None] or processes
+        for process in processes:
+            process.begin(self._scenario.inputs[process.id])
+        idle, self._running = 0, True
         while not all(process.finished for process in awaited):
             if self._settled < instance and all(process.settled for process in awaited):
                 self._settle(instance)
+            if alone is not None and not alone.ready and alone.rests > NAP / 2:
+                alone.wait(NAP, self._answers(processes))
+                idle = 0
             # While a memory may answer within microseconds, a short spin; else sleep until something comes or is due.
             drowsy = idle > SPIN or (idle and min(process.rests for process in processes) > NAP / 2)
             while self._restarts and self._network.passed >= self._restarts[0].at:
@@ -217,16 +222,26 @@ class Loop:
                 if not process.finished:
                     happened |= process.step()
             idle = 0 if happened else idle + 1
-            if idle and not answers:
+            if idle and not far:
                 os.sched_yield()  # where there are fewer cores than processes, another one may have something to do
             if time.monotonic() > deadline or self._over >= instance:
                 break
             if drowsy and not happened:
-                for descriptor in processes[0].wait(NAP, [*queues, *answers]) & queues.keys():
+                for descriptor in processes[0].wait(NAP, [*queues, *self._answers(processes)]) & queues.keys():
                     queues[descriptor].awake()
         self._running = False
         self._settle(instance)
         return [self.report(id, refused[id]) for id in refused]
+
+    def _answers(self, processes: Iterable[LiveProcess]) -> list[int]:
+        """The descriptors that tell of answers that are awaited. Nobody takes a late one, so it would wake for ever."""
+        return [
+            descriptor
+            for process in processes
+            if not process.finished
+            for memory in process.asked
+            if (descriptor := self._seats[process.id].dialled[memory].answers) is not None
+        ]
 
     def _prepare(self, ids: Iterable[int]) -> None:
         """With the keys of the instance at hand, a process needs no agent any more for what it may do."""

@@ -16,6 +16,7 @@ the next `AHEAD` instances.
 from __future__ import annotations
 
 import contextlib
+import select
 from collections import Counter, deque
 from collections.abc import Iterable, Mapping
 from typing import Any
@@ -75,6 +76,11 @@ class Inbox:
         self._early: dict[int, deque[Envelope]] = {}
         self._kept: Counter[tuple[int, int]] = Counter()
         self.instance = -1
+        # Once ZeroMQ has said that nothing is there, this descriptor tells of what comes. To ask it again takes longer.
+        self._descriptor = self._socket.get(zmq.FD)
+        self._news = select.poll()
+        self._news.register(self._descriptor, select.POLLIN)
+        self._empty = False
 
     def start(self, instance: int) -> None:
         """From now on receive the messages of ``instance``."""
@@ -82,16 +88,23 @@ class Inbox:
         for old in [early for early in self._early if early < instance]:
             del self._early[old]
         self._kept = Counter({kept: count for kept, count in self._kept.items() if kept[0] > instance})
+        if (first := self._read()) is not None:  # what came too late for the last instance is out of the way now
+            self._early.setdefault(instance, deque()).append(first)
 
     def receive(self) -> Envelope | None:
         """The next message of this instance, if one is there."""
         early = self._early.get(self.instance)
         if early:
             return early.popleft()
+        return None if self._empty and not self._news.poll(0) else self._read()
+
+    def _read(self) -> Envelope | None:
+        self._empty = False
         while True:
             try:
                 frame = self._socket.recv(zmq.NOBLOCK, copy=not self._guarded)  # a copy does not tell its sender
             except zmq.Again:
+                self._empty = True
                 return None
             with contextlib.suppress(*UNREADABLE):  # what is no message of ours is nobody's
                 envelope = self._decode(frame)
@@ -111,12 +124,16 @@ class Inbox:
             self._early.setdefault(envelope.instance, deque()).append(envelope)
 
     def wait(self, seconds: float, others: Iterable[int] = ()) -> frozenset[int]:
-        """Return when a message is there, or after ``seconds``; or when one of ``others`` is readable: which ones."""
-        poller = zmq.Poller()
-        poller.register(self._socket, zmq.POLLIN)
-        for descriptor in others:
-            poller.register(descriptor, zmq.POLLIN)
-        return frozenset(found for found, _ in poller.poll(max(1, int(seconds * 1000))) if isinstance(found, int))
+        """Return when a message may be there, or after ``seconds``; or when one of ``others`` is readable: which."""
+        if not self._empty:
+            self._empty = not self._socket.get(zmq.EVENTS) & zmq.POLLIN
+        rests = self._empty and not self._early.get(self.instance)
+        poller = select.poll()
+        for descriptor in (self._descriptor, *others):
+            poller.register(descriptor, select.POLLIN)
+        ready = dict(poller.poll(seconds * 1000 if rests else 0))
+        ready.pop(self._descriptor, None)
+        return frozenset(ready)
 
     def close(self) -> None:
         """Stop listening."""

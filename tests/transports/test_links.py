@@ -115,7 +115,7 @@ def test_on_a_network_the_sender_is_who_holds_the_key() -> None:
     for outbox in (liar, honest):
         outbox.send(0, 1, 0, Note("I am"))
         assert inbox._socket.poll(30_000)
-        heard = inbox.receive()
+        heard = inbox._read()
         assert (heard and heard.sender) == (None if outbox is liar else 7)
     for end in (stranger, liar, honest, inbox):
         end.close()
