@@ -11,6 +11,7 @@ import os
 import signal
 import time
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from operator import itemgetter
 from typing import Any, Protocol, TypeVar
 
 import msgspec
@@ -76,6 +77,7 @@ FAR_PAUSE = 0.1
 TOGETHER = 100
 """Messages that are taken in before tasks go on, if none waits for them: what they ask for can be done together."""
 T = TypeVar("T", Sleep, Change)
+DUE = itemgetter(0)
 
 
 class Clockwork:
@@ -383,8 +385,9 @@ class LiveProcess(Process):
     def rests(self) -> float:
         """For so many seconds it has nothing to do unless a message comes; 0 while a memory may answer."""
         # Shared memory answers at once, or it has crashed and never will; other machines wake who waits at his door.
-        if self._pending and any(self._connections[memory].transport not in ("shm", TCP) for memory in self._pending):
-            return 0.0
+        for memory in self._pending:
+            if self._connections[memory].transport not in ("shm", TCP):
+                return 0.0
         first = math.inf
         for waiting in self._timers, self._lookers:
             for due, _, _ in waiting:
@@ -437,7 +440,9 @@ class LiveProcess(Process):
     def _ring(self, timers: list[tuple[float, T, int]]) -> tuple[list[tuple[float, T, int]], bool]:
         """Complete what is due; what is not, and whether anything was."""
         now = time.monotonic()
+        if min(timers, key=DUE)[0] > now:  # as in most steps
+            return timers, False
         due = [timer for timer in timers if timer[0] <= now]
         for _, waiting, depth in due:
             waiting.complete(None, depth)
-        return [timer for timer in timers if timer[0] > now], bool(due)
+        return [timer for timer in timers if timer[0] > now], True
