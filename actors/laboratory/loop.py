@@ -34,7 +34,7 @@ SPIN = 2000  # steps without an event before the loop sleeps between steps
 NAP = 0.001
 SOFT_PACE, FAR_PACE = 10, 5
 """So many times as long are the periods of heartbeats through a software device, which would be busy with nothing else,
-and between machines."""
+and between machines; there naps are as much longer, too."""
 AGENTS_SECONDS = 0.1
 """So long a round waits, before it begins, for agents of memories to tell keys. They are asked again when needed."""
 
@@ -196,6 +196,7 @@ class Loop:
         far = any(each.answers is not None for seat in self._seats.values() for each in seat.dialled)
         # All that this one waits for wakes it, and a look in vain takes the processor from a memory on this machine.
         alone = processes[0] if far and len(processes) == 1 and not queues else None
+        nap = NAP if self._network else NAP * FAR_PACE  # nothing wakes it for the end of a cut, or for another leader
         # A Byzantine process may go on for ever; alone in its actor it does so until the coordinator ends the round.
         awaited = [process for process in processes if process.instead is None] or processes
         for process in processes:
@@ -204,8 +205,8 @@ class Loop:
         while not all(process.finished for process in awaited):
             if self._settled < instance and all(process.settled for process in awaited):
                 self._settle(instance)
-            if alone is not None and not alone.ready and alone.rests > NAP / 2:
-                alone.wait(NAP, self._answers(processes))
+            if alone is not None and not alone.ready and (rests := alone.rests) > NAP / 2:
+                alone.wait(min(rests, nap), self._answers(processes))
                 idle = 0
             # While a memory may answer within microseconds, a short spin; else sleep until something comes or is due.
             drowsy = idle > SPIN or (idle and min(process.rests for process in processes) > NAP / 2)
