@@ -206,6 +206,7 @@ class _Client:
         self._waits_for = 0
         self._due = 0.0
         self._frame: bytes | None = None
+        self._overtaken = False  # whether the message before it had no answer yet
 
     @cached_property
     def _events(self) -> select.epoll:
@@ -218,7 +219,7 @@ class _Client:
 
     def submit(self, frame: bytes) -> None:
         """Send it, until it is answered."""
-        self._frame = frame
+        self._overtaken, self._frame = self._frame is not None, frame
         wire = self._wire
         if wire is None:
             self._connect()
@@ -244,11 +245,15 @@ class _Client:
             self._lose()
             self._connect()
             return None
-        if answer is not None:
+        if answer is not None and not (self._overtaken and self._is_late(answer)):
             self._frame = None
         if self._waits_for != wire.events:
             self._watch(wire)
         return answer
+
+    def _is_late(self, answer: bytes) -> bool:
+        """Whether this is known to answer an earlier message, so that the last one may have to be sent again."""
+        return False
 
     def _agree(self) -> None:
         """Go on connecting; once both ends have agreed on keys, send what waits."""
@@ -314,6 +319,9 @@ class TcpEnd(_Client):
         """For the next frame."""
         self._number += 1
         return self._number
+
+    def _is_late(self, answer: bytes) -> bool:
+        return self._frame is not None and decode_numbered(answer).number < decode_numbered(self._frame).number
 
 
 class TcpCaller(_Client):

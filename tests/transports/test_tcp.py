@@ -81,6 +81,24 @@ def test_a_server_with_an_address_of_ipv6_is_reached(host: str) -> None:
     end.close()
 
 
+def test_a_late_answer_is_not_taken_for_that_to_the_next_operation() -> None:
+    """A process does not wait for the answers of an instance that is over."""
+    slow = Slow()
+    _, address = serve(slow)
+    end = TcpEnd(address, 0, process=1, life=0)
+    end.submit(frame(1))
+    while not slow.frames:
+        end.take()
+    assert end._wire is not None
+    end._wire.send = lambda message: None  # type: ignore[method-assign]  # the network loses what follows
+    end.submit(frame(2))
+    slow.may_go_on.set()
+    wait_for(end, frame(1))
+    end._lose()
+    wait_for(end, frame(2))
+    end.close()
+
+
 def test_a_server_that_comes_back_is_found_by_its_address() -> None:
     slow = Slow()
     slow.may_go_on.set()
