@@ -7,6 +7,7 @@ soon as everybody has them mapped, so that not even ``kill -9`` leaves a file.
 
 from __future__ import annotations
 
+import os
 import tempfile
 import threading
 import time
@@ -23,6 +24,7 @@ from rayrdma.actors.laboratory.injector import Injector
 from rayrdma.actors.laboratory.machine_watch import MachineWatch
 from rayrdma.actors.laboratory.parties import Parties, Party, ask
 from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring
+from rayrdma.actors.sweeper import claim
 from rayrdma.faults.network import Network
 from rayrdma.faults.plan import After, Crash, Pause, Restart
 from rayrdma.transports import SHARED_MEMORY
@@ -43,7 +45,7 @@ class CoordinatorHost:
     def __init__(self, wiring: Wiring, nodes: Sequence[str]) -> None:
         place = SHARED_MEMORY if SHARED_MEMORY.is_dir() else Path(tempfile.gettempdir())
         folder = tempfile.mkdtemp(prefix="rayrdma-", dir=place)
-        self._reaper = Reaper(folder)
+        self._reaper, self._claim = Reaper(folder), claim(Path(folder), os.getpid())
         self._scenario = wiring.scenario
         self._network = Network(self._scenario.faults)
         self._restarts = [fault for fault in self._scenario.faults if isinstance(fault, Restart)]
@@ -214,6 +216,7 @@ class CoordinatorHost:
         self._machines.close()
         self._parties.close(self._machines.away)
         self._reaper.close()
+        os.close(self._claim)
 
 
 def _lost(party: Party) -> list[InstanceReport]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import mmap
+import os
 import tempfile
 from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
@@ -117,13 +118,15 @@ def in_arena(*what: Any) -> Iterator[Arena]:
 def shared_folder() -> Iterator[str]:
     """A folder in shared memory. It goes with the context, and also if this process is killed."""
     from rayrdma.actors.cluster import Reaper
+    from rayrdma.actors.sweeper import claim
 
     folder = tempfile.mkdtemp(prefix="rayrdma-", dir=SHARED_MEMORY)
-    reaper = Reaper(folder)
+    reaper, lock = Reaper(folder), claim(Path(folder), os.getpid())
     try:
         yield folder
     finally:
         reaper.close()
+        os.close(lock)
 
 
 def _mapping(path: Path) -> mmap.mmap:
