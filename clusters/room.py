@@ -2,16 +2,28 @@
 
 from __future__ import annotations
 
+import math
 import os
 from pathlib import Path
 
+from rayrdma.clusters import cgroups
 from rayrdma.model.errors import UsageError
 
 BYTES_PER_NODE = 200
 """Of a graph that is read from a file, at least."""
 
 
+def processors() -> int:
+    """How many processes can compute at a time: no more than the cores, nor than a container's quota allows."""
+    return min([len(os.sched_getaffinity(0)), *map(math.ceil, cgroups.processor_quotas())])
+
+
 def bytes_available() -> int:
+    """Bytes of main memory that this process can still have: of its host, and within the limits of its container."""
+    return max(0, min([_bytes_of_host(), *cgroups.free_bytes()]))
+
+
+def _bytes_of_host() -> int:
     """Bytes of main memory that can still be had without swapping, as the kernel estimates it."""
     try:
         for line in Path("/proc/meminfo").read_text(encoding="ascii").splitlines():

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import contextlib
 import os
-from pathlib import Path
 
 from msgspec.structs import replace
 
+from rayrdma.clusters.room import bytes_available
 from rayrdma.model.regions import ANY_SIZE
 from rayrdma.replication.entries import LogShape
 from rayrdma.transports import SHARED_MEMORY
@@ -28,17 +27,10 @@ POOL_SHAPE = replace(shape_for(NO_LIMIT), ring=2048)
 
 def free_memory(shared: bool = True) -> int:
     """Bytes that can be taken on this machine; if they are ``shared``, in /dev/shm as elsewhere."""
-    known = dict(line.split()[:2] for line in Path("/proc/meminfo").read_text().splitlines())
-    free = [1024 * int(known["MemAvailable:"])]
-    folder = os.statvfs(SHARED_MEMORY)
+    free, folder = bytes_available(), os.statvfs(SHARED_MEMORY)
     if shared and folder.f_blocks:  # else it has no limit
-        free.append(folder.f_bavail * folder.f_frsize)
-    group = Path("/sys/fs/cgroup")  # of a container
-    with contextlib.suppress(OSError, ValueError):
-        most, used = (int((group / name).read_text()) for name in ("memory.max", "memory.current"))
-        kinds = dict(line.split() for line in (group / "memory.stat").read_text().splitlines())
-        free.append(most - used + int(kinds["file"]) - int(kinds["shmem"]))  # files that are cached make room
-    return max(0, min(free))
+        return min(free, folder.f_bavail * folder.f_frsize)
+    return free
 
 
 def room(size: int = 0) -> int:
