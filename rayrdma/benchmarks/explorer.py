@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import os
 import statistics
 import time
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 
+from rayrdma.clusters.room import processors
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import PROTOCOLS
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
@@ -45,7 +45,7 @@ def _rate(protocol: type[Protocol], seconds: float) -> float:
 
 def _cores(turns: int) -> list[Figure]:
     """What workers of a search get done, one alone and two together in turns; nothing where there is one core."""
-    if len(os.sched_getaffinity(0)) < 2:
+    if processors() < 2:
         return []
     alone, together = [], []
     with ProcessPoolExecutor(2, get_context("forkserver")) as workers:

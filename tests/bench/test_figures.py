@@ -1,5 +1,3 @@
-import os
-
 import msgspec
 import pytest
 
@@ -9,6 +7,7 @@ from rayrdma.benchmarks.carriers import direct_call
 from rayrdma.benchmarks.explorer import explorer
 from rayrdma.benchmarks.figures import Bench, Figure, against, figure
 from rayrdma.benchmarks.log import log
+from rayrdma.clusters.room import processors
 from rayrdma.protocols import PROTOCOLS
 
 
@@ -37,7 +36,7 @@ def test_the_explorer_is_measured_for_each_protocol_and_on_two_cores() -> None:
     assert [bare.name for bare in figures[len(PROTOCOLS) :: 2]] == [
         two.bare for two in figures[len(PROTOCOLS) + 1 :: 2]
     ]
-    assert len(figures) == len(PROTOCOLS) + (2 if len(os.sched_getaffinity(0)) > 1 else 0)
+    assert len(figures) == len(PROTOCOLS) + (2 if processors() > 1 else 0)
 
 
 @pytest.mark.live

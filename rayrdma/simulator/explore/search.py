@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import suppress
 from dataclasses import dataclass
 
+from rayrdma.clusters.room import processors
 from rayrdma.model.errors import NotGivingWay, UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.simulator.determinism import Lines, expect_same
@@ -107,7 +107,7 @@ class Search:
         return total
 
     def _tallies(self, seeds: range, end: float, workers: Workers | None, first: Lines) -> Iterator[Tally]:
-        jobs = self.jobs or len(os.sched_getaffinity(0))
+        jobs = self.jobs or processors()
         if workers is not None:
             yield from self._together(seeds, end, workers, first)
         elif jobs == 1:

@@ -5,11 +5,11 @@ Assembly is apart from measuring: the same measurements always make the same tab
 
 from __future__ import annotations
 
-import os
 import platform
 
 import msgspec
 
+from rayrdma.clusters.room import processors
 from rayrdma.protocols.aligned_paxos import AlignedPaxos
 from rayrdma.protocols.disk_paxos import DiskPaxos
 from rayrdma.protocols.fast_and_robust import FastAndRobust
@@ -113,7 +113,7 @@ def assemble(
         points=found.points,
         latencies=found.latencies,
         kills=found.kills,
-        machine=f"{platform.system()} {platform.machine()}, {os.cpu_count()} cores",
+        machine=f"{platform.system()} {platform.machine()}, {processors()} cores",
         versions=versions(),
         elapsed=round(elapsed, 1),
         unfinished=unfinished,

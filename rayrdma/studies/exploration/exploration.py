@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sys
 import time
 from collections.abc import Callable, Container, Sequence
@@ -12,6 +11,7 @@ from pathlib import Path
 import msgspec
 
 from rayrdma.checks.goals import goals_of
+from rayrdma.clusters.room import processors
 from rayrdma.faults.behaviour import fits
 from rayrdma.inputs.reference import check_protocol, resolve, resolve_behaviour
 from rayrdma.inputs.scenario import ENGINES, choose
@@ -180,7 +180,7 @@ def explore(
         faults=list(faults),
         seed=seed,
         engine=engine,
-        jobs=workers.count if workers is not None else jobs or len(os.sched_getaffinity(0)),
+        jobs=workers.count if workers is not None else jobs or processors(),
         schedules=tally.schedules,
         events=tally.events,
         ended=tally.ended,

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import time
 from collections.abc import Callable, Collection, Iterator, Sequence
 from concurrent.futures import FIRST_COMPLETED, Future, wait
@@ -13,6 +12,7 @@ import msgspec
 from rich.console import Console
 from rich.text import Text
 
+from rayrdma.clusters.room import processors
 from rayrdma.model.errors import NotGivingWay, UsageError
 from rayrdma.mutants import MUTANTS
 from rayrdma.mutants.mutant import Mutant
@@ -95,7 +95,7 @@ def score(
     check_jobs(jobs)
     spent, mutants = Budget.parse(budget), select(protocols)
     began = time.monotonic()
-    jobs = jobs or len(os.sched_getaffinity(0))
+    jobs = jobs or processors()
     hunts = [_Hunt.of(number, spent) for number in mutants]
     verdicts: dict[int, Verdict] = {}
     for each in _alone(hunts) if jobs == 1 else _together(hunts, jobs):

@@ -7,7 +7,6 @@ formula; the complete graph of 100,000 processes, 5 x 10^9 connections, is not m
 
 from __future__ import annotations
 
-import os
 import platform
 import time
 from collections.abc import Callable, Iterator, Sequence
@@ -21,6 +20,7 @@ from rayrdma.clusters.attack import blocking_set
 from rayrdma.clusters.attack_kernels import grow
 from rayrdma.clusters.exact import largest_blocking_set
 from rayrdma.clusters.nic import NicCache
+from rayrdma.clusters.room import processors
 from rayrdma.clusters.spectral import DENSE, spectrum
 from rayrdma.clusters.topology import Topology, make_topology
 from rayrdma.experiment import Experiment
@@ -127,7 +127,7 @@ def sweep(
         nic=nic,
         points=points,
         delays={system: dict(map(_count_delays, protocols)) for system, protocols in PROTOCOLS_OF.items()},
-        machine=f"{platform.system()} {platform.machine()}, {os.cpu_count()} cores",
+        machine=f"{platform.system()} {platform.machine()}, {processors()} cores",
         versions=versions(),
         elapsed=round(time.monotonic() - began, 1),
         holds=as_expected(points),
