@@ -9,7 +9,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
 from pathlib import Path
-from typing import Any
 
 import ray
 
@@ -19,15 +18,13 @@ from rayrdma.actors.laboratory.wiring import MemoryAddress, Wiring
 from rayrdma.model.regions import Region
 from rayrdma.transports.connection import Connection
 from rayrdma.transports.frames import FrameConnection, frame_bytes
-from rayrdma.transports.ray_channel import ChannelEnd, make_channel
+from rayrdma.transports.ray_channel import ChannelEnd, make_channel, this_actor
 from rayrdma.transports.shm import Segment, ShmConnection
 from rayrdma.transports.tcp import TcpEnd
 
 
-def connect(
-    me: Any, node: str, process: int, address: MemoryAddress, wiring: Wiring, ports: Ports
-) -> MemoryConnections:
-    """Connect a process of the actor ``me`` on ``node`` to the memory at ``address``."""
+def connect(node: str, process: int, address: MemoryAddress, wiring: Wiring, ports: Ports) -> MemoryConnections:
+    """Connect a process of this actor, which is on ``node``, to the memory at ``address``."""
     if address.segments is not None:
         return connect_to_segments(process, address.number, address.segments, wiring)
     connections: list[Connection] = []
@@ -39,7 +36,7 @@ def connect(
             connections.append(ports.connect(process, part, address.agents[index], layout, wiring.scenario.n))
             continue
         if near and address.node == node and not wiring.tcp:
-            connections.append(FrameConnection(_channels(me, node, process, address, part, layout), layout))
+            connections.append(FrameConnection(_channels(node, process, address, part, layout), layout))
             continue
         end = TcpEnd(f"{address.server}|{ports.secret}", part, process, life=0)
         if near and part >= 0:
@@ -56,11 +53,9 @@ def connect_to_segments(process: int, memory: int, paths: Iterable[str | Path], 
     return MemoryConnections(*connections, segment=segments[0])
 
 
-def _channels(
-    me: Any, node: str, process: int, address: MemoryAddress, part: int, layout: Sequence[Region]
-) -> ChannelEnd:
-    requests = make_channel(me, address.actor, address.node, frame_bytes(layout))
-    replies = ray.get(address.actor.accept.remote(address.actor, part, process, requests, me, node))
+def _channels(node: str, process: int, address: MemoryAddress, part: int, layout: Sequence[Region]) -> ChannelEnd:
+    requests = make_channel(address.actor, address.node, frame_bytes(layout))
+    replies = ray.get(address.actor.accept.remote(part, process, requests, this_actor(), node))
     end = ChannelEnd(requests, replies)
     end.greet()
     return end

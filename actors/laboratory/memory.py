@@ -143,9 +143,9 @@ class MemoryHost(PartyHost):
         """Die right after an operation has taken effect; only a memory that answers by itself can count them."""
         self._clockworks[number].crash_after = after
 
-    def accept(self, me: Any, number: int, process: int, requests: Any, reader: Any, node: str) -> Any:
+    def accept(self, number: int, process: int, requests: Any, reader: Any, node: str) -> Any:
         """Serve one process over a pair of channels; the channel of the replies."""
-        replies = make_channel(me, reader, node, frame_bytes(self._wiring.scenario.regions()))
+        replies = make_channel(reader, node, frame_bytes(self._wiring.scenario.regions()))
         pause = 0.0 if number >= 0 else PERIOD / 2
         self._servers.append(ChannelServer(self._serve(number, process), process, requests, replies, pause))
         return replies

@@ -116,7 +116,7 @@ class Parties:
         connected = ask(
             [
                 party.actor.connect.remote(
-                    party.actor, addresses, inboxes, pulses, keys, {id: self._secrets[id] for id in party.members}, pids
+                    addresses, inboxes, pulses, keys, {id: self._secrets[id] for id in party.members}, pids
                 )
                 for party in self.processes
             ]

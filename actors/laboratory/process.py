@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any
 
 import ray
 
@@ -24,7 +23,6 @@ class ProcessHost(Loop, PartyHost):
 
     def connect(
         self,
-        me: Any,
         memories: list[MemoryAddress],
         inboxes: Mapping[int, str],
         pulses: Mapping[int, str],
@@ -43,7 +41,7 @@ class ProcessHost(Loop, PartyHost):
         node = ray.get_runtime_context().get_node_id()
         for seat in self._seats.values():
             seat.ports = ports = Ports(secrets[seat.id])
-            self.dialled(seat.id, [connect(me, node, seat.id, address, self._wiring, ports) for address in memories])
+            self.dialled(seat.id, [connect(node, seat.id, address, self._wiring, ports) for address in memories])
         here = host_identity()
         self.meet(inboxes, pulses, keys, {process: pid for process, (host, pid) in pids.items() if host == here})
         forget_semaphores()

@@ -24,6 +24,7 @@ from rayrdma.transports.ray_channel import (
     ChannelServer,
     forget_semaphores,
     make_channel,
+    this_actor,
 )
 from rayrdma.transports.service import MemoryService, as_bytes
 from rayrdma.transports.shm import Segment, ShmConnection
@@ -68,9 +69,9 @@ class Answerer:
         """An actor call that does nothing."""
         return data
 
-    def bare(self, me: Any, requests: Any, reader: Any, node: str) -> Any:
+    def bare(self, requests: Any, reader: Any, node: str) -> Any:
         """Answer every read of a channel by a write, and nothing else."""
-        replies = make_channel(me, reader, node, 1024)
+        replies = make_channel(reader, node, 1024)
 
         def answer() -> None:
             requests.ensure_registered_as_reader()
@@ -81,9 +82,9 @@ class Answerer:
         threading.Thread(target=answer, daemon=True).start()
         return replies
 
-    def serve(self, me: Any, requests: Any, reader: Any, node: str) -> Any:
+    def serve(self, requests: Any, reader: Any, node: str) -> Any:
         """Answer as a memory does."""
-        replies = make_channel(me, reader, node, 1024)
+        replies = make_channel(reader, node, 1024)
         self._kept.append(ChannelServer(self._service, 0, requests, replies))
         return replies
 
@@ -108,13 +109,13 @@ class TimedCaller:
         self._outbox = Outbox(0, {1: f"ipc://{folder}/answerer"})
         self._region = Region("plain", 1, everyone(1), of=Plain)
 
-    def channels(self, me: Any, answerer: Any, samples: int) -> tuple[list[int], list[int]]:
+    def channels(self, answerer: Any, samples: int) -> tuple[list[int], list[int]]:
         """A bare round trip and a write over ray-channel, in turns, in nanoseconds."""
         here, there = ray.get_runtime_context().get_node_id(), ray.get(answerer.where.remote())
-        requests = make_channel(me, answerer, there, 1024)
-        replies = ray.get(answerer.bare.remote(answerer, requests, me, here))
-        asked = make_channel(me, answerer, there, 1024)
-        end = ChannelEnd(asked, ray.get(answerer.serve.remote(answerer, asked, me, here)))
+        requests = make_channel(answerer, there, 1024)
+        replies = ray.get(answerer.bare.remote(requests, this_actor(), here))
+        asked = make_channel(answerer, there, 1024)
+        end = ChannelEnd(asked, ray.get(answerer.serve.remote(asked, this_actor(), here)))
         end.greet()
         requests.write(FRAME)
         replies.read(timeout=30)
@@ -174,7 +175,7 @@ def time_round_trips(samples: int) -> RoundTrips:
             make = ray.remote(num_cpus=0, max_restarts=0, max_concurrency=4)
             answerers = [make(Answerer).remote(f"{folder}/{i}") for i in range(3)]
             asker = make(TimedCaller).remote(f"{folder}/0")
-            bare, writes = ray.get(asker.channels.remote(asker, answerers[0], samples))
+            bare, writes = ray.get(asker.channels.remote(answerers[0], samples))
             messages, calls = ray.get(asker.messages.remote(answerers[0], samples))
             majorities = ray.get(asker.majorities.remote(answerers, samples))
             for actor in (asker, *answerers):

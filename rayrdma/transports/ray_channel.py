@@ -20,6 +20,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+import ray
 from ray.exceptions import RayChannelError, RayChannelTimeoutError
 from ray.experimental.channel.shared_memory_channel import Channel
 
@@ -32,9 +33,17 @@ LONGEST_PAUSE = 0.002
 _BRIEF = 0.00005  # what the operating system adds to a sleep; a pause below it is a yield
 
 
-def make_channel(writer: Any, reader: Any, reader_node: str, frame_bytes: int) -> Channel:
-    """A channel from this actor (``writer``) to ``reader``; room for the largest frame, for resizing is slow."""
-    return Channel(writer, [(reader, reader_node)], channel_bytes(frame_bytes))
+def this_actor() -> Any:
+    """The handle that this actor gives another one, which then makes the channel of the replies and returns it.
+
+    Ray does not count references to this handle. With a counted one in two answers, Ray 2.50.0 ends who gets them.
+    """
+    return ray.get_runtime_context().current_actor
+
+
+def make_channel(reader: Any, reader_node: str, frame_bytes: int) -> Channel:
+    """A channel from this actor to ``reader``; room for the largest frame, for resizing is slow."""
+    return Channel(this_actor(), [(reader, reader_node)], channel_bytes(frame_bytes))
 
 
 def channel_bytes(frame_bytes: int) -> int:

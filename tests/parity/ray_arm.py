@@ -17,6 +17,7 @@ from rayrdma.transports.ray_channel import (
     ChannelServer,
     forget_semaphores,
     make_channel,
+    this_actor,
 )
 from rayrdma.transports.shm import Segment
 
@@ -36,8 +37,8 @@ class _Memory:
     def where(self) -> tuple[int, str]:
         return os.getpid(), ray.get_runtime_context().get_node_id()
 
-    def accept(self, me: Any, process: int, requests: Any, reader: Any, node: str) -> Any:
-        replies = make_channel(me, reader, node, frame_bytes(REGIONS))
+    def accept(self, process: int, requests: Any, reader: Any, node: str) -> Any:
+        replies = make_channel(reader, node, frame_bytes(REGIONS))
         self._servers.append(ChannelServer(serve(self._segment, process), process, requests, replies))
         return replies
 
@@ -61,13 +62,13 @@ class _Party:
     def where(self) -> tuple[int, str]:
         return os.getpid(), ray.get_runtime_context().get_node_id()
 
-    def connect(self, me: Any, memories: list[Any], instance: int) -> None:
+    def connect(self, memories: list[Any], instance: int) -> None:
         here = ray.get_runtime_context().get_node_id()
         ends = []
         for memory in memories:
             _, there = ray.get(memory.where.remote())
-            requests = make_channel(me, memory, there, frame_bytes(REGIONS))
-            end = ChannelEnd(requests, ray.get(memory.accept.remote(memory, self._process, requests, me, here)))
+            requests = make_channel(memory, there, frame_bytes(REGIONS))
+            end = ChannelEnd(requests, ray.get(memory.accept.remote(self._process, requests, this_actor(), here)))
             end.greet()
             ends.append(end)
         forget_semaphores()
@@ -93,7 +94,7 @@ class RayWorker(LiveWorker):
     def __init__(self, arm: RayArm, process: int) -> None:
         self.actor = PartyActor.remote(process, arm.ledger_path)
         self.pid, _ = ray.get(self.actor.where.remote())
-        ray.get(self.actor.connect.remote(self.actor, arm.memories, arm.instance))
+        ray.get(self.actor.connect.remote(arm.memories, arm.instance))
         self._answer: Any = None
 
     def begin(self, function: Callable[..., Any], *arguments: Any) -> None:
