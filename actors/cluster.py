@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import inspect
 import os
 import re
 import secrets
@@ -12,6 +13,7 @@ import subprocess
 import sys
 import tempfile
 import threading
+import warnings
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -20,13 +22,17 @@ from typing import Any
 import ray
 from ray.exceptions import RayError
 
-from rayrdma.actors import fork_server
+from rayrdma.actors import fork_server, ray_private
 from rayrdma.actors.fork_server import ForkServer
 from rayrdma.model.errors import EnvironmentProblem
 
 OBJECT_STORE_BYTES = 128 * 2**20
-RETRIES = {"core_worker_internal_heartbeat_ms": 50, "task_actor_unavailable_retry_delay_base_ms": 10}
-"""Ray looks every 50 ms, not every second, whether it has to repeat a call: then actors are soon back after a kill."""
+RETRIES = {"RAY_core_worker_internal_heartbeat_ms": "50", "RAY_task_actor_unavailable_retry_delay_base_ms": "10"}
+"""Ray looks every 50 ms, not every second, whether it has to repeat a call: then actors are soon back after a kill.
+
+These are environment variables, for a Ray ignores one that it does not know. As settings of `ray.init` they would be
+fatal to it.
+"""
 PATIENCE = 5
 """Seconds for which Ray goes on asking one that refuses this process, instead of 20."""
 RUNNING = "auto"
@@ -111,25 +117,21 @@ def ray_session(address: str | None = None, object_store_bytes: int = 0) -> Iter
     Raises:
         EnvironmentProblem: it can not be reached or started.
     """
-    import ray._private.worker as worker
-
     if ray.is_initialized():
         yield False
         return
     # The death of an actor is our business: Ray would print it on standard output, where a program may expect JSON.
-    with _changed([(worker, "_worker_logs_enabled", False)]), _connected(address, object_store_bytes) as own:
+    with ray_private.replaced({ray_private.PRINTS_DEATHS: False}), _connected(address, object_store_bytes) as own:
         yield own
 
 
 @contextlib.contextmanager
 def _connected(address: str | None, object_store_bytes: int) -> Iterator[bool]:
-    import ray._private.ray_constants as constants
-
     address = address or os.environ.get("RAY_ADDRESS")
     if address:
         try:
             knock(found := _current_cluster() if address == RUNNING else address)
-            with _changed([(constants, "NUM_REDIS_GET_RETRIES", PATIENCE)]):
+            with ray_private.replaced({ray_private.CONNECTION_TRIES: PATIENCE}):
                 _connect(address=found)
         except (OSError, RuntimeError, ValueError, RayError) as error:
             if "AuthenticationError" in f"{type(error)} {error.__cause__}":
@@ -174,15 +176,15 @@ def _current_cluster() -> str:
 def _connect(**options: Any) -> None:
     """Start Ray or join one; SIGTERM goes on to do what it did, where Ray would print a trace and leave."""
     terminated = signal.getsignal(signal.SIGTERM)
-    ray.init(log_to_driver=False, logging_level="error", **options)
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", "Tip: ", FutureWarning)  # older Rays speak of GPUs, which we do not use
+        ray.init(log_to_driver=False, logging_level="error", **options)
     if threading.current_thread() is threading.main_thread():
         signal.signal(signal.SIGTERM, terminated)
 
 
 @contextlib.contextmanager
 def _own_ray(object_store_bytes: int) -> Iterator[None]:
-    import ray._private.worker as worker
-
     try:
         folder = tempfile.mkdtemp(prefix="rayrdma-")
     except OSError as error:
@@ -191,7 +193,9 @@ def _own_ray(object_store_bytes: int) -> Iterator[None]:
         ) from error
     reaper = Reaper(folder)
     server = ForkServer(folder)
-    ours = _authenticate(folder)
+    retries = {name: value for name, value in RETRIES.items() if name not in os.environ}
+    os.environ.update(retries)
+    ours = [*retries, *_authenticate(folder)]
     try:
         with _small():
             try:
@@ -201,11 +205,11 @@ def _own_ray(object_store_bytes: int) -> Iterator[None]:
                     include_dashboard=False,
                     object_store_memory=object_store_bytes,
                     _temp_dir=folder,
-                    _system_config=RETRIES,
                 )
             except Exception as error:
                 raise EnvironmentProblem(f"Ray could not be started on this machine: {_line(error)}") from error
-            reaper.tell(worker._global_node.all_processes["raylet"][0].process.pid)
+            if raylet := _raylet(folder):
+                reaper.tell(raylet)
             try:
                 yield
             finally:
@@ -217,43 +221,33 @@ def _own_ray(object_store_bytes: int) -> Iterator[None]:
         reaper.close()
 
 
-@contextlib.contextmanager
-def _small() -> Iterator[None]:
+def _raylet(folder: str) -> int | None:
+    """The process number of the raylet that keeps its files in ``folder``; None if it has ended."""
+    for process in filter(str.isdecimal, os.listdir("/proc")):
+        with contextlib.suppress(OSError):  # it has just ended
+            program, _, arguments = Path("/proc", process, "cmdline").read_bytes().partition(b"\0")
+            if program.endswith(b"/raylet") and os.fsencode(f"{folder}/") in arguments:
+                return int(process)
+    return None
+
+
+def _small() -> contextlib.AbstractContextManager[None]:
     """For the Ray that is started meanwhile, what Ray has no public switches for.
 
     Its workers are forks. Nothing watches logs, scales clusters or reports usage. The first argument of a call does not
     import Arrow, Pydantic and Starlette, whose objects we never send.
     """
-    import ray._private.parameter as parameter
-    import ray._private.services as services
-    import ray._private.utils as utils
-    import ray.util.serialization_addons as addons
-
-    params = partial(parameter.RayParams, worker_path=fork_server.__file__, no_monitor=True, include_log_monitor=False)
-    changes: list[tuple[Any, str, Any]] = [
-        (parameter, "RayParams", params),
-        (services, "_site_flags", lambda: ["-S"]),  # the program that asks for a fork needs no packages
-        (services, "start_api_server", lambda *_, **__: ("", None)),
-        (addons, "apply", lambda _: None),
-        (utils, "get_dashboard_dependency_error", lambda: ImportError()),
-    ]
-    with _changed(changes):
-        yield
-
-
-@contextlib.contextmanager
-def _changed(changes: list[tuple[Any, str, Any]]) -> Iterator[None]:
-    """Give names of Ray's modules other values meanwhile."""
-    # A version of Ray may lack some: then it starts what it starts.
-    changes = [(module, name, value) for module, name, value in changes if hasattr(module, name)]
-    usual = [(module, name, getattr(module, name)) for module, name, _ in changes]
-    for module, name, value in changes:
-        setattr(module, name, value)
-    try:
-        yield
-    finally:
-        for module, name, value in usual:
-            setattr(module, name, value)
+    values: dict[str, Any] = {
+        ray_private.START_DASHBOARD: lambda *_, **__: ("", None),
+        ray_private.DASHBOARD_LACKS: ImportError,
+        ray_private.ADD_SERIALIZERS: lambda _: None,
+    }
+    parameters = ray_private.find(ray_private.NODE_PARAMETERS)
+    if parameters and ray_private.find(ray_private.WORKER_PROGRAM):
+        wanted = {"worker_path": fork_server.__file__, "no_monitor": True, "include_log_monitor": False}
+        known = inspect.signature(parameters).parameters
+        values[ray_private.NODE_PARAMETERS] = partial(parameters, **{k: v for k, v in wanted.items() if k in known})
+    return ray_private.replaced(values)
 
 
 def _authenticate(folder: str) -> list[str]:
@@ -293,4 +287,13 @@ def lost(what: str, error: RayError) -> EnvironmentProblem:
 
 
 def _line(error: BaseException) -> str:
-    return (str(error).strip() or type(error).__name__).splitlines()[0]
+    """Why something failed. Where Ray announces the end of a log by a colon, the reason is in that log."""
+    first, *rest = (line.strip() for line in (str(error).strip() or type(error).__name__).splitlines())
+    logged = [entry["text"] for line in rest if (entry := _LOGGED_ERROR.match(line))]
+    if reasons := logged or (first.endswith(":") and list(filter(None, rest))):
+        return f"{first.split('. ')[0].rstrip(':.')}: {reasons[0]}"
+    return first
+
+
+_LOGGED_ERROR = re.compile(r"\[[\d\- :,]+ [CE] \d+ \d+\] (?:\(\w+\) )?\S+:\d+: +(?P<text>.+)")
+"""A line of the level critical or error in a log of Ray's own processes."""

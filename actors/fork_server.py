@@ -21,6 +21,7 @@ if TYPE_CHECKING:
 
 SOCKET = "workers"
 PROGRAM = "ray._private.workers.default_worker"
+"""`ray_private.WORKER_PROGRAM`, which can not be imported here: that would import Ray in each that asks for a fork."""
 
 
 class ForkServer:
@@ -73,9 +74,9 @@ def serve(listener: socket.socket) -> list[str]:
             arguments, environment, folder = json.load(rest)
         if "ray" not in sys.modules:
             os.environ.update(environment)  # Ray reads its settings once, when it is imported
-            import ray.util.serialization_addons as addons
+            from rayrdma.actors import ray_private
 
-            addons.apply = lambda _: None  # as in our own driver
+            ray_private.replace(ray_private.ADD_SERIALIZERS, lambda _: None)  # as in our own driver
             importlib.import_module("rayrdma.actors.laboratory.loop")  # with all that a process needs
             gc.freeze()  # a collection would write to every object, and so copy what forks share
         if os.fork() == 0:

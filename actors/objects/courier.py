@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 import cloudpickle
 import msgspec
 import ray
-from ray._private.state import actors
 from ray.exceptions import (
     ActorDiedError,
     LocalRayletDiedError,
@@ -36,6 +35,7 @@ from rayrdma.actors.objects.member_info import remote_calls_of
 from rayrdma.actors.objects.object_info import ObjectInfo
 from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.actors.objects.remote_calls import answer_of
+from rayrdma.actors.ray_private import actor_entry
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.copies import dump, load
@@ -289,7 +289,7 @@ def _call_ray(message: Message) -> Receipt:
             raise EnvironmentProblem(f"Ray's workers can not load the call: {why}") from error
         return failure(message, error.cause)
     except DEATHS:
-        if not message.method or actors(callee._actor_id.hex())["State"] != "DEAD":
+        if not message.method or actor_entry(callee).get("State") != "DEAD":
             raise
         return failure(message, ActorDiedError())
     except (RayError, UsageError) as error:  # as for an exception that Ray can not bring here

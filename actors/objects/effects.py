@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from collections.abc import Callable
 from contextvars import copy_context
 from functools import cache, partial, wraps
@@ -9,27 +10,25 @@ from threading import Thread
 from typing import Any
 
 import ray
-from ray._private import worker
-from ray.actor import ActorClass, ActorHandle
-from ray.remote_function import RemoteFunction
 
+from rayrdma.actors import ray_private
 from rayrdma.replication.machine import expect_outside, is_inside
 
 FUNCTIONS = "get", "put", "wait", "get_actor", "kill", "cancel"
-CALLS: tuple[tuple[Any, str], ...] = (
-    *((module, name) for module in (ray, worker) for name in FUNCTIONS),
-    (RemoteFunction, "_remote"),
-    (ActorClass, "_remote"),
-    (ActorHandle, "_actor_method_call"),
-)
-"""What every call goes through that has an effect, or an answer that another replica would not get."""
+"""Ray's functions that have an effect, or an answer that another replica would not get."""
 
 
 @cache
 def refuse_effects() -> None:
     """Have Ray's calls raise UsageError inside of replicated methods, in this process, which holds a replica."""
-    for owner, name in CALLS:
-        setattr(owner, name, _outside(getattr(owner, name)))
+    for name in FUNCTIONS:
+        checked = _outside(getattr(ray, name))
+        # A class that has imported one by its name finds it in the module that defines it, when it is unpickled.
+        for module in ray, sys.modules[checked.__module__]:
+            setattr(module, name, checked)
+    for path in ray_private.SUBMITTERS:
+        if submit := ray_private.find(path):
+            ray_private.replace(path, _outside(submit))
     Thread.start = _with_context(Thread.start)  # type: ignore[assignment, method-assign]
 
 

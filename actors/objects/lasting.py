@@ -8,9 +8,9 @@ from typing import Any
 
 import cloudpickle
 import ray
-from ray._private.state import actors
 from ray.actor import ActorHandle
 
+from rayrdma.actors.ray_private import actor_entry
 from rayrdma.model.errors import UsageError
 
 REGISTERED, TICK = 30.0, 0.005
@@ -35,7 +35,7 @@ def expect_lasting(value: Any, data: bytes, where: str, stored: bool = False) ->
 def is_detached(actor: ActorHandle) -> bool:
     """Whether an actor outlives its owner. Ray gives a handle first, and tells its control store afterwards."""
     until = time.monotonic() + REGISTERED
-    while not (known := actors(actor._actor_id.hex())) and time.monotonic() < until:
+    while not (known := actor_entry(actor)) and time.monotonic() < until:
         time.sleep(TICK)
     return bool(known.get("IsDetached"))
 

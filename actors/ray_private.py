@@ -1,0 +1,80 @@
+"""The private names of Ray that are used or replaced, each with what happens under a Ray that lacks it.
+
+None of them is needed to import this package, or to keep an object's state. `make test-versions` sees that the oldest
+and the newest Ray have them all.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import pkgutil
+from collections.abc import Iterator, Mapping
+from typing import Any
+
+import ray
+
+from rayrdma.model.errors import EnvironmentProblem
+
+PRINTS_DEATHS = "ray._private.worker._worker_logs_enabled"
+"""Without it Ray prints the death of an actor on a command's standard output."""
+CONNECTION_TRIES = "ray._private.ray_constants.NUM_REDIS_GET_RETRIES"
+"""Without it a Ray that refuses this process is asked for 20 seconds instead of 5."""
+NODE_PARAMETERS = "ray._private.parameter.RayParams"
+WORKER_PROGRAM = "ray._private.workers.default_worker"
+"""Without one of these two, the workers of our own Ray are no forks, and each takes a second longer to start."""
+START_DASHBOARD = "ray._private.services.start_api_server"
+DASHBOARD_LACKS = "ray._private.utils.get_dashboard_dependency_error"
+"""Without these two, our own Ray starts more slowly, with processes and modules for a dashboard that it lacks."""
+ADD_SERIALIZERS = "ray.util.serialization_addons.apply"
+"""Without it each process of our own Ray imports Arrow, Pydantic and Starlette at its first call."""
+SUBMITTERS = (
+    "ray.remote_function.RemoteFunction._remote",
+    "ray.actor.ActorClass._remote",
+    "ray.actor.ActorHandle._actor_method_call",
+)
+"""Without these, a replicated method that starts a task or an actor, or calls one, is not refused."""
+ACTOR_TABLE = "ray._private.state.actors"
+"""Without it `actor_entry` raises: no object can keep the handle of an actor, and messages to a dead one stay due."""
+
+
+def find(path: str) -> Any:
+    """What has this dotted name; None if this Ray lacks it."""
+    try:
+        return pkgutil.resolve_name(path)
+    except (ImportError, AttributeError):
+        return None
+
+
+def replace(path: str, value: Any) -> None:
+    """Give a name another value, if this Ray has it."""
+    if find(path) is not None:
+        owner, _, name = path.rpartition(".")
+        setattr(find(owner), name, value)
+
+
+@contextlib.contextmanager
+def replaced(values: Mapping[str, Any]) -> Iterator[None]:
+    """`replace` these names meanwhile."""
+    usual = {path: find(path) for path in values}
+    for path, value in values.items():
+        replace(path, value)
+    try:
+        yield
+    finally:
+        for path, value in usual.items():
+            replace(path, value)
+
+
+def actor_entry(actor: Any) -> dict[str, Any]:
+    """What Ray's control store has of the actor of this handle; empty if it has not heard of the actor yet.
+
+    Raises:
+        EnvironmentProblem: this Ray can not be asked for that.
+    """
+    table, identifier = find(ACTOR_TABLE), getattr(actor, "_actor_id", None)
+    if table is None or identifier is None:
+        raise EnvironmentProblem(
+            f"Ray {ray.__version__} does not tell this rayrdma the state of an actor; take a newer rayrdma, or an "
+            "older Ray"
+        )
+    return dict(table(identifier.hex()))
