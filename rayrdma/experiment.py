@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from rayrdma.clusters.needs import Needs
 from rayrdma.clusters.placement import Placement
 from rayrdma.faults.byzantine import RENAMED
-from rayrdma.faults.plan import Byzantine, Fault, MachineCrash, on_parties
+from rayrdma.faults.plan import Byzantine, Fault, MachineCrash, Partition, on_parties
 from rayrdma.inputs.reference import check_protocol, resolve
 from rayrdma.inputs.scenario import ENGINES, Scenario, check_size, choose
 from rayrdma.model.errors import UsageError
@@ -210,6 +210,18 @@ class Experiment:
             ProtocolError: the protocol's code did what no protocol may do.
             NotGivingWay: it would not have come to an end.
         """
+        if self.config.engine == "ray" and any(map(_names_machine, self.faults)):
+            # What is wrong with the rest is said before a Ray is started.
+            rest = Experiment(self.protocol, self.inputs, scaling=self.scaling, run=self.config).scenario()
+            if rest.machines is None:
+                from rayrdma.actors.laboratory.coordinator import count_machines
+
+                with count_machines(rest.address, rest.needs) as machines:
+                    scaling = replace(self.scaling, machines=machines)
+                    counted = Experiment(
+                        self.protocol, self.inputs, scaling=scaling, run=self.config, faults=self.faults
+                    )
+                    return counted.run(progress)
         scenario = self.scenario()
         with Recording(scenario, self.config.engine, self.config.storage) as recording:
             if self.config.engine == "ray":
@@ -217,6 +229,12 @@ class Experiment:
             else:
                 _run_simulated(scenario, recording, progress)
         return recording.result()
+
+
+def _names_machine(fault: Fault | MachineCrash) -> bool:
+    if isinstance(fault, Partition):
+        return any(name.startswith("node") for side in fault.sides for name in side)
+    return isinstance(fault, MachineCrash)
 
 
 def _graph(protocol: type[Protocol], topology: Topology) -> Graph:
@@ -303,6 +321,7 @@ def _run_live(scenario: Scenario, recording: Recording, progress: Progress | Non
             going_on = recording.add(observation)
             recording.transports, recording.messages = coordinator.transports, coordinator.messages
             recording.queue_pairs, recording.machines = coordinator.queue_pairs, coordinator.machines
+            recording.addresses = coordinator.addresses
             _tell(progress, recording)
             if not going_on:
                 break

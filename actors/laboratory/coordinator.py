@@ -22,10 +22,10 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from rayrdma.actors.cluster import lost, ray_session
 from rayrdma.actors.laboratory.coordinator_host import CoordinatorActor
 from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring, observe
-from rayrdma.actors.machines import addresses, first_machines, naming_lost
+from rayrdma.actors.machines import first_machines, naming_lost
 from rayrdma.checks.observation import Observation
-from rayrdma.clusters.placement import Placement
-from rayrdma.faults.plan import After, ClockSkew, Crash, LostCompletion, Pause, Restart
+from rayrdma.clusters.needs import Needs
+from rayrdma.faults.plan import After, ClockSkew, Fault, LostCompletion
 from rayrdma.inputs.scenario import Scenario
 from rayrdma.model.errors import ProtocolError, RayrdmaError, UsageError
 from rayrdma.transports.links import CARRIER
@@ -39,10 +39,11 @@ class Coordinator:
         queue_pairs: how many the devices of all processes hold.
         messages: what carries messages between processes.
         machines: the parties of each, as "p0" or "m2".
+        addresses: the IP address of each machine.
     """
 
     def __init__(
-        self, scenario: Scenario, actor: Any, placement: Placement, transports: dict[str, int], queue_pairs: int
+        self, scenario: Scenario, actor: Any, addresses: list[str], transports: dict[str, int], queue_pairs: int
     ) -> None:
         self._scenario = scenario
         self._actor = actor
@@ -50,7 +51,8 @@ class Coordinator:
         self.transports = transports
         self.queue_pairs = queue_pairs
         self.messages = CARRIER
-        self.machines = placement.parties()
+        self.machines = scenario.placement(len(addresses)).parties()
+        self.addresses = addresses
 
     @classmethod
     @contextlib.contextmanager
@@ -67,14 +69,16 @@ class Coordinator:
         wiring = Wiring.of(scenario)
         with ray_session(scenario.address):
             nodes = first_machines(scenario.machines, scenario.needs)
-            wiring = replace(wiring, tcp=len({addresses().get(node) for node in nodes}) > 1)
+            known = {node["NodeID"]: node["NodeManagerAddress"] for node in ray.nodes()}
+            addresses = [known[node] for node in nodes]
+            wiring = replace(wiring, tcp=len(set(addresses)) > 1)
             here = NodeAffinitySchedulingStrategy(nodes[0], soft=False)  # only its loss, and the driver's, ends a run
             actor = CoordinatorActor.options(scheduling_strategy=here).remote(wiring, nodes)
             coordinator = None
             try:
                 with naming_lost(nodes, "the run began"):
                     transports, queue_pairs = _get(actor.set_up.remote())
-                coordinator = cls(scenario, actor, scenario.placement(len(nodes)), transports, queue_pairs)
+                coordinator = cls(scenario, actor, addresses, transports, queue_pairs)
                 yield coordinator
             finally:
                 with contextlib.suppress(RayActorError, RayTaskError, GetTimeoutError):
@@ -99,9 +103,9 @@ class Coordinator:
         """Between two rounds: have a process crash after so many operations, counted from now on."""
         _get(self._actor.crash_after.remote(process, after))
 
-    def never_struck(self) -> list[Crash | Pause | Restart]:
+    def never_struck(self) -> list[Fault]:
         """The planned faults that have not struck so far."""
-        faults: list[Crash | Pause | Restart] = _get(self._actor.never_struck.remote())
+        faults: list[Fault] = _get(self._actor.never_struck.remote())
         return faults
 
     def run_round(self, instance: int) -> Observation:
@@ -123,6 +127,13 @@ class Coordinator:
         """The rounds of the scenario, one after the other."""
         for instance in range(1, self._scenario.rounds + 1):
             yield self.run_round(instance)
+
+
+@contextlib.contextmanager
+def count_machines(address: str | None, needs: Needs) -> Iterator[int]:
+    """How many machines a run would take. That Ray stays connected meanwhile, so that the run finds the same one."""
+    with ray_session(address):
+        yield len(first_machines(needs=needs))
 
 
 def _get(call: Any) -> Any:

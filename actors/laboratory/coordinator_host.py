@@ -26,7 +26,7 @@ from rayrdma.actors.laboratory.parties import Parties, Party, ask
 from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring
 from rayrdma.actors.sweeper import claim
 from rayrdma.faults.network import Network
-from rayrdma.faults.plan import After, Crash, Pause, Restart
+from rayrdma.faults.plan import After, Fault, Restart
 from rayrdma.transports import SHARED_MEMORY
 
 GRACE_SECONDS = 5.0
@@ -203,11 +203,13 @@ class CoordinatorHost:
         """The processes and the memories that have crashed so far."""
         return sorted(self._parties.dead_processes), sorted(self._parties.dead_memories)
 
-    def never_struck(self) -> list[Crash | Pause | Restart]:
+    def never_struck(self) -> list[Fault]:
         """The planned faults that have not struck so far."""
         assert self._injector is not None
         restarts = [fault for fault in self._restarts if fault not in self._restarted]
-        return self._injector.never_struck() + restarts
+        lasted = time.monotonic() - self._began if self._began else -1
+        cuts = [cut for cut in self._network.partitions if cut.at > lasted]
+        return [*self._injector.never_struck(), *restarts, *cuts]
 
     def close(self) -> None:
         """End all actors and remove every file."""

@@ -19,8 +19,8 @@ from rayrdma.studies.scale.result import show_scale
 from rayrdma.studies.topology import show_tolerance
 
 from .codes import VIOLATED
-from .options import AsJson, Degree, GraphFile, Offsets, Out, Seed, Sizes, read_numbers, read_topology
-from .working import put, working
+from .options import Address, AsJson, Degree, GraphFile, Offsets, Out, Seed, Sizes, read_numbers, read_topology
+from .working import put, warn_unused, working
 
 
 def topology(
@@ -60,7 +60,7 @@ def scale(
     engine: Annotated[str, typer.Option(help="ray, or sim: all in this process, as mm-paxos is.")] = "ray",
     shards: Annotated[int | None, typer.Option(help="Actors that share the processes; one a CPU.")] = None,
     max_rounds: Annotated[int, typer.Option(help="After which the run is given up.")] = 1000,
-    address: Annotated[str | None, typer.Option(help="Of a Ray cluster that is already there.")] = None,
+    address: Address = None,
     degree: Degree = None,
     offsets: Offsets = None,
     sizes: Sizes = None,
@@ -73,6 +73,7 @@ def scale(
     from rayrdma.studies.scale.run import ScaleConfig, run_scale
 
     choose("protocol", protocol, (HybridBenOr.name, MMPaxos.name))
+    warn_unused(engine, {"--address": address})
 
     told = 0.0
 

@@ -11,6 +11,7 @@ from rayrdma.clusters.topology import Topology, make_topology
 from rayrdma.model.errors import UsageError
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON object instead of the summary.")]
+Address = Annotated[str | None, typer.Option(help="With --engine ray: of a Ray cluster that is already there.")]
 Out = Annotated[Path, typer.Option(help="The folder in which to make a run folder.")]
 Seed = Annotated[int, typer.Option(help="Of everything random.")]
 Degree = Annotated[int | None, typer.Option(help="Of a random-regular graph.")]

@@ -25,8 +25,10 @@ from rayrdma.studies.claims.table import Table
 from rayrdma.studies.claims.terminal import draw_table, show_table
 
 from .codes import VIOLATED
-from .options import AsJson, Degree, GraphFile, Offsets, Out, Seed, Sizes, read_topology
-from .working import put, working
+from .options import Address, AsJson, Degree, GraphFile, Offsets, Out, Seed, Sizes, read_topology
+from .working import put, warn, warn_unused, working
+
+TIMES = "Times are delays in the simulator, and seconds on Ray."
 
 
 def run(
@@ -37,12 +39,15 @@ def run(
     transport: Annotated[str, typer.Option(help="Of live memories: auto, verbs, shm or ray-channel.")] = "auto",
     inputs: Annotated[str | None, typer.Option(help="a,b,c, or @FILE with one value a line.")] = None,
     crash: Annotated[
-        str, typer.Option(help="p0@write:2 (after its 2nd write), m2@0 (at time 0), node1@3 (a machine), ...")
+        str,
+        typer.Option(help=f"p0@write:2 (after its 2nd write), m2@0 (at time 0), node1@3 (a machine), ... {TIMES}"),
     ] = "",
-    pause: Annotated[str, typer.Option(help="p1@3-9: process 1 stands still from time 3 to 9.")] = "",
+    pause: Annotated[str, typer.Option(help=f"p1@3-9: process 1 stands still from time 3 to 9. {TIMES}")] = "",
     partition: Annotated[
         str,
-        typer.Option(help="p0,m0|p1,p2,m1,m2@1-4, or node0|node1,node2@1-4: cut off from time 1 to 4; > cuts one way."),
+        typer.Option(
+            help=f"p0,m0|p1,p2,m1,m2@1-4, or node0|node1,node2@1-4: cut off from time 1 to 4; > cuts one way. {TIMES}"
+        ),
     ] = "",
     byzantine: Annotated[str, typer.Option(help="p2:equivocate, p0:file.py:MyAttack, ...")] = "",
     seed: Seed = 0,
@@ -51,9 +56,16 @@ def run(
     timeout: Annotated[float, typer.Option(help="Seconds after which a live round counts as blocked.")] = 30.0,
     register_bytes: Annotated[int | None, typer.Option(help="The size of every register.")] = None,
     processes_per_actor: Annotated[int | None, typer.Option(help="Live processes that share an actor.")] = None,
-    machines: Annotated[int | None, typer.Option(help="That the parties are on; node0 is the first.")] = None,
+    machines: Annotated[
+        int | None,
+        typer.Option(
+            help="How many the parties are on. On Ray node0 is this machine, the others follow in the order of "
+            "their addresses, and the result names them.",
+            show_default="1 in the simulator, all on Ray",
+        ),
+    ] = None,
     placement: Annotated[str, typer.Option(help="On them: SPREAD, PACK or STRICT_SPREAD.")] = "SPREAD",
-    address: Annotated[str | None, typer.Option(help="Of a Ray cluster that is already there.")] = None,
+    address: Address = None,
     trace: Annotated[
         bool, typer.Option("--trace", help="Draw the last round: diagram.html in the run folder.")
     ] = False,
@@ -84,6 +96,15 @@ def run(
     with working(lines=False) as tell:
         result = planned.run(lambda done, rounds: tell("rounds", done, rounds))
     put(result, as_json, terminal.show_result)
+    usual = RunConfig()
+    of_ray = {"--address": address, "--transport": transport != usual.transport, "--timeout": timeout != usual.timeout}
+    warn_unused(engine, of_ray, {"--schedule": schedule != usual.schedule})
+    if result.never_struck:
+        unit = "seconds" if engine == "ray" else "delays"
+        warn(
+            f"{' and '.join(result.never_struck)} never struck, so the verdict says nothing about that; give an "
+            f"earlier time (in {unit}), an operation that is reached, or more --rounds"
+        )
     return result.exit_code
 
 

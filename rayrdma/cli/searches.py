@@ -22,8 +22,8 @@ from rayrdma.studies.impossibility.demonstration import EXAMPLES, demonstrate, s
 from rayrdma.studies.mutation_score.score import score, show_score
 
 from .codes import VIOLATED
-from .options import AsJson, Out, Seed
-from .working import put, working
+from .options import Address, AsJson, Out, Seed
+from .working import put, warn_unused, working
 
 EXHAUSTIVE = "exhaustive"
 
@@ -38,7 +38,7 @@ def explore(
     byzantine: Annotated[str, typer.Option(help="Only these behaviours: equivocate,file.py:MyAttack")] = "",
     engine: Annotated[str, typer.Option(help="sim: this machine's cores. ray: a cluster's CPUs.")] = "sim",
     jobs: Annotated[int | None, typer.Option(help="How many look at a time; one a core, or a CPU.")] = None,
-    address: Annotated[str | None, typer.Option(help="Of a Ray cluster that is already there.")] = None,
+    address: Address = None,
     go_on: Annotated[bool, typer.Option("--go-on", help="Look for every kind of violation.")] = False,
     processes: Annotated[int | None, typer.Option(help="Exhaustive: how many.")] = None,
     memories: Annotated[int | None, typer.Option(help="Exhaustive: how many.")] = None,
@@ -80,6 +80,7 @@ def explore(
             )
         put(looked, as_json, show_exhaustion)
         return VIOLATED if looked.violations else 0
+    warn_unused(engine, {"--address": address})
     with working(lines=False) as tell:
         found = exploration.explore(
             protocol,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sys
 import threading
 import time
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import TypeVar
 
@@ -13,6 +13,7 @@ import msgspec
 from rich.console import Console, RenderableType
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
+from rayrdma.inputs.scenario import ENGINES
 from rayrdma.model.errors import RayrdmaError
 from rayrdma.results import terminal
 
@@ -90,6 +91,18 @@ def _logging(console: Console) -> Iterator[Tell]:
     finally:
         over.set()
         telling.join()
+
+
+def warn(line: str) -> None:
+    """Say on standard error that a command, which goes on, does not do all that it was asked to."""
+    print(f"rayrdma: warning: {line}", file=sys.stderr)
+
+
+def warn_unused(engine: str, of_ray: Mapping[str, object], of_simulator: Mapping[str, object] = {}) -> None:
+    """Warn of options that only the other engine uses; each name maps to something true if it was given."""
+    this, other, options = ("Ray", "sim", of_simulator) if engine == "ray" else ("the simulator", "ray", of_ray)
+    if engine in ENGINES and (given := [name for name, value in options.items() if value]):
+        warn(f"{this} runs this, and ignores {' and '.join(given)}; did you mean --engine {other}?")
 
 
 def put(found: T, as_json: bool, show: Callable[[Console, T], None]) -> None:

@@ -37,7 +37,8 @@ class Recording:
         queue_pairs: how many the devices of all processes hold.
         messages: what carries messages.
         machines: the parties of each, as "p0" or "m2".
-        never_struck: the planned crashes, restarts and pauses that have not struck so far.
+        addresses: the IP address of each machine, on Ray.
+        never_struck: the planned crashes, restarts, pauses and partitions that have not struck so far.
         verdict: on the rounds so far; a run ends with the first round that does not decide.
     """
 
@@ -49,6 +50,7 @@ class Recording:
         self.queue_pairs = 0
         self.messages = SIMULATED if engine == "sim" else ""
         self.machines: Sequence[Sequence[str]] = scenario.placement(scenario.machines or 1).parties()
+        self.addresses: Sequence[str] = ()
         self.never_struck: Sequence[Fault] = ()
         self.verdict = UNKNOWN
         self.reason = "stopped before the first round ended"
@@ -98,6 +100,7 @@ class Recording:
             machines={f"node{number}": list(parties) for number, parties in enumerate(self.machines)}
             if len(self.machines) > 1
             else {},
+            addresses={f"node{number}": address for number, address in enumerate(self.addresses)},
             needed=[f"node{number}" for number, parties in enumerate(self.machines) if self._needs(parties)],
             memories=scenario.memories,
             seed=scenario.seed,

@@ -49,6 +49,7 @@ class Result(msgspec.Struct, frozen=True):
         clients: how many of the processes, the last ones, only ask the others.
         machines: "node0" -> the parties that are on it, if there are several machines.
         needed: those of the machines whose loss is more than the protocol tolerates.
+        addresses: "node0" -> the IP address of that machine, on Ray.
         topology: the name of the shared-memory graph, or None.
         names: "p0" -> what the graph's file calls this process, if it has names.
         decisions: "p0" -> value, of the last round; where agreement goes on, that of its last slot.
@@ -99,6 +100,7 @@ class Result(msgspec.Struct, frozen=True):
     clients: int = 0
     machines: dict[str, list[str]] = {}
     needed: list[str] = []
+    addresses: dict[str, str] = {}
 
     @property
     def exit_code(self) -> int:

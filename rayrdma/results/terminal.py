@@ -50,7 +50,10 @@ def print_indented(console: Console, head: Text, what: str) -> None:
 
 def show_result(console: Console, result: Result) -> None:
     """A run in a dozen lines."""
-    show_facts(console, result.protocol, (result.verdict, f"bold {COLOURS[result.verdict]}"), _facts(result))
+    verdict = result.verdict, f"bold {COLOURS[result.verdict]}"
+    if result.never_struck and result.verdict in (DECIDED, DONE):  # it must not pass for a run that survived them
+        verdict = f"{result.verdict}, but {tell_count(len(result.never_struck), 'fault')} never struck", "bold yellow"
+    show_facts(console, result.protocol, verdict, _facts(result))
 
 
 def _facts(result: Result) -> Iterator[tuple[str, str]]:
@@ -112,7 +115,8 @@ def _decisions(result: Result) -> Iterator[tuple[str, str]]:
 
 def _machines(result: Result) -> str:
     """Who is where, and what the loss of one machine would mean; on a graph that depends on who is left."""
-    lines = [f"{name}: {' '.join(parties)}" for name, parties in result.machines.items()]
+    at = {name: f" ({address})" for name, address in result.addresses.items()}
+    lines = [f"{name}{at.get(name, '')}: {' '.join(parties)}" for name, parties in result.machines.items()]
     if result.needed:
         lines.append(f"the loss of {' or '.join(result.needed)} is more than it tolerates")
     elif result.topology is None:

@@ -10,7 +10,7 @@ import msgspec
 
 from rayrdma.checks.observation import Observation
 from rayrdma.faults.network import Network
-from rayrdma.faults.plan import Crash, Pause, Restart
+from rayrdma.faults.plan import Crash, Partition, Pause, Restart
 from rayrdma.inputs.scenario import Scenario
 from rayrdma.model.errors import UsageError
 
@@ -50,14 +50,14 @@ class SimulatedRound(msgspec.Struct, frozen=True):
     """One round: what it left, the choices that made it so, and whether it came to an end by itself.
 
     Attributes:
-        never_struck: the crashes, restarts and pauses that have not struck, in this round or an older one.
+        never_struck: the crashes, restarts, pauses and partitions that have not struck, in this round or an older one.
     """
 
     observation: Any
     choices: Choices
     quiescent: bool
     events: int
-    never_struck: list[Crash | Pause | Restart]
+    never_struck: list[Crash | Partition | Pause | Restart]
 
 
 def make_schedule(scenario: Scenario, round: int) -> Schedule:
@@ -103,7 +103,7 @@ def simulate(
     schedule that the scenario names.
     """
     world, network = World(), Network(scenario.faults)
-    missing = [fault for fault in scenario.faults if isinstance(fault, Crash | Pause | Restart)]
+    missing = [fault for fault in scenario.faults if isinstance(fault, Crash | Partition | Pause | Restart)]
     for round in range(scenario.rounds):
         if recorded is None:
             schedule = by or make_schedule(scenario, round)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 
 from rayrdma.checks.observation import Observation
-from rayrdma.faults.plan import After, Crash, Pause, Restart
+from rayrdma.faults.plan import After, Crash, Partition, Pause, Restart
 from rayrdma.model.trace import Crashed, Event, LeaderChanged, Paused, Restarted, Resumed
 
 from .kernel import Kernel
@@ -36,9 +36,11 @@ def observe(kernel: Kernel) -> Observation:
     )
 
 
-def strikes(fault: Crash | Pause | Restart, kernel: Kernel) -> bool:
+def strikes(fault: Crash | Partition | Pause | Restart, kernel: Kernel) -> bool:
     """Whether a fault meets anything in this run: what is planned for later than its end comes when all is over."""
     trace = kernel.trace or []
+    if isinstance(fault, Partition):
+        return any(fault.at <= event.time < fault.until and not isinstance(event, OF_FAULTS) for event in trace)
     came = next((place for place, event in enumerate(trace) if _is_of(fault, event)), None)
     if isinstance(fault, Crash):
         if came is None:  # never, or in an older instance

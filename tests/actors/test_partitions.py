@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import pytest
+import ray
 
 from rayrdma.actors.laboratory.coordinator import Coordinator
 from rayrdma.experiment import Experiment, RunConfig
-from rayrdma.faults.plan import Partition
+from rayrdma.faults.plan import MachineCrash, Partition
+from rayrdma.model.errors import UsageError
 
 pytestmark = pytest.mark.live
 
@@ -24,3 +26,13 @@ def test_who_is_cut_off_is_not_waited_for_and_comes_back(transport: str, on_ray:
             assert len(seen.decisions) == 2
             instance += 1
         assert {decided.process for decided in seen.decisions} == {0, 1, 2}
+
+
+def test_ray_tells_how_many_machines_there_are_and_what_came_too_late_is_named(on_ray: str) -> None:
+    run = RunConfig("ray", timeout=120)
+    with pytest.raises(UsageError, match="names node1, but the run has node0 alone"):
+        Experiment("protected-memory-paxos", run=run, faults=[MachineCrash(1)]).run()
+    now, late = (Partition((("p2",), ("m2",)), at, at + 1) for at in (0, 1000))
+    result = Experiment("protected-memory-paxos", run=run, faults=[MachineCrash(0, 1000), now, late]).run()
+    assert result.never_struck == [*(f"{kind}{number}@1000" for kind in "pm" for number in range(3)), str(late)]
+    assert result.addresses == {"node0": ray.util.get_node_ip_address()}

@@ -49,14 +49,36 @@ def test_the_summary_says_the_same(rayrdma: Command) -> None:
         (["--crash", "p0@1,p1@1,p2@1"], ""),
         (["--crash", "m0@0,m1@0,p0@99"], ""),  # it was still waiting
         (["--pause", "p0@1-9,p0@50-60,p1@2-9"], "p0@50-60"),
+        (["--partition", "p0|m0@1-4"], ""),
+        (["--partition", "p0|m0@50-60"], "p0|m0@50-60"),
     ],
 )
 def test_a_fault_that_never_struck_is_said_so(rayrdma: Command, faults: list[object], never: str) -> None:
-    told = rayrdma("run", "protected-memory-paxos", *faults, "--json").json["never_struck"]
+    finished = rayrdma("run", "protected-memory-paxos", *faults, "--json")
+    told = finished.json["never_struck"]
+    assert finished.code == (0 if finished.json["verdict"] == "decided" else 2)
+    warning = f"rayrdma: warning: {' and '.join(told)} never struck" if told else ""
+    assert finished.errors.partition(", so ")[0] == warning
     assert told == [fault for fault in never.split(",") if fault]
     shown = rayrdma("run", "protected-memory-paxos", *faults).output
     assert shown.count("(never struck)") == len(told)
     assert all(f"{fault} (never struck)" in shown for fault in told)
+    assert shown.splitlines()[0].endswith("never struck") == bool(told)
+
+
+@pytest.mark.parametrize(
+    "command",
+    [
+        ["run", "protected-memory-paxos"],
+        ["explore", "protected-memory-paxos", "--budget", 1, "--jobs", 1],
+        ["scale", "--topology", "ring", "--processes", 9, "--engine", "sim"],
+    ],
+    ids=lambda command: command[0],
+)
+def test_an_address_that_the_simulator_ignores_is_said_so(rayrdma: Command, command: list[object]) -> None:
+    finished = rayrdma(*command, "--address", "127.0.0.1:9", "--json")
+    warning = "rayrdma: warning: the simulator runs this, and ignores --address; did you mean --engine ray?\n"
+    assert (finished.code, finished.errors) == (0, warning)
 
 
 def test_a_blocked_run_ends_with_2_and_names_the_wait(rayrdma: Command) -> None:
