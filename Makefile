@@ -17,7 +17,7 @@ export PIP_DISABLE_PIP_VERSION_CHECK := 1
 unexport PYTHONDONTWRITEBYTECODE
 
 .DEFAULT_GOAL := help
-.PHONY: help setup demo test test-simulated test-live check verbs test-verbs test-cluster test-browser kills soak bench compare docs lock clean
+.PHONY: help setup demo test test-simulated test-live check verbs test-verbs test-cluster test-versions test-browser kills soak bench compare docs lock clean
 # A test that hangs ends its process. With another one in its place pytest-xdist may wait for ever.
 CRASH := --max-worker-restart 0
 # Tests that kill processes and measurements must not run beside anything else, whatever -j says.
@@ -54,6 +54,9 @@ test-verbs: $(STAMP) ## over RDMA verbs, in guests with a software device: what 
 
 test-cluster: $(STAMP) ## several machines on this one, cut off and lost; some need root, iproute2 and nftables, else it says so
 	$(BIN)/python -m pytest -m machines -rs -n 2 --dist loadfile $(CRASH) tests/machines tests/actors
+
+test-versions: $(STAMP) ## a few tests with the oldest Ray and Python, and with the newest; PAIRS=2.55.1/3.12 takes others
+	$(BIN)/python -m tests.versions $(PAIRS)
 
 test-browser: $(STAMP) ## look at the diagrams in Chromium, installed or from Debian's archive; installs nothing
 	$(BIN)/python -m pytest -m browser

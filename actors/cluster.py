@@ -178,6 +178,7 @@ def _connect(**options: Any) -> None:
     terminated = signal.getsignal(signal.SIGTERM)
     with warnings.catch_warnings():
         warnings.filterwarnings("ignore", "Tip: ", FutureWarning)  # older Rays speak of GPUs, which we do not use
+        warnings.filterwarnings("ignore", "unclosed file .*/dev/null", ResourceWarning)  # and forget to close this
         ray.init(log_to_driver=False, logging_level="error", **options)
     if threading.current_thread() is threading.main_thread():
         signal.signal(signal.SIGTERM, terminated)

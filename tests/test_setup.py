@@ -185,6 +185,7 @@ COMMANDS = {
     "verbs": ["-m rayrdma.transports.verbs.pyverbs_link"],
     "test-verbs": ["-m tests.guest test"],
     "test-cluster": ["-m pytest -m machines"],
+    "test-versions": ["-m tests.versions"],
     "test-browser": ["-m pytest -m browser"],
     "kills": ["-m tests.actors.kills"],
     "soak": ["-m pytest", "--times 100"],

@@ -23,6 +23,7 @@ print(rayrdma.Counter("outside").add())
 
 
 @pytest.mark.live
+@pytest.mark.versions
 def test_who_uses_ray_client_makes_objects_and_finds_those_of_others(on_ray: str) -> None:
     port = free_port()
     address = ray.get_runtime_context().gcs_address

@@ -22,6 +22,7 @@ class Fork:
         return os.getppid(), ray.WorkerID.from_random().hex()
 
 
+@pytest.mark.versions
 def test_forks_of_one_server_make_up_their_own_identifiers(on_ray: str) -> None:
     actors: list[Any] = [ray.remote(num_cpus=0)(Fork).remote() for _ in range(3)]
     servers, identifiers = zip(*ray.get([actor.identity.remote() for actor in actors]), strict=True)

@@ -94,6 +94,7 @@ def test_a_method_that_writes_is_no_read(shelf: Handle) -> None:
     assert shelf.get() == 1
 
 
+@pytest.mark.versions
 def test_a_method_has_no_effects(shelf: Handle) -> None:
     actor = ray.remote(num_cpus=0)(Plain).options(name="plain", lifetime="detached").remote()
     shelf.keep(actor)

@@ -39,6 +39,7 @@ live = pytest.mark.live
 
 
 @live
+@pytest.mark.versions
 def test_they_are_found_shown_and_stopped_by_their_names(on_ray, capfd):
     odd = "a/b", "a\nb", "a\0b", "x" * 4_096
     counters = [rayrdma.Counter(name) for name in odd]

@@ -297,6 +297,7 @@ def test_it_says_how_many_machines_it_may_lose(answering: list[int], memories: i
 
 
 @pytest.mark.live
+@pytest.mark.versions
 def test_its_status_is_shown(tally: Handle, capsys: pytest.CaptureFixture[str]) -> None:
     ray.get(tally.add.remote("a"))
     with tally.join() as joined:
@@ -352,6 +353,7 @@ def test_two_replicas_hold_a_large_state(
 
 
 @pytest.mark.live
+@pytest.mark.versions
 def test_each_call_is_carried_out_once_whoever_is_killed(tally: Handle) -> None:
     """Replicas, the one that leads and takes the calls first, while a hundred of them are under way."""
     done = 0

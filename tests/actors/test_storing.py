@@ -436,6 +436,7 @@ def lose(name: str, pid: int) -> None:
 
 
 @pytest.mark.live
+@pytest.mark.versions
 def test_the_next_cluster_finds_an_object_by_its_name(
     stored_job: None, tmp_path: Path, capfd: Any, caplog: pytest.LogCaptureFixture
 ) -> None:

@@ -1,0 +1,85 @@
+"""Runs the tests marked ``versions`` at the two ends of what is offered, each in a virtual environment of its own.
+
+    python -m tests.versions                  the oldest Ray with the oldest Python, and the newest with the newest
+    python -m tests.versions 2.55.1/3.12 ...  these pairs of Ray and Python
+
+Every package but Ray has the version that requirements.lock pins.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+import tomllib
+from collections.abc import Iterator
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+PROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+(OLDEST_RAY,) = (each.removeprefix("ray>=") for each in PROJECT["dependencies"] if each.startswith("ray>="))
+OLDEST = f"{OLDEST_RAY}/{PROJECT['requires-python'].removeprefix('>=')}"
+NEWEST = "2.61.0/3.13"
+"""Pinned, so that no release of Ray breaks CI by itself. Who raises it changes README.md, too."""
+UV = [sys.executable, "-m", "uv", "--quiet"]
+TOOLS = ["pytest", "pytest-timeout", "hypothesis"]
+
+
+def candidates(version: str, folder: Path) -> Iterator[str | Path]:
+    """What may be that Python: this one, one in PATH, those of pyenv, and last one that micromamba installs."""
+    yield sys.executable
+    yield f"python{version}"
+    yield from Path(os.environ.get("PYENV_ROOT") or Path.home() / ".pyenv").glob(f"versions/{version}.*/bin/python")
+    if shutil.which("micromamba"):
+        create = ["micromamba", "create", "--yes", "--prefix", folder, "-c", "conda-forge", f"python={version}"]
+        subprocess.run(create, capture_output=True)
+        yield folder / "bin/python"
+
+
+def find_python(version: str, folder: Path) -> str:
+    """The path of that Python, or of this one if that can not be had."""
+    program = f"import sys; assert sys.version.startswith('{version}.'); print(sys.executable)"
+    for candidate in filter(shutil.which, candidates(version, folder)):
+        if found := subprocess.run([candidate, "-c", program], capture_output=True, text=True).stdout.strip():
+            return found
+    print(f"versions: no Python {version} is in PATH or to be had from pyenv or micromamba; taking the one of .venv")
+    return sys.executable
+
+
+def install(ray: str, python: str, folder: Path) -> Path:
+    """Make the environment; its Python."""
+    pins = re.findall(r"(?m)^(?!ray==)(\S.*) \\$", (ROOT / "requirements.lock").read_text())
+    (folder / "pins.txt").write_text("\n".join(pins))
+    venv = folder / "venv"
+    subprocess.run([*UV, "venv", "--python", python, venv], check=True)
+    wanted = ["-r", ROOT / "pyproject.toml", "--extra", "lab", f"ray=={ray}", *TOOLS, "-c", folder / "pins.txt"]
+    subprocess.run([*UV, "pip", "install", "--python", venv / "bin/python", *wanted], check=True)
+    # The checkout is not installed, which would build its kernels anew while other tests have them loaded.
+    (packages,) = venv.glob("lib/python*/site-packages")
+    (packages / "rayrdma.pth").write_text(str(ROOT))
+    return venv / "bin/python"
+
+
+def passes(pair: str) -> bool:
+    """Whether the tests pass with this Ray and this Python."""
+    ray, _, wanted = pair.partition("/")
+    began = time.monotonic()
+    # Only these files are collected: the others need packages that are not installed there.
+    files = [file for file in sorted(ROOT.glob("tests/**/test_*.py")) if "pytest.mark.versions" in file.read_text()]
+    with tempfile.TemporaryDirectory(prefix="versions-") as folder:
+        python = install(ray, find_python(wanted, Path(folder, "python")), Path(folder))
+        has = "import platform, ray; print(f'Ray {ray.__version__} with Python {platform.python_version()}')"
+        what = subprocess.check_output([python, "-c", has], text=True).strip()
+        options = ["-m", "versions", "-p", "no:cacheprovider", f"--basetemp={folder}/tmp"]
+        failed = subprocess.run([python, "-m", "pytest", *options, *files], cwd=ROOT).returncode
+    print(f"versions: {what} {'FAILED' if failed else 'passed'} in {time.monotonic() - began:.0f} s", flush=True)
+    return not failed
+
+
+if __name__ == "__main__":
+    results = [passes(pair) for pair in sys.argv[1:] or (OLDEST, NEWEST)]
+    sys.exit(not all(results))
