@@ -138,7 +138,7 @@ def _connected(address: str | None, object_store_bytes: int) -> Iterator[bool]:
                 where = "on this machine" if address == RUNNING else f"at {address}"
                 raise EnvironmentProblem(
                     f"the Ray {where} refuses this process; set RAY_AUTH_MODE=token, and RAY_AUTH_TOKEN_PATH to a file "
-                    "with the token of that Ray"
+                    "with the token of that Ray, unless ~/.ray/auth_token has it"
                 ) from error
             if address == RUNNING:
                 raise EnvironmentProblem(

@@ -1,5 +1,6 @@
 """An object outlives the job that made it. Start a Ray that lasts, and run this again and again:
 
+export RAY_AUTH_MODE=token && ray get-auth-token --generate >/dev/null  # with Ray 2.52 or newer
 ray start --head
 python examples/jobs.py
 """
