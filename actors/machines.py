@@ -13,6 +13,7 @@ from typing import Any
 import ray
 from ray.exceptions import RayError
 from ray.util import list_named_actors
+from ray.util.client import ray as client
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.head import head
@@ -40,7 +41,8 @@ def connection() -> tuple[str, str] | None:
     if not ray.is_initialized():
         return None
     context = ray.get_runtime_context()
-    return context.get_node_id(), context.get_worker_id()
+    # Older Rays do not tell a Ray Client its worker; it has a job of its own.
+    return context.get_node_id(), context.get_job_id() if client.is_connected() else context.get_worker_id()
 
 
 def raylet() -> int:
