@@ -16,6 +16,8 @@ from tests.actors.leftovers import wait_for
 PROGRAM = """
 import sys
 import ray
+if sys.argv[2] == "before":  # Ray replaces its functions when a client connects
+    from rayrdma import Counter
 ray.init(sys.argv[1], log_to_driver=False)
 import rayrdma
 print(rayrdma.Counter("outside").add())
@@ -35,7 +37,7 @@ def test_who_uses_ray_client_makes_objects_and_finds_those_of_others(on_ray: str
     ) as run:
         assert run.stderr is not None
         wait_for(lambda: "Starting Ray Client server" in run.stderr.readline(), "the server")
-        told = [subprocess.run(program, env=environment, stdout=subprocess.PIPE, check=True).stdout for _ in range(2)]
+        told = [subprocess.check_output([*program, imported], env=environment) for imported in ("after", "before")]
         run.terminate()
     assert list(map(int, told)) == [1, 2]
     rayrdma.Counter("outside").stop()
