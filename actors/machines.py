@@ -17,6 +17,7 @@ from ray.util.client import ray as client
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.head import head
+from rayrdma.actors.ray_private import DRAINING_NODES, find
 from rayrdma.clusters.needs import ANY, Needs, Node
 from rayrdma.model.errors import EnvironmentProblem
 
@@ -57,16 +58,8 @@ def addresses() -> dict[str, str]:
 
 
 def draining() -> set[str]:
-    """The machines that Ray has been told will go away. No actor can be started there.
-
-    Ray has no public way to ask. Without the private one, a drain is met as the loss that follows it.
-    """
-    try:
-        from ray._private.state import state
-
-        return set(state.get_draining_nodes())
-    except (ImportError, AttributeError):
-        return set()
+    """The machines that Ray has been told will go away. No actor can be started there."""
+    return set((find(DRAINING_NODES) or dict)())
 
 
 def _staying() -> list[Node]:

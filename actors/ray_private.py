@@ -35,6 +35,8 @@ SUBMITTERS = (
 """Without these, a replicated method that starts a task or an actor, or calls one, is not refused."""
 ACTOR_TABLE = "ray._private.state.actors"
 """Without it `actor_entry` raises: no object can keep the handle of an actor, and messages to a dead one stay due."""
+DRAINING_NODES = "ray._private.state.state.get_draining_nodes"
+"""Without it an object stays on a drained machine until that is lost."""
 
 
 def find(path: str) -> Any:

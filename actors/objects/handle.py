@@ -31,6 +31,7 @@ from rayrdma.actors.objects.upgrading import expect_upgrade, renew
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.epochs import Moved
 from rayrdma.replication.machine import (
     CLASS_VERSION,
     READS,
@@ -337,7 +338,7 @@ class Handle:
     def stop(self) -> None:
         """End it, with its state. Calls through any handle fail from now on."""
         expect_no_step("stop an object")
-        with contextlib.suppress(*GONE):  # it was stopped before
+        with contextlib.suppress(*GONE, Moved):  # it was stopped before, or is not this Ray's any more
             if can_restore(self._info):
                 self._find_processes()
         self._info.stop()

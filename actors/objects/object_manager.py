@@ -29,6 +29,7 @@ from rayrdma.actors.objects.news import News
 from rayrdma.actors.objects.object_spec import NotRestored, ObjectSpec
 from rayrdma.actors.objects.replica_host import give_back_memory, make_replicas, replica_places
 from rayrdma.actors.objects.status import NO_PART, Metrics, Status
+from rayrdma.actors.objects.storage_options import note_taken
 from rayrdma.actors.objects.storing import begin_epoch, end_epoch, show_life
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.quorums import majority
@@ -113,6 +114,7 @@ class ObjectManager(Gateway):
         status, again = None, 0.0
         while not self._rest():
             if self._folder.left:
+                note_taken(self._spec.birth)
                 return self._give_way()
             # The object has just been stopped, or a machine is being lost. The next look tells.
             with contextlib.suppress(FileNotFoundError, RayError, EnvironmentProblem):

@@ -12,12 +12,15 @@ from collections.abc import Iterator
 import ray
 from ray.exceptions import RayActorError
 
+from rayrdma.actors.head import head
 from rayrdma.actors.objects.finding import find_or_restore, find_receiver, receiver_of
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.log_folder import MajorityLost, ObjectStopped
 from rayrdma.actors.objects.object_info import ObjectInfo
+from rayrdma.actors.objects.storage_options import was_taken
 from rayrdma.actors.objects.stored_object import read_description
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
+from rayrdma.replication.epochs import Moved
 from rayrdma.transports.storage_places import places_in, without_keys
 
 GONE = ObjectStopped, MajorityLost
@@ -38,9 +41,14 @@ def restored(info: ObjectInfo, error: Exception) -> ObjectInfo:
 
     Args:
         error: that a call has raised. It is raised again if the object was stopped, or is not stored.
+    Raises:
+        Moved: another Ray has taken it from this one.
     """
     if not can_restore(info):
         raise error
+    head().expect()
+    if was_taken(info.spec.birth):
+        raise Moved from None
     until = time.monotonic() + ENDS
     while time.monotonic() < until:
         with contextlib.suppress(RayActorError):  # its manager has just ended

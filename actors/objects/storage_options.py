@@ -137,6 +137,16 @@ def _first_time(key: str, ray: tuple[str, str] | None) -> bool:
     return new
 
 
+def note_taken(birth: str) -> None:
+    """Let this Ray know that another one has taken an object. Else its handles here would take it back."""
+    _internal_kv_put(f"taken {birth}", b"", namespace=NAMESPACE)
+
+
+def was_taken(birth: str) -> bool:
+    """Whether another Ray has taken an object from this one."""
+    return _internal_kv_get(f"taken {birth}", namespace=NAMESPACE) is not None
+
+
 def expect_seconds(**options: float | None) -> None:
     """Raise UsageError if one of these is no number of seconds."""
     for name, seconds in options.items():

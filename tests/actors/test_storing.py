@@ -506,6 +506,8 @@ def test_what_another_cluster_took_is_found_again_when_that_has_ended(stored_job
     with pytest.raises(Moved, match="get it by its name again"):
         parts.add()
     wait_for(lambda: pool not in names(), "the cluster to give way")
+    with pytest.raises(Moved):  # a handle does not take it back
+        parts.add()
     parts = rayrdma.Counter("parts")
     assert parts.add() == 2
     parts.stop()

@@ -17,6 +17,7 @@ TOOLS = ("ip", "nft", "unshare", "nsenter")
 CLUSTER = os.environ.get("CLUSTER", "rt") + os.environ.get("PYTEST_XDIST_WORKER", "")[2:]
 """Keeps the machines of several checkouts apart, and of tests that run side by side; at most six letters."""
 ENVIRONMENT = os.environ | {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}", "CLUSTER": CLUSTER}
+ENVIRONMENT["RAY_worker_niceness"] = "0"  # else workers stand still while another machine boots on the same cores
 NOTICING = {"RAY_health_check_period_ms": "1000", "RAY_health_check_timeout_ms": "2000"}
 """For a Ray that says after a quarter of a minute that a machine is lost, not after a whole one."""
 FAULTS = ("cut", "heal", "kill", "join", "exec")

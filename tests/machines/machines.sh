@@ -5,6 +5,7 @@
 # and `ray` on the PATH (activate the .venv first). `make test-cluster` runs its tests on it.
 #
 #   machines.sh up N            machines 0 to N-1; 0 is the head. CPUS=1 STORE_MB=200 SHM_MB=1024 RAY_ARGS="..." change them
+#                               With BARE=1 they have no Ray until they join.
 #   machines.sh exec I CMD...   run CMD on machine I, in this folder (RAY_ADDRESS is set there)
 #   machines.sh cut I [J...]    drop everything between I and the others (or J...); `cut-out` / `cut-in`: one way
 #   machines.sh heal [I]        end the cuts (of I)
@@ -105,6 +106,7 @@ up)
     ip -n "$(ns switch)" link add br0 type bridge
     ip -n "$(ns switch)" link set br0 up
     for i in $(seq 0 $((${1:?how many?} - 1))); do ip netns add "$(ns "$i")"; wire "$i"; boot "$i"; done
+    [ -z "${BARE:-}" ] || exit 0
     for i in $(all); do join "$i"; done
     echo "$(all | wc -l) machines, Ray at $HEAD, dashboard http://$HEAD_HOST:8265 (reach both from within: $0 exec 0 ...)" ;;
 exec) enter "$@" ;;

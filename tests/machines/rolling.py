@@ -60,7 +60,7 @@ class Rolling:
 
     def boot(self, machine: int, path: str) -> None:
         self.paths[machine] = path
-        head = {"RAY_REDIS_ADDRESS": f"{REDIS}:6379"} if machine == 0 else {}
+        head = {"RAY_REDIS_ADDRESS": f"{REDIS}:6379", "RAY_ARGS": "--include-dashboard=false"} if machine == 0 else {}
         on_machines("join", str(machine), PYTHONPATH=path, **NOTICING, **head)
 
     def start(self, machine: int, *arguments: str) -> subprocess.Popen[str]:
@@ -89,7 +89,7 @@ class Rolling:
 
 def rolling(rounds: int) -> str:
     """What became of all calls."""
-    with tempfile.TemporaryDirectory() as name, machines(**NOTICING), redis(folder := Path(name)):
+    with tempfile.TemporaryDirectory() as name, machines(BARE="1"), redis(folder := Path(name)):
         cluster, faults = Rolling(folder), []
         path = cluster.install("1.0")
         for machine in range(3):
