@@ -27,6 +27,13 @@ if [[ $RAY_AUTH_MODE == token && -z $RAY_AUTH_TOKEN$RAY_AUTH_TOKEN_PATH ]]; then
 fi
 
 export RAY_core_worker_internal_heartbeat_ms=50 # calls wait shorter for a dead process
+# symmetric-run ends with 0 where Ray did not start, so the command removes a file when it begins.
+waiting=$(mktemp) || exit
+trap 'rm -f "$waiting"' EXIT
 srun --export=ALL --cpus-per-task="$SLURM_CPUS_PER_TASK" \
     ray symmetric-run --address "$head:6379" --min-nodes "$SLURM_JOB_NUM_NODES" \
-    --num-cpus "$SLURM_CPUS_PER_TASK" -- "$@"
+    --num-cpus "$SLURM_CPUS_PER_TASK" -- sh -c 'rm "$0" && exec "$@"' "$waiting" "$@" || exit
+if [[ -e $waiting ]]; then
+    echo "Ray did not start on $SLURMD_NODENAME, so $1 was not run; the lines above say why" >&2
+    exit 69
+fi

@@ -94,7 +94,11 @@ def test_an_image_is_made_of_all_that_the_package_is_built_from() -> None:
 
 SLURM = {
     "srun": """[ "$1" = getent ] && HERE=$THERE exec "$@"
-printf '%s\\n' "$RAY_AUTH_MODE $RAY_AUTH_TOKEN" "$RAY_core_worker_internal_heartbeat_ms" "$@"; exit 3""",
+printf '%s\\n' "$RAY_AUTH_MODE $RAY_AUTH_TOKEN" "$RAY_core_worker_internal_heartbeat_ms" "$@"
+[ "$FAILS" ] && exit 0
+while [ "$1" != -- ]; do shift; done; shift; exec "$@"
+""",
+    "python": 'echo "ran $# $1"; exit 3',
     "getent": '[ "$*" = "ahosts n7" ] && for address in $HERE; do echo "$address STREAM n7"; done',
     "hostname": 'echo "$OWN "',
 }
@@ -129,15 +133,15 @@ def test_slurm_starts_ray_on_each_machine_and_the_command_once(
     done = sbatch(tmp_path, HERE=here, THERE=there, OWN=own)
     ray = ["ray", "symmetric-run", "--address", f"{head}:6379", "--min-nodes", "3", "--num-cpus", "4"]
     assert (done.returncode, done.stderr) == (3, "")
-    assert done.stdout.splitlines()[1:] == [
-        "50",
-        "--export=ALL",
-        "--cpus-per-task=4",
-        *ray,
-        "--",
-        "python",
-        "my job.py",
-    ]
+    _, *told = done.stdout.splitlines()
+    assert told[: told.index("--")] == ["50", "--export=ALL", "--cpus-per-task=4", *ray]
+    assert told[-1] == "ran 1 my job.py"
+
+
+def test_a_job_of_slurm_fails_if_ray_did_not_start(tmp_path: Path) -> None:
+    done = sbatch(tmp_path, HERE="10.0.0.7", FAILS="and symmetric-run ends with 0")
+    assert done.returncode == 69
+    assert done.stderr == "Ray did not start on n7, so python was not run; the lines above say why\n"
 
 
 def test_slurm_starts_nothing_on_a_machine_that_nobody_reaches(tmp_path: Path) -> None:
