@@ -14,6 +14,7 @@ from typing import Any
 import pytest
 import yaml
 
+from tests.actors import monitoring
 from tests.actors.heads import RAY, authenticate, free_port, head, node
 from tests.actors.leftovers import processes, wait_for
 from tests.cli.command import ROOT, run_alone
@@ -58,14 +59,18 @@ def test_a_ray_that_the_user_initialised_is_joined_and_left_running(authenticate
 def test_a_cluster_of_two_nodes_is_reached_by_its_address_and_by_a_job(
     private: tuple[str, Path], authenticated: Path
 ) -> None:
-    """The job is `examples/job.py`, submitted as a user would."""
+    """The job is `examples/job.py`, submitted as a user would. This Ray also has its metrics scraped."""
     mark, _ = private
     # The port of the agent that runs jobs is fixed unless it is given: two Rays of one host would quarrel over it.
     dashboard, agent = free_port(), free_port()
     brought = yaml.safe_load((ROOT / "clusters/manifests/runtime_env.yaml").read_text())
     del brought["pip"]  # all that is here
     options = ["--dashboard-host=127.0.0.1", f"--dashboard-port={dashboard}", f"--dashboard-agent-listen-port={agent}"]
-    with head(authenticated, *options) as address, node(authenticated, "second", f"--address={address}"):
+    metrics = [free_port(), free_port()]
+    with (
+        head(authenticated, *options, f"--metrics-export-port={metrics[0]}") as address,
+        node(authenticated, "second", f"--address={address}", f"--metrics-export-port={metrics[1]}"),
+    ):
         # Workers come and go; one that has just begun has not its name yet.
         alone = {pid for pid, command in processes(mark).items() if not re.search("ray::IDLE|default_worker", command)}
         # Between nodes frames go by tcp, and the result says so.
@@ -82,11 +87,13 @@ def test_a_cluster_of_two_nodes_is_reached_by_its_address_and_by_a_job(
         assert alone
         assert alone <= set(processes(mark))
         environment = os.environ | {"RAY_ADDRESS": address, "PYTHONPATH": str(ROOT)}
+        subprocess.run([sys.executable, "-m", monitoring.__name__, authenticated / "kept"], env=environment, check=True)
         for number in (1, 2):
             done = subprocess.run(
                 [sys.executable, ROOT / "examples/jobs.py"], env=environment, capture_output=True, text=True
             )
             assert done.stdout == f"job {number} of this cluster\n", done.stderr
+        monitoring.expect_all_exported(metrics)
     assert job.returncode == 0, job.stdout + job.stderr
     assert "decided: 3 of 3 processes decided 'red'" in job.stdout
     # On one host they share memory, whatever nodes they are on.

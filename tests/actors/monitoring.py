@@ -1,0 +1,81 @@
+"""Holds the dashboard and the alert rules against what a Ray exports. As a program it makes objects to be watched."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import signal
+import sys
+from pathlib import Path
+from urllib.request import ProxyHandler, build_opener
+
+import yaml
+
+from tests.actors.leftovers import wait_for, wait_until_gone
+
+MANIFESTS = Path(__file__).parents[2] / "clusters" / "manifests"
+METRIC = r"ray_rayrdma_\w+"
+LABELS = r"(?:by|on) \(([^)]*)\)|(\w+)=~?\"|\{\{ ?(?:\$labels\.)?(\w+) ?\}\}|, (\w+)\)$"
+"""Where labels stand: in an aggregation or a join, in a selector, in a legend or summary, and in ``label_values``."""
+OF_OTHERS = {"ray_io_cluster", "alertname"}
+"""Labels that KubeRay and Prometheus add."""
+
+
+def named() -> set[tuple[str, str]]:
+    """Each metric that the dashboard or a rule names, with each label that it takes it to have.
+
+    A query with several metrics takes all of them to have all of its labels.
+    """
+    dashboard = json.loads((MANIFESTS / "dashboard.json").read_text())
+    (group,) = yaml.safe_load((MANIFESTS / "alerts.yaml").read_text())["groups"]
+    queries = [
+        *(variable["query"] for variable in dashboard["templating"]["list"]),
+        *(each["legendFormat"] + each["expr"] for panel in dashboard["panels"] for each in panel["targets"]),
+        *(" ".join([*rule["annotations"].values(), rule["expr"]]) for rule in group["rules"]),
+    ]
+    return {
+        (metric, label)
+        for query in queries
+        for metric in re.findall(METRIC, query)
+        for found in re.findall(LABELS, query)
+        for label in {"object", *"".join(found).split(", ")} - OF_OTHERS
+    }
+
+
+def exported(ports: list[int]) -> set[tuple[str, str]]:
+    """Each metric of ours that the nodes with these ports export now, with each of its labels."""
+    text = ""
+    for port in ports:
+        with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}/metrics") as answer:
+            text += answer.read().decode()
+    samples = re.findall(rf"^({METRIC})\{{(.*)\}}", text, re.MULTILINE)
+    return {(metric, label) for metric, labels in samples for label in re.findall(r'(\w+)="[^"]', labels)}
+
+
+def expect_all_exported(ports: list[int]) -> None:
+    """Ray exports all that is named, and the dashboard shows all that Ray exports."""
+    wanted = named()
+    wait_until_gone(lambda: wanted - exported(ports))
+    unused = {metric for metric, _ in exported(ports)} - {metric for metric, _ in wanted}
+    assert unused == {"ray_rayrdma_call_seconds_sum"}
+
+
+def make_objects(storage: str) -> None:
+    """A pool, and a stored object that has had a fail-over and a call through Ray. They stay."""
+    import ray
+
+    import rayrdma
+
+    class Tally:
+        def add(self) -> None: ...
+
+    ray.init(log_to_driver=False, logging_level="error")
+    rayrdma.Counter("pooled", storage_path="").add(1)
+    tally = rayrdma.replicated(storage_path=storage)(Tally).options(name="tally").remote()
+    os.kill(wait_for(lambda: tally.status().leader, "a leader").pid, signal.SIGKILL)
+    ray.get(tally.add.remote())
+
+
+if __name__ == "__main__":
+    make_objects(sys.argv[1])
