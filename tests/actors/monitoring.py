@@ -8,7 +8,7 @@ import re
 import signal
 import sys
 from pathlib import Path
-from urllib.request import ProxyHandler, build_opener
+from urllib.request import ProxyHandler, Request, build_opener
 
 import yaml
 
@@ -45,9 +45,10 @@ def named() -> set[tuple[str, str]]:
 
 def exported(ports: list[int]) -> set[tuple[str, str]]:
     """Each metric of ours that the nodes with these ports export now, with each of its labels."""
-    text = ""
+    text, token = "", Path(os.environ["RAY_AUTH_TOKEN_PATH"]).read_text()  # from 2.61 Ray asks for it here, too
     for port in ports:
-        with build_opener(ProxyHandler({})).open(f"http://127.0.0.1:{port}/metrics") as answer:
+        request = Request(f"http://127.0.0.1:{port}/metrics", headers={"Authorization": f"Bearer {token}"})
+        with build_opener(ProxyHandler({})).open(request) as answer:
             text += answer.read().decode()
     samples = re.findall(rf"^({METRIC})\{{(.*)\}}", text, re.MULTILINE)
     return {(metric, label) for metric, labels in samples for label in re.findall(r'(\w+)="[^"]', labels)}
