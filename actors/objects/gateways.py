@@ -22,8 +22,8 @@ PATIENCE, FAR_PATIENCE = 0.01, 1.0
 machines."""
 LOOK = 0.005
 """Seconds between two looks at whether its process goes on."""
-ANOTHER = 5.0
-"""Seconds after which a process looks for a better one."""
+ANOTHER, GLANCE = 5.0, 0.1
+"""Seconds after which a process looks for a better one, and for how long."""
 
 
 class Gateway(NamedTuple):
@@ -73,9 +73,10 @@ class Gateways:
         if (now := time.monotonic()) > self._look_at:
             _, pid, leads = self._chosen
             self._look_at = now + LOOK
-            if ((leads or not pid) and now > self._again) or (pid and (not goes_on(pid) or self._folder.vacated)):
+            gone = pid and (not goes_on(pid) or self._folder.vacated)
+            if gone or ((leads or not pid) and now > self._again):
                 try:
-                    self.choose()
+                    self.choose(None if gone else GLANCE)
                 except RayActorError:  # the object was stopped, as calls will say
                     self._ended = True
         return self._chosen.actor
@@ -92,9 +93,11 @@ class Gateways:
             far_answers.add(answer, self.connection)
         return answer
 
-    def choose(self) -> None:
+    def choose(self, patience: float | None = None) -> None:
         """Find the best one: on this machine, and not the leader; else the manager, for that outlives its machine.
 
+        Args:
+            patience: seconds after which the present one stays, if none has answered.
         Raises:
             RayActorError: there is none any more.
         """
@@ -104,7 +107,7 @@ class Gateways:
             self._others = [actor for name, actor in gateways_of(self.name).items() if name != self.name]
         for actor in self._others:  # Ray tells the user of each call that it makes again, and one that ends is no loss
             asked[actor.describe.options(max_task_retries=0).remote(FORMAT)] = actor
-        until = None
+        until = None if patience is None else time.monotonic() + patience
         while asked and not self._is_best(min(found, default=None)):
             answered, _ = ray.wait(list(asked), timeout=1.0 if until is None else max(0.0, until - time.monotonic()))
             if not answered and until is None:
@@ -126,7 +129,8 @@ class Gateways:
             until = until or time.monotonic() + (PATIENCE if len(self.spec.machines) == 1 else FAR_PATIENCE)
             here, leads = machine == this_machine(), actor is self.manager
             found.setdefault((not here, leads == here), Gateway(actor, pid[0] if here else 0, leads))
-        self._chosen = found[min(found)]
+        if found or patience is None:
+            self._chosen = found[min(found)]
         self._again = time.monotonic() + ANOTHER
 
     def _is_best(self, key: tuple[bool, bool] | None) -> bool:

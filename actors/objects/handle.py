@@ -126,10 +126,9 @@ class Handle:
 
     def _look_for_object(self, timeout: float | None = None) -> None:
         """Restore the object if it was lost during a pause. Of a command nobody could tell that it came too late."""
-        if (callers := self._info.callers) is None:
-            return
         try:
-            callers.call(CLASS_VERSION + self._info.address, NOTHING, True, timeout)
+            if (callers := self._info.callers) is not None:
+                callers.call(CLASS_VERSION + self._info.address, NOTHING, True, timeout)
         except GONE as error:
             self._restore(error)
 

@@ -25,7 +25,7 @@ from typing import Any
 from rayrdma.actors.objects.busy_wait import BusyWait
 from rayrdma.actors.objects.effects import refuse_effects
 from rayrdma.actors.objects.forks import forks
-from rayrdma.actors.objects.incarnation import CALM_NAP, LONGEST_NAP, NAP, Awaited, Diverged, Incarnation
+from rayrdma.actors.objects.incarnation import LONGEST_NAP, NAP, Awaited, Diverged, Incarnation
 from rayrdma.actors.objects.limits import room
 from rayrdma.actors.objects.log_folder import LogFolder, ReplicaId
 from rayrdma.actors.objects.object_modules import USERS, Modules
@@ -150,6 +150,7 @@ class LocalReplica:
             incarnation = self._incarnation
             look, nap = 0.0, NAP
             while not self._left.is_set() and incarnation.error is None:
+                calm = incarnation.omega.calm
                 self._step()
                 if time.monotonic() > look:
                     if self._is_gone():
@@ -158,9 +159,8 @@ class LocalReplica:
                         break
                     look = time.monotonic() + LOOK
                 if rests := incarnation.process.rests:
-                    calm = incarnation.omega.calm
-                    nap = NAP if incarnation.rest(min(rests, nap)) else min(2 * nap, CALM_NAP if calm else LONGEST_NAP)
-                    if calm and not incarnation.omega.calm:
+                    nap = NAP if incarnation.rest(min(rests, nap)) else min(2 * nap, LONGEST_NAP)
+                    if calm and not incarnation.omega.calm:  # its next looks were planned for much later
                         incarnation.process.look_now()
                     if self._folder.whole:  # else a look takes a message
                         self._serve(incarnation)

@@ -135,8 +135,7 @@ class ObjectManager(Gateway):
         """Replace machines that are lost or drained. That may take long, so the metrics have another thread."""
         while True:
             with contextlib.suppress(RayError, EnvironmentProblem):  # more is being lost; the next time it is known
-                if self._mend(placement):
-                    continue
+                self._mend(placement)
             if self._stopped.wait(TENDED):
                 return
 
@@ -172,28 +171,26 @@ class ObjectManager(Gateway):
             with contextlib.suppress(ValueError):  # its machine is lost
                 ray.get_actor(name, namespace=NAMESPACE).hold.remote(name not in spare)
 
-    def _mend(self, placement: MemoryPlacement) -> bool:
-        """Do what the loss or the drain of a machine asks for, and return whether the log has moved."""
+    def _mend(self, placement: MemoryPlacement) -> None:
+        """Do what the loss or the drain of a machine asks for."""
         if placement.left() < majority(self._spec.memories):
             self._folder.lose()
             placement.lose()
             if self._spec.storage is not None:  # its next caller restores it
                 self._give_way()
-            return False
+            return
         if not self._spec.replicas:  # a group stays where its registers are
-            return False
+            return
         if this_machine() in (leaving := draining()):
             if any(share.machine not in leaving for share in placement.shares):
                 ray.kill(ray.get_runtime_context().current_actor, no_restart=False)  # Ray starts it on one that stays
         elif leaving:
             self._fill()  # somebody has to decide the move
         self._prepare(placement)
-        if not placement.mend(self._client()):
-            return False
-        self._follow(placement)
-        self._fill()
-        self._join()
-        return True
+        if placement.mend(self._client()):
+            self._follow(placement)
+            self._fill()
+            self._join()
 
     def _prepare(self, placement: MemoryPlacement) -> None:
         """Have Ray install the object's runtime_env on a spare machine now. After a loss that would take minutes."""

@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 
 import ray
-from ray.exceptions import RayActorError
+from ray.exceptions import ActorDiedError, RayActorError
 
 from rayrdma.actors.head import head
 from rayrdma.actors.objects.finding import find_or_restore, find_receiver, receiver_of
@@ -23,7 +23,7 @@ from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.replication.epochs import Moved
 from rayrdma.transports.storage_places import places_in, without_keys
 
-GONE = ObjectStopped, MajorityLost
+GONE = ActorDiedError, MajorityLost
 """What a call raises whose object has no processes any more."""
 PAUSE = 2.0
 """Seconds without a call after which a handle first looks whether its stored object is still there."""

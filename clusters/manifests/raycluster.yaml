@@ -28,6 +28,10 @@ spec:
             env:
               - {name: RAY_core_worker_internal_heartbeat_ms, value: "50"}  # Calls wait shorter for a dead process.
               #storage - {name: RAYRDMA_STORAGE_PATH, value: /storage}
+            #storage lifecycle:  # Stored objects run again, with their timers, as soon as Ray has its machines.
+            #storage   postStart:
+            #storage     exec:
+            #storage       command: [sh, -c, "(for _ in `seq 30`; do rayrdma resume --machines 3 && break; sleep 10; done) >/tmp/resume.log 2>&1 &"]
             resources:
               limits: {cpu: "2", memory: 8Gi}
             volumeMounts:

@@ -77,6 +77,9 @@ def test_the_lines_for_a_storage_give_every_machine_the_same_one() -> None:
         pod = group["template"]["spec"]
         variables = {variable["name"]: variable["value"] for variable in pod["containers"][0]["env"]}
         assert claim_at(pod, variables["RAYRDMA_STORAGE_PATH"]) == "rayrdma-storage"
+        machines = 1 + spec["workerGroupSpecs"][0]["replicas"]
+        *_, script = pod["containers"][0]["lifecycle"]["postStart"]["exec"]["command"]
+        assert f"rayrdma resume --machines {machines} " in script
 
 
 def claim_at(pod: Any, path: str) -> str:
