@@ -5,6 +5,7 @@ So this package connects to the head's port before it asks, and calls of objects
 
 from __future__ import annotations
 
+import logging
 import math
 import socket
 import time
@@ -27,6 +28,8 @@ FRESH, STALE = 0.1, 5.0
 LOOK = 1.0
 """Seconds between two looks at the head by whoever waits for an actor."""
 
+logger = logging.getLogger(__name__)
+
 
 class HeadLost(EnvironmentProblem):
     """Ray's head does not answer, and keeps nothing in a Redis. Then Ray ends on all machines within a minute."""
@@ -41,7 +44,7 @@ class Head:
 
     def __init__(self, address: str) -> None:
         self._address = address
-        self._answered = self._missed = self._since = -math.inf
+        self._answered = self._missed = self._since = self._told = -math.inf
         self._patience = SILENT
         self._comes_back: bool | None = None
 
@@ -73,10 +76,14 @@ class Head:
             return True
         if self._comes_back or self._missed < self._since + self._patience:
             return False
-        raise HeadLost(
+        lost = HeadLost(
             f"Ray's head at {self._address} has not answered for {self._patience:g} s, and objects end with it unless "
             "they are stored; start Ray again, and then this program"
         )
+        if self._told < self._since:  # before Ray prints an exception that nobody catches, it waits for its head
+            self._told = self._missed
+            logger.error("%s", lost)
+        raise lost
 
     def expect(self) -> None:
         """Wait until it answers, or raise HeadLost."""

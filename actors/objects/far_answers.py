@@ -7,7 +7,6 @@ One that was sent to a machine which has fallen silent ends only when its connec
 
 from __future__ import annotations
 
-import logging
 import threading
 import time
 
@@ -16,8 +15,6 @@ import ray
 from rayrdma.actors.head import LOOK, Head, HeadLost, head
 from rayrdma.actors.machines import connection
 from rayrdma.actors.objects.forks import forks
-
-logger = logging.getLogger(__name__)
 
 
 class FarAnswers:
@@ -49,11 +46,9 @@ class FarAnswers:
         while ray.is_initialized() and self._connection == by:
             try:
                 its.check()  # which does not use Ray: another thread may shut that down
-            except HeadLost as error:
+            except HeadLost:
                 with self._turn:
                     answers, self._answers = self._answers if connection() == by else [], []
-                if answers:
-                    logger.error("calls by .remote() are cancelled: %s", error)
                 for answer in answers:
                     ray.cancel(answer, recursive=False)
             time.sleep(LOOK)

@@ -100,14 +100,15 @@ class LogClient:
         self._asked += 1
         ask = ClientRequest(self._asked, request)
         began = time.monotonic()
-        look = began + 3 * PATIENCE
+        look = began + MOST_PATIENCE  # to ask Ray why nobody answers may take a second, which no take-over is to cost
         patience = MOST_PATIENCE if isinstance(request, WaitCall) else PATIENCE
         longer = len(request.arguments) / A_SECOND if isinstance(request, (Command, ReadCall)) else 0.0
         self.repeated = False
         while True:
-            if (elected := self._elected()) != self._followed and elected is not None:
-                self._leader = self._followed = elected
-            left = math.inf if timeout is None else began + timeout - time.monotonic()
+            if (elected := self._elected()) != self._followed:  # None: the replica here has left
+                self._leader, self._followed = self._leader if elected is None else elected, elected
+            tried = time.monotonic()
+            left = math.inf if timeout is None else began + timeout - tried
             told = self._try(ask, min(patience + longer, left))
             if isinstance(told, Response):
                 return told.answer
@@ -115,7 +116,8 @@ class LogClient:
             if timeout is not None and time.monotonic() > began + timeout:
                 raise GetTimeoutError(f"there was no answer within {timeout} seconds")
             if told is None:
-                patience = more_patience(patience, time.monotonic() - began if type(request) is ReadCall else 0.0)
+                if (now := time.monotonic()) >= tried + patience:  # else that replica is gone, and not slow
+                    patience = more_patience(patience, now - began if type(request) is ReadCall else 0.0)
                 self._folder.expect()
                 if time.monotonic() > look:
                     self._expect_replica()

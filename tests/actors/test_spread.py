@@ -1,4 +1,4 @@
-"""An object on three machines survives the loss of one after the other; here they are nodes of Ray on one machine."""
+"""An object on three machines survives the loss or drain of one after the other; here they are nodes on one machine."""
 
 from __future__ import annotations
 
@@ -13,6 +13,8 @@ USES = """
 import os, signal
 import ray, rayrdma
 from ray.cluster_utils import Cluster
+from ray.core.generated.autoscaler_pb2 import DRAIN_NODE_REASON_PREEMPTION as PREEMPTION
+from rayrdma.actors.machines import addresses, named
 from rayrdma.actors.cluster import _small
 from rayrdma.actors.fork_server import ForkServer
 from tests.actors.leftovers import wait_for
@@ -102,8 +104,24 @@ last = ray.get([trainers[rank].agree.remote("last", rank) for rank in (0, 2)])
 assert last[0][0] == last[1][0]
 rayrdma.Group("trainers").stop()
 use_until(machines=2)
-cluster.add_node(object_store_memory=2**27, include_dashboard=False)
+fourth = cluster.add_node(resources={"fourth": 1}, object_store_memory=2**27, include_dashboard=False)
 use_until(machines=3)
+
+
+@ray.remote(num_cpus=0, resources={"fourth": 1})
+def use_while_drained():
+    tally, here = rayrdma.get_actor("tally"), ray.get_runtime_context().get_node_id()
+    told = [tally.add(), ray.get(tally.add.remote())]
+    ray._raylet.GcsClient(cluster_address).drain_node(here, PREEMPTION, "a test", 0)
+    while not (tally._info.callers._folder.vacated and sum(name.startswith("tally/memory") for name in named()) == 3):
+        told += [tally.add(), ray.get(tally.add.remote())]
+    return [*told, tally.add(), ray.get(tally.add.remote())]
+
+
+cluster_address = cluster.address
+cluster.add_node(object_store_memory=2**27, include_dashboard=False)
+told += ray.get(use_while_drained.remote())
+wait_for(lambda: fourth.node_id not in addresses(), "Ray to end the drained node")
 with tally.join() as joined:
     told.append(joined.add())
 wait_for(lambda: (status := tally.status()).whole and len(status.replicas) == 3, "three replicas, and no more")

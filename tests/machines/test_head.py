@@ -1,8 +1,7 @@
-"""The loss of Ray's head, without a Redis and with one."""
+"""The loss of Ray's head without a Redis. `tests.machines.rolling` loses it with one."""
 
 from __future__ import annotations
 
-import shutil
 import subprocess
 import sys
 from pathlib import Path
@@ -11,7 +10,6 @@ import pytest
 
 from tests.machines import hosts
 from tests.machines.hosts import ENVIRONMENT, MACHINES, on_machines, run
-from tests.machines.rolling import rolling
 
 pytestmark = [pytest.mark.machines, pytest.mark.timeout(900), pytest.mark.usefixtures("able")]
 
@@ -19,6 +17,7 @@ LOSES = """
 import os, sys, time
 import ray
 import rayrdma
+from tests.actors.bank import Account
 from tests.actors.leftovers import wait_for
 from tests.machines.callers import on
 from tests.machines.hosts import act, tell
@@ -31,30 +30,31 @@ def fails(call):
         return time.monotonic() - began
 
 ray.init(log_to_driver=False, logging_level="error")
+sys.excepthook = lambda *error: (sys.__excepthook__(*error), os._exit(1))  # Ray's own would wait for the head
 rayrdma.init(storage_path=sys.argv[1])
 one = ray.get(ray.remote(num_cpus=0)(lambda: rayrdma.Counter("one", machines=1)).options(**on(0)).remote())
-three = rayrdma.Counter("three")
-wait_for(lambda: three._actor.status().whole, "all replicas")
+three = Account.options(name="three").remote()
+wait_for(lambda: three.status().whole, "all replicas")
 assert one.add() == 1
 act("exec 0 pkill -9 gcs_server")
 until, longest = time.monotonic() + 6, 0  # a handle looks for a better actor every five seconds
 while (began := time.monotonic()) < until:
-    ray.get(three._actor.add.remote(1))
+    ray.get(three.put.remote(1))
     longest = max(longest, time.monotonic() - began)
 found = fails(lambda: rayrdma.get_actor("one"))
 act("kill 0")
-tell([longest, found, fails(one.add), three.add()])
+tell([longest, found, fails(one.add), three.put(1)])
 os._exit(0)  # Ray would wait for its head
 """
 AGAIN = """
+import ray
 import rayrdma
 from rayrdma.actors.objects.overview import overview
 from tests.machines.hosts import tell
 
-import ray
 ray.init(log_to_driver=False, logging_level="error")
 tell([sorted((status.name, len(status.machines)) for status in overview(None) if status.kind != "pool")])
-tell([rayrdma.get_actor(name).add(0) for name in ("one", "three")])
+tell([rayrdma.Counter("one", machines=1).add(0), rayrdma.get_actor("three").get()])
 """
 
 
@@ -67,10 +67,5 @@ def test_callers_hear_that_the_head_is_lost_and_the_next_one_has_what_is_stored(
             on_machines("join", machine)
         resume = [MACHINES, "exec", "0", sys.executable, "-m", "rayrdma", "resume", str(tmp_path), "--machines", "3"]
         done = subprocess.run(resume, env=ENVIRONMENT, capture_output=True, text=True)
-        assert (done.returncode, done.stdout) == (0, "'one' runs\n'rayrdma.pool.default' runs\n"), done.stderr
+        assert (done.returncode, done.stdout) == (0, "'one' runs\n'rayrdma.pool.bank' runs\n"), done.stderr
         assert run("-c", AGAIN) == [[[["one", 1], ["three", 3]]], [1, count]]
-
-
-@pytest.mark.skipif(not shutil.which("redis-server"), reason="that takes redis-server")
-def test_one_machine_after_the_other_gets_another_version_and_calls_go_on() -> None:
-    print(rolling(1))
