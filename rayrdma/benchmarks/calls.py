@@ -69,15 +69,15 @@ def burst(ask: Callable[[], Any], callers: int, seconds: float, runner: asyncio.
     until = clock() + seconds * 1e9
 
     def call(_: int) -> list[int]:
-        times = []
-        while (start := clock()) < until:
+        times: list[int] = []
+        while (start := clock()) < until or not times:  # on a busy machine a caller may begin after the end
             ask()
             times.append(clock() - start)
         return times
 
     async def call_in_loop() -> list[int]:
-        times = []
-        while (start := clock()) < until:
+        times: list[int] = []
+        while (start := clock()) < until or not times:
             await ask()
             times.append(clock() - start)
         return times
