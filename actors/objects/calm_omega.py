@@ -3,7 +3,8 @@
 1. A process is *alert* for some seconds after a request has come, or the log has changed. Then it beats quickly.
 2. After that it is *calm*, and beats once a second. Its count says so by being odd, so that others give it more time.
 3. Who sends a caller on to a calm leader knows that the caller wakes it, and expects quick heartbeats from then on.
-So a leader that was lost while it was calm costs the first caller less than a second, and nobody else anything.
+So a leader that was lost while it was calm costs the first caller less than a second. If nobody calls, it is replaced
+after five, and timers may be late by that much.
 """
 
 from __future__ import annotations
@@ -29,15 +30,18 @@ EXPECTED, WAKES = 2.0, 0.3
 class CalmOmega(LiveOmega):
     """Takes what `LiveOmega` takes.
 
+    Args:
+        calms: whether it is ever calm. The members of a group are to hear of a death at once, whether they call or not.
     Attributes:
         calm: whether this process beats slowly now.
     """
 
-    def __init__(self, *args: Any, **kwargs: Any) -> None:
+    def __init__(self, *args: Any, calms: bool = True, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.calm, self._woken = False, True
         self._quick, self._alert_until = self._period, 0.0
         self._expected: tuple[int, float] = -1, -math.inf  # the leader that a caller was sent to, and until when
+        self._alert = ALERT if calms else math.inf
         self._bell = threading.Event()
 
     def wake(self) -> None:
@@ -67,7 +71,7 @@ class CalmOmega(LiveOmega):
         now = time.monotonic()
         self.calm = now > self._alert_until + ANNOUNCED  # before the look at _woken, so that no `wake` is missed
         if self._woken:
-            self.calm, self._woken, self._alert_until = False, False, now + ALERT
+            self.calm, self._woken, self._alert_until = False, False, now + self._alert
         self._period = CALM_PERIOD if self.calm else self._quick
         super()._rest()
         if not self.calm:  # a step that was cut short counts as a quick one

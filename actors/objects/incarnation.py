@@ -224,6 +224,7 @@ class Incarnation:
             changed=self._changed,
             patience=PATIENCE if folder.whole else FAR_PATIENCE,
             mutex=folder.mutex,
+            calms=bool(spec.replicas),
         )
         signer, notes = Signer(id), SharedNotes(folder.path) if spec.is_pool else None
         served = {"spec": spec, "modules": modules, "shape": shape, "memories": folder.present, "socket": socket}
