@@ -31,8 +31,8 @@ COMMANDS = [
     if line.startswith("$ rayrdma ")
 ]
 
-ONCE = [command for command in COMMANDS if f"$ {command}" not in TUTORIAL]
-"""`make docs` runs those of the tutorial."""
+ONCE = [command for command in COMMANDS if f"$ {command}" not in TUTORIAL and " resume " not in command]
+"""`make docs` runs those of the tutorial, and `tests/machines/test_head.py` runs `resume`, which needs machines."""
 
 
 def delays_in_the_table() -> dict[str, tuple[int, int | None]]:
