@@ -131,8 +131,8 @@ class MemoryPlacement:
         used |= {machine for machine, since in self._full.items() if time.monotonic() < since + FULL}
         return (machine for machine in machines_with(self._spec.needs) if machine not in used)
 
-    def mend(self, client: LogClient) -> bool:
-        """Go on without lost or drained machines, and on others that there are instead: whether there was need to.
+    def mend(self, client: LogClient) -> None:
+        """Go on without lost or drained machines, and on others that there are instead.
 
         It can be begun again after any step, also by another one of these: a machine keeps what it was told first.
         """
@@ -146,14 +146,14 @@ class MemoryPlacement:
                 self._on(kept, "tidy")
                 self._dismiss()
                 self._untidy = False
-            return False
+            return
         self._untidy = True
         shares = begun or self._divide(first, kept, others)
         if begun is None and not self._has_room(shares, others):
             self._dismiss()
-            return False
+            return
         if any(taken != shares for taken in self._on(shares, "take", shares)):
-            return False
+            return
         # Replicas that stay behind are never told of the new memories, for others get their numbers.
         for replica in self._actors("replica", without=shares):
             replica.hold.options(max_task_retries=0).remote(False)
@@ -162,13 +162,12 @@ class MemoryPlacement:
         while sum(self._on(shares, "covers", memories)) < majority(spec.memories):
             if _on_live(shares) < majority(spec.memories):
                 self.shares = shares  # the object is lost, as `left` will tell
-                return False
+                return
             time.sleep(TICK)
         # Now a process can begin there, and needs the others no more.
         self._on(shares, "settle", memories)
         self.memories, self.shares = memories, shares
         self._dismiss()
-        return True
 
     def _plan(self, alive: list[MachineShare], leaving: set[str]) -> tuple[list[MachineShare], list[str]]:
         """The shares that stay where they are, and the machines for new ones.

@@ -80,6 +80,7 @@ class ObjectManager(Gateway):
         self._prepared: set[str] = set()  # machines that have the object's runtime_env
         self._joins = threading.Lock()
         self._fill()
+        self._filled = self._folder.present  # the memories whose machines have replicas
         self._join()
         self._stopped, self._began = threading.Event(), time.time()
         threading.Thread(target=self._tend, name="object manager", daemon=True).start()
@@ -187,9 +188,11 @@ class ObjectManager(Gateway):
         elif leaving:
             self._fill()  # somebody has to decide the move
         self._prepare(placement)
-        if placement.mend(self._client()):
+        placement.mend(self._client())
+        if self._filled != placement.memories:  # also if the last try has ended here
             self._follow(placement)
             self._fill()
+            self._filled = placement.memories
             self._join()
 
     def _prepare(self, placement: MemoryPlacement) -> None:
