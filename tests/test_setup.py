@@ -359,7 +359,10 @@ def test_clean_keeps_the_run_folders(tmp_path: Path):
 # CI
 
 
-IN_TURN, BESIDE = ["setup", "check"], ["docs", "test-cluster", "test-live", "test-simulated", "test-verbs"]
+IN_TURN, BESIDE = (
+    ["setup", "check"],
+    ["docs", "test-cluster", "test-live", "test-simulated", "test-verbs", "test-versions"],
+)
 
 
 @pytest.mark.parametrize(

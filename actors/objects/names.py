@@ -10,6 +10,7 @@ import re
 
 import ray
 
+from rayrdma.actors.head import head
 from rayrdma.actors.machines import named
 from rayrdma.actors.objects.forks import forks
 from rayrdma.model.errors import UsageError
@@ -48,6 +49,7 @@ def split(name: str, namespace: str | None = None) -> tuple[str, str]:
     """
     expect_name(name, namespace)
     forks.expect_ray()
+    head().expect()  # whoever looks for a name asks the head next
     if SEPARATOR in name:
         return "", name
     if namespace is None:

@@ -16,11 +16,15 @@ from rayrdma.actors.head import head
 from rayrdma.actors.objects.finding import find_or_restore, find_receiver, receiver_of
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.log_folder import MajorityLost, ObjectStopped
+from rayrdma.actors.objects.member_info import pool_of
+from rayrdma.actors.objects.names import SEPARATOR
 from rayrdma.actors.objects.object_info import ObjectInfo
 from rayrdma.actors.objects.storage_options import was_taken
 from rayrdma.actors.objects.stored_object import read_description
+from rayrdma.actors.objects.stored_pool import NAMED, listed
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.replication.epochs import Moved
+from rayrdma.replication.pool import LIST, read_list
 from rayrdma.transports.storage_places import places_in, without_keys
 
 GONE = ActorDiedError, MajorityLost
@@ -70,8 +74,8 @@ def unknown(info: ObjectInfo) -> ObjectStopped:
     return error
 
 
-def resume(storage_path: str, take_over: bool = False) -> Iterator[tuple[str, str]]:
-    """Have all objects run that are stored in a folder or bucket. For each its name, and what keeps it from that."""
+def resume(storage_path: str, take_over: bool = False) -> Iterator[tuple[bool, str]]:
+    """Have all objects run that are stored in a folder or bucket. For each whether it does, and a line to say so."""
     for place in places_in(storage_path):
         name = without_keys(place).rpartition("/")[2]
         try:
@@ -80,8 +84,11 @@ def resume(storage_path: str, take_over: bool = False) -> Iterator[tuple[str, st
             name = about.name
             if about.settings is None:
                 raise EnvironmentProblem(f"only who makes the {about.kind} again can go on with it")
-            find_or_restore(name, None if "::" in name else "", storage_path, take_over)
-        except (RayrdmaError, ValueError) as error:
-            yield name, str(error)
+            info = find_or_restore(name, None if SEPARATOR in name else "", storage_path, take_over)
+            members = ""
+            if info.spec.is_pool:
+                members = f", with {listed(facts.name for facts in read_list(pool_of(info).ask(LIST, NAMED + 1)))}"
+        except (RayrdmaError, RayActorError, ValueError) as error:
+            yield False, f"{name!r} does not run: {error}"
         else:
-            yield name, ""
+            yield True, f"{name!r} runs{members}"

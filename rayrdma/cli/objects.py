@@ -38,7 +38,8 @@ def status(
     as_json: AsJson = False,
     address: Address = None,
     wait: Annotated[
-        Awaited | None, typer.Option(help="Until each object has a leader, and all its machines and replicas.")
+        Awaited | None,
+        typer.Option(help="Until there are objects, and each has a leader, and all its machines and replicas."),
     ] = None,
     timeout: Annotated[float, typer.Option(min=0, help="Seconds after which --wait ends with exit code 2.")] = 300.0,
 ) -> int:
@@ -48,17 +49,25 @@ def status(
 
     with ray_session(address or RUNNING):
         until, found = time.monotonic() + timeout, overview(name)
-        while (waits := wait is not None and not all(each.whole for each in found)) and time.monotonic() < until:
+        while (waits := wait is not None and not _are_whole(found)) and time.monotonic() < until:
             time.sleep(TICK)
             found = overview(name)
         put(found, as_json, partial(_show, name is not None))
     return BLOCKED if waits else 0
 
 
+def _are_whole(found: list[Status]) -> bool:
+    """A restart that has lost all objects must not go on, so there has to be one."""
+    return bool(found) and all(each.whole for each in found)
+
+
 def resume(
     path: Annotated[str, typer.Argument(envvar=VARIABLE, help="The storage path: a folder or a bucket.")],
     address: Address = None,
-    machines: Annotated[int, typer.Option(min=1, help="Wait until Ray has so many: objects spread only now.")] = 1,
+    machines: Annotated[
+        int,
+        typer.Option(min=1, help="Wait until Ray has so many, however long: an object that begins on one stays there."),
+    ] = 1,
     take_over: Annotated[
         bool, typer.Option("--take-over", help="Also from a Ray that still has them, as one of an older version.")
     ] = False,
@@ -78,15 +87,17 @@ def resume(
             print(f"Ray has {there} of {machines} machines; waiting for the others", flush=True)
         while len(addresses()) < machines:
             time.sleep(TICK)
-        for name, trouble in restoring.resume(path, take_over):
-            print(f"{name!r} does not run: {trouble}" if trouble else f"{name!r} runs", flush=True)
-            failed += bool(trouble)
+        for runs, line in restoring.resume(path, take_over):
+            print(line, flush=True)
+            failed += not runs
     return EnvironmentProblem.exit_code if failed else 0
 
 
 def _show(named: bool, console: Console, found: list[Status]) -> None:
     if not found:
-        console.print("no replicated object is here; name another Ray by --address")
+        console.print(
+            "no replicated object is here; name another Ray by --address, or bring back stored ones by resume"
+        )
     for status in found:
         if not status.pool or (named and status is found[0]):
             facts = [*_members([member for member in found if member.pool == status.name]), *_facts(status)]
