@@ -3,7 +3,7 @@
 1. A process is *alert* for some seconds after a request has come, or the log has changed. Then it beats quickly.
 2. After that it is *calm*, and beats once a second. Its count says so by being odd, so that others give it more time.
 3. Who sends a caller on to a calm leader knows that the caller wakes it, and expects quick heartbeats from then on.
-So a leader that was lost while it was calm costs the first caller less than a second. If nobody calls, it is replaced
+So a leader that was lost while it was calm costs the first caller about a second. If nobody calls, it is replaced
 after five, and timers may be late by that much.
 """
 

@@ -7,7 +7,7 @@ from functools import lru_cache
 from typing import Any
 
 import ray
-from ray.exceptions import RayActorError, RayError
+from ray.exceptions import ActorUnschedulableError, RayActorError, RayError
 
 from rayrdma.actors.head import get, head
 from rayrdma.actors.machines import NAMESPACE, connection
@@ -79,9 +79,11 @@ class FarFolder:
             self._shares = ray.get(asked)
         except MajorityLost:
             raise
-        except RayActorError:
+        except (RayActorError, ActorUnschedulableError):
             try:
                 self._gateways.choose()
+            except ObjectStopped:
+                raise
             except RayActorError:
                 raise ObjectStopped from None
         except RayError:

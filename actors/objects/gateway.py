@@ -274,7 +274,7 @@ class Gateway:
             whole=holds
             and led
             and len(answering) == len(staying) == len(self._spec.machines)
-            and self._are_enough(known),
+            and self._are_enough(known, folder),
         )
 
     def _lacks(self, machines: int) -> str:
@@ -287,8 +287,11 @@ class Gateway:
         needs = self._spec.needs.words
         return f"{lacking} more machine{'s' * (lacking > 1)}{needs and f' with {needs}'} and room for it"
 
-    def _are_enough(self, replicas: list[ReplicaStatus]) -> bool:
-        """Whether these are as many as the object is to have. Of a large state a machine holds fewer."""
+    def _are_enough(self, replicas: list[ReplicaStatus], folder: LogFolder) -> bool:
+        """Whether these are as many as the object is to have, and as far apart. Of a large state fewer are held."""
+        held = sum(any(replica.process in range(*share.ids) for replica in replicas) for share in folder.shares)
+        if held < min(self._spec.replicas, len(folder.shares)):
+            return False
         large = self._folder.whole and any(replica.size > LARGE // 2 for replica in replicas)
         return len(replicas) >= (min(ENOUGH, self._spec.replicas) if large else self._spec.replicas)
 

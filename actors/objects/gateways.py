@@ -24,6 +24,7 @@ LOOK = 0.005
 """Seconds between two looks at whether its process goes on."""
 ANOTHER, GLANCE = 5.0, 0.1
 """Seconds after which a process looks for a better one, and for how long."""
+LOST = "the object was lost with its machine"
 
 
 class Gateway(NamedTuple):
@@ -118,10 +119,12 @@ class Gateways:
             actor = asked.pop(answered[0])
             try:
                 told, machine, *pid = ray.get(answered[0])
-            except (RayActorError, ActorUnschedulableError):
-                if actor is self.manager:
-                    raise
-                continue
+            except (RayActorError, ActorUnschedulableError) as error:
+                if actor is not self.manager:
+                    continue
+                if isinstance(error, ActorUnschedulableError):
+                    raise ObjectStopped(LOST) from error
+                raise
             spec = expect_spec(self.name, told)
             if spec.birth != getattr(self, "spec", spec).birth:  # that one was stopped, and another one has its name
                 continue

@@ -9,7 +9,7 @@ from collections.abc import Iterable, Iterator
 from hashlib import blake2b
 
 import ray
-from ray.exceptions import RayActorError
+from ray.exceptions import ActorUnschedulableError, RayActorError
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
 
 from rayrdma.actors.head import head
@@ -25,7 +25,7 @@ from rayrdma.replication.epochs import Moved
 from rayrdma.replication.pool import LIST, read_list
 from rayrdma.transports.storage_places import storage_path_of
 
-ENDED = ObjectStopped, RayActorError, MajorityLost, Moved, NotRestored
+ENDED = ObjectStopped, RayActorError, ActorUnschedulableError, MajorityLost, Moved, NotRestored
 """What a pool raises that has no members in this Ray any more."""
 ENDS = 30.0
 """The most seconds that anybody waits for a pool to end, or to have room."""

@@ -10,7 +10,7 @@ import time
 from collections.abc import Iterator
 
 import ray
-from ray.exceptions import ActorDiedError, RayActorError
+from ray.exceptions import ActorDiedError, ActorUnschedulableError, RayActorError
 
 from rayrdma.actors.head import head
 from rayrdma.actors.objects.finding import find_or_restore, find_receiver, receiver_of
@@ -27,7 +27,7 @@ from rayrdma.replication.epochs import Moved
 from rayrdma.replication.pool import LIST, read_list
 from rayrdma.transports.storage_places import places_in, without_keys
 
-GONE = ActorDiedError, MajorityLost
+GONE = ActorDiedError, ActorUnschedulableError, MajorityLost
 """What a call raises whose object has no processes any more."""
 PAUSE = 2.0
 """Seconds without a call after which a handle first looks whether its stored object is still there."""

@@ -151,7 +151,8 @@ def _facts(status: Status) -> Iterator[tuple[str, str]]:
         yield "lacks", status.lacks
     fatal = f"{max(1, status.may_lose + 1)}{' more' * bool(status.silent)}"
     lost = f"the machine {machines}" if len(status.machines) == 1 else f"{fatal} of the machines {machines}"
-    yield "lost with", f"{lost}, until it is restored from its storage" if status.storage else lost
+    if status.may_lose >= 0:
+        yield "lost with", f"{lost}, until it is restored from its storage" if status.storage else lost
 
 
 def _tell(status: Status, replica: ReplicaStatus | None) -> str:

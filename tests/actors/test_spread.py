@@ -127,8 +127,14 @@ with tally.join() as joined:
 wait_for(lambda: (status := tally.status()).whole and len(status.replicas) == 3, "three replicas, and no more")
 ray.get(make.options(resources={"third": 1}).remote("pair", 2))
 pair = rayrdma.get_actor("pair")
+alone = rayrdma.replicated(machines=1, storage_path=folder + "/stored")(Tally).options(name="alone")
+alone = ray.get(ray.remote(num_cpus=0, resources={"third": 1})(lambda: alone.remote()).remote())
+by_ray = rayrdma.get_actor("alone")
+assert (alone.add(), ray.get(by_ray.add.remote())) == (1, 2)
 cluster.remove_node(nodes[2], allow_graceful=False)
 use_until(machines=2)
+assert (alone.now(), alone.add(), by_ray.status().name, ray.get(by_ray.add.remote())) == (2, 3, "alone", 4)
+alone.stop()
 assert tally.status().lacks == "1 more machine and room for it"
 assert told == list(range(2, 2 + len(told))), told
 assert ray.get(tally.now.remote()) == told[-1]
