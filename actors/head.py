@@ -18,6 +18,7 @@ from ray.experimental.internal_kv import _internal_kv_get
 from ray.util.client import ray as client
 
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.transports.endpoints import host_and_port
 
 REFUSED, SILENT = 2.0, 10.0
 """Seconds after which a head counts as lost: if its machine refuses connections, and if nothing comes from there."""
@@ -52,9 +53,8 @@ class Head:
         """Whether it answers now."""
         if not self._address:
             return True
-        host, _, port = self._address.rpartition(":")
         try:
-            socket.create_connection((host.strip("[]"), int(port)), PATIENCE).close()
+            socket.create_connection(host_and_port(self._address), PATIENCE).close()
         except OSError as error:
             now = time.monotonic()
             if now > self._missed + STALE or self._answered > self._missed:
@@ -69,12 +69,14 @@ class Head:
     def check(self) -> bool:
         """The same, for who asks again and again. A head that has a Redis may stay away for as long as Ray allows.
 
+        So may one that has never answered this process, for only the head can tell whether it has a Redis.
+
         Raises:
             HeadLost: it has not answered for some seconds.
         """
         if self.answers():
             return True
-        if self._comes_back or self._missed < self._since + self._patience:
+        if self._comes_back is not False or self._missed < self._since + self._patience:
             return False
         lost = HeadLost(
             f"Ray's head at {self._address} has not answered for {self._patience:g} s, and objects end with it unless "

@@ -10,14 +10,14 @@ from rayrdma.actors import head as module
 from rayrdma.actors.head import Head, HeadLost
 
 
-@pytest.mark.parametrize("redis", [False, True])
-def test_only_a_head_that_can_not_come_back_is_lost(monkeypatch: pytest.MonkeyPatch, redis: bool) -> None:
+@pytest.mark.parametrize(("redis", "known"), [(False, True), (True, True), (True, False)])
+def test_only_a_head_that_can_not_come_back_is_lost(monkeypatch: pytest.MonkeyPatch, redis: bool, known: bool) -> None:
     monkeypatch.setattr(module, "REFUSED", 1e-9)
     monkeypatch.setattr(module, "STALE", 3_600)
     monkeypatch.setattr(module, "_is_fault_tolerant", lambda: redis)
     with socket.create_server(("127.0.0.1", 0)) as listens:
         its = Head(f"127.0.0.1:{listens.getsockname()[1]}")
-        assert its.check()
+        assert not known or its.check()
     assert not its.check(), "one miss says nothing"
     if redis:
         assert not its.check()
