@@ -69,7 +69,8 @@ class CalmOmega(LiveOmega):
     def _rest(self) -> None:
         self._bell.clear()
         now = time.monotonic()
-        self.calm = now > self._alert_until + ANNOUNCED  # before the look at _woken, so that no `wake` is missed
+        announced = self._count % 2 == 1 and now > self._alert_until + ANNOUNCED
+        self.calm = announced  # before the look at _woken, so that no `wake` is missed
         if self._woken:
             self.calm, self._woken, self._alert_until = False, False, now + self._alert
         self._period = CALM_PERIOD if self.calm else self._quick
