@@ -2,18 +2,17 @@
 
 from __future__ import annotations
 
-import contextlib
 from functools import lru_cache
 from typing import Any
 
 import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError, RayError
 
-from rayrdma.actors.head import get, head
-from rayrdma.actors.machines import NAMESPACE, connection
+from rayrdma.actors.head import get
+from rayrdma.actors.machines import connection
 from rayrdma.actors.objects.callers import Callers
 from rayrdma.actors.objects.forks import forks
-from rayrdma.actors.objects.gateways import Gateways
+from rayrdma.actors.objects.gateways import Gateways, find_again
 from rayrdma.actors.objects.log_folder import LogFolder, MachineShares, MajorityLost, ObjectStopped
 from rayrdma.actors.objects.reachable import OPENING, closed
 from rayrdma.transports.tcp import TcpCaller
@@ -69,7 +68,9 @@ class FarFolder:
             ObjectStopped: it was stopped.
         """
         if self._gateways.connection != connection():  # its actors and ObjectRefs are of no use any more
-            self._gateways, self._asked = found_again(self._gateways.name, self._gateways.spec.birth), None
+            if not ray.is_initialized():  # none is started for it
+                raise ObjectStopped("the object is on another machine, and this process has left its Ray")
+            self._gateways, self._asked = find_again(self._gateways.name, self._gateways.spec.birth), None
         if self._asked is None:
             self._asked = self._gateways.present().shares.remote()
         if not ray.wait([self._asked], timeout=0)[0]:
@@ -103,18 +104,8 @@ class NearFolder(LogFolder):
 
     def anew(self) -> Any:
         if self.vacated and ray.is_initialized() and not forks.ray_stayed:
-            return FarFolder(found_again(*self._object))
+            return FarFolder(find_again(*self._object))
         return NearFolder(self.path.name, *self._object)
-
-
-def found_again(name: str, birth: str) -> Gateways:
-    """The actors of an object, or ObjectStopped if its name is free by now, or that of another one."""
-    if ray.is_initialized():
-        head().expect()
-        with contextlib.suppress(ValueError, RayActorError):
-            if (found := Gateways(name, ray.get_actor(name, namespace=NAMESPACE))).spec.birth == birth:
-                return found
-    raise ObjectStopped
 
 
 @lru_cache(maxsize=256)

@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import time
+from enum import IntEnum
 from typing import Any, NamedTuple
 
 import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError
 
 from rayrdma.actors.head import head
-from rayrdma.actors.machines import connection, this_machine
+from rayrdma.actors.machines import NAMESPACE, connection, this_machine
 from rayrdma.actors.objects.far_answers import far_answers
 from rayrdma.actors.objects.gateway import gateways_of
 from rayrdma.actors.objects.log_folder import LogFolder, ObjectStopped
@@ -25,6 +27,17 @@ LOOK = 0.005
 ANOTHER, GLANCE = 5.0, 0.1
 """Seconds after which a process looks for a better one, and for how long."""
 LOST = "the object was lost with its machine"
+
+
+class Rank(IntEnum):
+    """How good an actor is for this process's calls; the least is the best."""
+
+    NEAR_REPLICA = 0
+    NEAR_MANAGER = 1
+    """It leads at first, so its death costs a take-over, too."""
+    FAR_MANAGER = 2
+    """Ray starts it again on another machine, and repeats its calls."""
+    FAR_REPLICA = 3
 
 
 class Gateway(NamedTuple):
@@ -95,21 +108,21 @@ class Gateways:
         return answer
 
     def choose(self, patience: float | None = None) -> None:
-        """Find the best one: on this machine, and not the leader; else the manager, for that outlives its machine.
+        """Find the one of the best `Rank`.
 
         Args:
             patience: seconds after which the present one stays, if none has answered.
         Raises:
             RayActorError: there is none any more.
         """
-        found: dict[tuple[bool, bool], Gateway] = {}  # the best have the lowest keys
+        found: dict[Rank, Gateway] = {}
         asked = {self.manager.describe.remote(FORMAT): self.manager}
         if head().answers():  # else those will do that are known: no call needs the head
             self._others = [actor for name, actor in gateways_of(self.name).items() if name != self.name]
         for actor in self._others:  # Ray tells the user of each call that it makes again, and one that ends is no loss
             asked[actor.describe.options(max_task_retries=0).remote(FORMAT)] = actor
         until = None if patience is None else time.monotonic() + patience
-        while asked and not self._is_best(min(found, default=None)):
+        while asked and not (found and self._is_best(min(found))):
             answered, _ = ray.wait(list(asked), timeout=1.0 if until is None else max(0.0, until - time.monotonic()))
             if not answered and until is None:
                 head().check()
@@ -131,15 +144,25 @@ class Gateways:
             self.spec = spec
             until = until or time.monotonic() + (PATIENCE if len(self.spec.machines) == 1 else FAR_PATIENCE)
             here, leads = machine == this_machine(), actor is self.manager
-            found.setdefault((not here, leads == here), Gateway(actor, pid[0] if here else 0, leads))
+            near, far = (Rank.NEAR_MANAGER, Rank.FAR_MANAGER) if leads else (Rank.NEAR_REPLICA, Rank.FAR_REPLICA)
+            found.setdefault(near if here else far, Gateway(actor, pid[0] if here else 0, leads))
         if found or patience is None:
             self._chosen = found[min(found)]
         self._again = time.monotonic() + ANOTHER
 
-    def _is_best(self, key: tuple[bool, bool] | None) -> bool:
+    def _is_best(self, rank: Rank) -> bool:
         """Whether no better one can answer any more. One on a machine that is lost would keep everybody waiting."""
-        if key is None or key[0] == key[1]:
-            return key == (False, False)
-        if key[0]:  # the manager, which is elsewhere
+        if rank is Rank.FAR_MANAGER:
             return not LogFolder(self.spec.folder(self.name, this_machine())).has_part
-        return self.spec.replicas <= len(self.spec.machines)
+        if rank is Rank.NEAR_MANAGER:
+            return self.spec.replicas <= len(self.spec.machines)
+        return rank is Rank.NEAR_REPLICA
+
+
+def find_again(name: str, birth: str) -> Gateways:
+    """The actors of an object, or ObjectStopped if its name is free by now, or that of another one."""
+    head().expect()
+    with contextlib.suppress(ValueError, RayActorError):
+        if (found := Gateways(name, ray.get_actor(name, namespace=NAMESPACE))).spec.birth == birth:
+            return found
+    raise ObjectStopped

@@ -18,7 +18,7 @@ from rayrdma.actors.objects.callers import Callers
 from rayrdma.actors.objects.class_code import NO_CODE
 from rayrdma.actors.objects.far_folder import FarFolder, callers_of
 from rayrdma.actors.objects.forks import forks
-from rayrdma.actors.objects.gateways import Gateways
+from rayrdma.actors.objects.gateways import Gateways, find_again
 from rayrdma.actors.objects.large_specs import drop, hand_in
 from rayrdma.actors.objects.log_folder import LogFolder, ObjectStopped
 from rayrdma.actors.objects.memory_placement import ENDED, end
@@ -108,9 +108,9 @@ class ObjectInfo:
         if known is None or known.connection != connection():
             if known is not None and known.near:
                 LogFolder(self._home).expect()  # else Ray, if it has ended, would be started to look for the object
-            found = find_again(self.name, self.spec)
-            self._known = known = found.gateways
-            vars(self).setdefault("_home", found._home)
+            expect_outside()
+            self._known = known = find_again(self.name, self.spec.birth)
+            vars(self).setdefault("_home", known.spec.folder(self.name, this_machine()))
         return known
 
     def expect(self) -> Gateways:
@@ -213,19 +213,6 @@ def find(name: str) -> ObjectInfo:
     except ValueError as error:
         raise ValueError(f"there is no replicated actor {name!r}") from error
     return _info(name, Gateways(name, manager))
-
-
-def find_again(name: str, spec: ObjectSpec) -> ObjectInfo:
-    """The object of this full name, if it is still the same.
-
-    Raises:
-        ObjectStopped: it is not.
-    """
-    with contextlib.suppress(ValueError):
-        info = find(name)
-        if info.spec.birth == spec.birth:
-            return info
-    raise ObjectStopped
 
 
 def _info(name: str, gateways: Gateways) -> ObjectInfo:

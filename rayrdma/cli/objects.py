@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 
 TICK = 0.5
 """Seconds between two looks of --wait."""
-Address = Annotated[str | None, typer.Option(envvar="RAY_ADDRESS", help="Of a Ray; without it, your own here.")]
+RunningRay = Annotated[str | None, typer.Option(envvar="RAY_ADDRESS", help="Of a Ray; without it, your own here.")]
 
 
 class Awaited(StrEnum):
@@ -36,7 +36,7 @@ class Awaited(StrEnum):
 def status(
     name: Annotated[str | None, typer.Argument(help="Of an object or a group; without it, all are shown.")] = None,
     as_json: AsJson = False,
-    address: Address = None,
+    address: RunningRay = None,
     wait: Annotated[
         Awaited | None,
         typer.Option(help="Until there are objects, and each has a leader, and all its machines and replicas."),
@@ -63,7 +63,7 @@ def _are_whole(found: list[Status]) -> bool:
 
 def resume(
     path: Annotated[str, typer.Argument(envvar=VARIABLE, help="The storage path: a folder or a bucket.")],
-    address: Address = None,
+    address: RunningRay = None,
     machines: Annotated[
         int,
         typer.Option(min=1, help="Wait until Ray has so many, however long: an object that begins on one stays there."),
