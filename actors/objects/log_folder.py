@@ -240,10 +240,14 @@ class LogFolder:
         return os.access(self.path / "ids", os.F_OK)
 
     def vacate(self, shares: MachineShares, memories: MemorySet) -> None:
-        """Have no part of the log here any more, and say where it is. The processes here leave it."""
-        (self.path / "ids").unlink(missing_ok=True)  # first, for processes of another machine get these numbers
-        (self.path / "vacated").touch()
-        self.take(shares, None)
+        """Have no part of the log here any more, and say where it is. The processes here leave it.
+
+        Another machine gets their numbers, and no two processes of one number may reach the same memory. So the order
+        matters: the new memories are named here only when no process here can begin, or connect to them.
+        """
+        (self.path / "ids").unlink(missing_ok=True)  # 1. `claim_id` gives no number any more.
+        (self.path / "vacated").touch()  # 2. `share` tells no process where a memory is.
+        self.take(shares, None)  # 3. Only now callers are told.
         self.settle(memories)
         self._end(lambda memory: True)
         for said in self.path.glob("shares-*"):  # of a move that was given up

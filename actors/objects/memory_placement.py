@@ -154,7 +154,8 @@ class MemoryPlacement:
             return
         if any(taken != shares for taken in self._on(shares, "take", shares)):
             return
-        # Replicas that stay behind are never told of the new memories, for others get their numbers.
+        # Replicas that stay behind never reach the new memories: see `LogFolder.vacate`. So nobody has to wait for
+        # them to leave, which only saves a take-over in the midst of the move.
         for replica in self._actors("replica", without=shares):
             replica.hold.options(max_task_retries=0).remote(False)
         numbers = tuple(range(first, first + spec.memories))

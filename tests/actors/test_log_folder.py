@@ -9,13 +9,16 @@ import signal
 import subprocess
 import sys
 from pathlib import Path
+from typing import Any
 
 import pytest
 
 from rayrdma.actors.objects.limits import shape_for
-from rayrdma.actors.objects.log_folder import LogFolder
+from rayrdma.actors.objects.log_folder import LogFolder, MachineShare
 from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.actors.omega import goes_on
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.entries import MemorySet
 from rayrdma.transports.local_socket import LocalSocket
 from tests.actors.leftovers import wait_for, wait_until_gone
 
@@ -51,3 +54,26 @@ def test_nobody_connects_to_a_process_that_stands_still(tmp_path: Path) -> None:
             folder.connect(0)
         process.kill()
     socket.close()
+
+
+def test_no_process_of_a_machine_that_is_left_reaches_the_new_memories(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Another machine has its number by then. It tries as soon as the folder names those memories."""
+    folder = LogFolder(f"rayrdma-{secrets.token_hex(8)}")
+    folder.make(shape_for(1), processes=2, until=os.getpid())
+    here, there = MachineShare("here", 0, (0,), (0, 2), ""), MachineShare("there", 1, (1,), (0, 2), "")
+    folder.take((here,), here)
+    folder.settle(MemorySet(0, (0,)))
+    take, tried = folder.take, []
+
+    def take_and_try(*told: Any) -> None:
+        take(*told)
+        with pytest.raises(EnvironmentProblem, match="has gone on without this machine"):
+            folder.anew().share(1)
+        tried.append(folder.anew().ids)
+
+    monkeypatch.setattr(folder, "take", take_and_try)
+    try:
+        folder.vacate((there,), MemorySet(5, (1,)))
+        assert (tried, folder.anew().shares, folder.here([0])) == ([range(0)], (there,), [])
+    finally:
+        folder.remove()
