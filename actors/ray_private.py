@@ -1,7 +1,8 @@
 """The private names of Ray that are used or replaced, each with what happens under a Ray that lacks it.
 
 None of them is needed to import this package, or to keep an object's state. `make test-versions` sees that the oldest
-and the newest Ray have them all.
+and the newest Ray have them all. One more is imported where it is used, for nothing works without it: the key-value
+store `ray.experimental.internal_kv`.
 """
 
 from __future__ import annotations

@@ -127,7 +127,7 @@ class ObjectManager(Gateway):
                     else:
                         self._level(status)
             if status is not None:
-                metrics.take(status)  # Ray exports no gauge that is not set again and again
+                metrics.take(status)  # also an unchanged one, for Ray may drop a gauge that is not set
 
     def _news(self) -> News:
         return News(lambda: None if (replica := self._replica) is None else replica.news)

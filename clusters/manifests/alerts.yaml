@@ -73,7 +73,7 @@ groups:
           summary: "Messages of {{ $labels.object }} have been waiting for ten minutes"
           description: "`rayrdma status` names their receivers, and what has gone wrong."
       - alert: RayrdmaManyFailOvers
-        # A rolling restart of three machines takes up to six.
+        # A rolling restart changes the leader several times for each machine, and may set this off.
         expr: max by (ray_io_cluster, object) (increase(ray_rayrdma_fail_overs_total[15m])) > 10
         labels: {severity: warning}
         annotations:
