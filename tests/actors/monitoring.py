@@ -74,8 +74,10 @@ def make_objects(storage: str) -> None:
     ray.init(log_to_driver=False, logging_level="error")
     rayrdma.Counter("pooled", storage_path="").add(1)
     tally = rayrdma.replicated(storage_path=storage)(Tally).options(name="tally").remote()
-    os.kill(wait_for(lambda: tally.status().leader, "a leader").pid, signal.SIGKILL)
+    # The death of a leader that no other replica has heard of is no fail-over.
+    os.kill(wait_for(lambda: (status := tally.status()).whole and status.leader, "all replicas").pid, signal.SIGKILL)
     ray.get(tally.add.remote())
+    wait_for(lambda: tally.status().leaders, "the fail-over")
 
 
 if __name__ == "__main__":
