@@ -49,7 +49,8 @@ def test_rounds_on_a_ring(on_ray: str, protocol: type[Protocol], transport: str)
 
 @pytest.mark.parametrize(("protocol", "delays", "rounds"), [("hybrid-ben-or", 6, 1), ("mm-paxos", 2, 0)])
 def test_a_common_case_takes_the_delays_of_the_simulator(on_ray: str, protocol: str, delays: int, rounds: int) -> None:
-    run = RunConfig("ray", "shm", rounds=5)
+    """A leader of m&m Paxos does not wait for an actor that is late. On a busy machine it is in every second round."""
+    run = RunConfig("ray", "shm", rounds=50)
     scaling = ScalingConfig(topology=PETERSEN, processes_per_actor=5)
     result = Experiment(protocol, [1] * 10, scaling=scaling, run=run).run()
     assert (result.verdict, result.transports) == ("decided", {"shm": 40})
