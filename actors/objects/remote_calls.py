@@ -295,12 +295,19 @@ class Watch:
     def _run(self) -> None:
         while self._none.acquire():
             time.sleep(LATE)
-            for calls in list(self._calls):
-                self._calls.discard(calls)
-                calls.watched = False  # before the look, which sees every call that was made until now
-                with contextlib.suppress(RayError, EnvironmentProblem):  # the object was stopped: they fail
-                    if calls.look_after():
-                        self.add(calls)
+            self._look()
+
+    def _look(self) -> None:
+        """Look after all once, and keep none of them afterwards.
+
+        Else this thread would free their ObjectRefs later, and Ray ends the process if it is being shut down just then.
+        """
+        for calls in list(self._calls):
+            self._calls.discard(calls)
+            calls.watched = False  # before the look, which sees every call that was made until now
+            with contextlib.suppress(RayError, EnvironmentProblem):  # the object was stopped: they fail
+                if calls.look_after():
+                    self.add(calls)
 
 
 _watch = Watch()

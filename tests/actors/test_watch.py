@@ -1,0 +1,26 @@
+"""The thread that looks after calls through Ray."""
+
+from __future__ import annotations
+
+import threading
+import weakref
+
+from rayrdma.actors.objects.remote_calls import Watch
+from tests.actors.leftovers import wait_until_gone
+
+
+class Answered:
+    def __init__(self) -> None:
+        self.looked = threading.Event()
+
+    def look_after(self) -> bool:
+        self.looked.set()
+        return False
+
+
+def test_it_keeps_nothing_of_a_handle_that_it_has_looked_after() -> None:
+    Watch().add(calls := Answered())
+    assert calls.looked.wait(60)
+    kept = weakref.WeakSet([calls])
+    del calls
+    wait_until_gone(lambda: len(kept) * ["the calls"])
