@@ -15,7 +15,7 @@ import runpy
 import secrets
 import threading
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import replace
 from typing import Any, TypeAlias
 
@@ -37,7 +37,7 @@ from rayrdma.actors.objects.notes import Watchdog
 from rayrdma.actors.objects.object_modules import ObjectModules
 from rayrdma.actors.objects.object_spec import NotRestored, ObjectSpec
 from rayrdma.actors.objects.reachable import closed
-from rayrdma.actors.objects.status import ALL, NO_PART, ReplicaStatus, Status, may_lose
+from rayrdma.actors.objects.status import ALL, NO_PART, Failure, ReplicaStatus, Status, local_failures, may_lose
 from rayrdma.actors.objects.storing import expect_stored_here
 from rayrdma.actors.objects.turns import Turns
 from rayrdma.actors.objects.upgrade_trial import try_upgrade
@@ -245,6 +245,12 @@ class Gateway:
         replica = self._replica
         return [] if replica is None else [replica.status(members)]
 
+    @method(concurrency_group=CALLS, max_task_retries=0)  # type: ignore[untyped-decorator]
+    def failures(self) -> list[Failure]:
+        """Return the background jobs that are failing in this process."""
+        replica = self._replica
+        return local_failures(self._spec.origin) + ([] if replica is None else replica.member_failures())
+
     @method(concurrency_group=OVERVIEW)  # type: ignore[untyped-decorator]
     def status(self, members: str = "") -> Status:
         """How the object is, as far as its actors answer; and these ``members`` of a pool: see `pool_status`."""
@@ -275,7 +281,14 @@ class Gateway:
             and led
             and len(answering) == len(staying) == len(self._spec.machines)
             and self._are_enough(known, folder),
+            failures=self._collect_failures({actor for actor, said in told.items() if said is not None}),
         )
+
+    def _collect_failures(self, responsive: Collection[str]) -> tuple[Failure, ...]:
+        """Return the background jobs that are failing in the Ray actors of these names."""
+        calls = [gateway.failures.remote() for name, gateway in gateways_of(self._name).items() if name in responsive]
+        ray.wait(calls, num_returns=len(calls), timeout=ANSWERS)
+        return tuple(failure for call in calls for failure in _response(call) or ())
 
     def _lacks(self, machines: int) -> str:
         """What the object waits for while it has only so many machines that stay."""
@@ -303,7 +316,7 @@ class Gateway:
             num_returns=len(asked),
             timeout=ANSWERS * (5 if members == ALL and self._spec.is_pool else 1),
         )
-        return {actor: _said(call) for actor, call in asked.items()}
+        return {actor: _response(call) for actor, call in asked.items()}
 
     @method(concurrency_group=OVERVIEW)  # type: ignore[untyped-decorator]
     def expect_replica(self) -> None:
@@ -347,8 +360,8 @@ def gateways_of(name: str) -> dict[str, Any]:
     return actors_of(name, r"(/replica-\d+)?")
 
 
-def _said(call: ray.ObjectRef) -> list[ReplicaStatus] | None:
-    """What an actor has answered; None: nothing, for it is being started again."""
+def _response(call: ray.ObjectRef) -> list[Any] | None:
+    """Return a Ray actor's response, or None if there is none, as while the actor restarts."""
     try:
         return ray.get(call, timeout=0)  # type: ignore[no-any-return]
     except (RayActorError, ActorUnschedulableError, GetTimeoutError):

@@ -30,7 +30,14 @@ from rayrdma.actors.objects.limits import room
 from rayrdma.actors.objects.log_folder import LogFolder, ReplicaId
 from rayrdma.actors.objects.object_modules import USERS, Modules
 from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
-from rayrdma.actors.objects.status import ReplicaStatus, mail_status, pool_status, running_method
+from rayrdma.actors.objects.status import (
+    Failure,
+    ReplicaStatus,
+    local_failures,
+    mail_status,
+    pool_status,
+    running_method,
+)
 from rayrdma.actors.objects.stored_log import StoredLog
 from rayrdma.actors.objects.storing import stored_snapshot
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -241,6 +248,12 @@ class LocalReplica:
         """Whether the object is a pool, and has this member."""
         machine = self._incarnation.machine
         return isinstance(machine, Pool) and origin in machine.records
+
+    def member_failures(self) -> list[Failure]:
+        """Return the background jobs of a pool's members that are failing in this process."""
+        machine = self._incarnation.machine
+        records = machine.records.copy() if isinstance(machine, Pool) else {}
+        return [failure for origin, record in records.items() for failure in local_failures(origin, record.name)]
 
     def _trouble_of(self, sender: str, receiver: Receiver) -> str:
         return self._courier.trouble((sender, receiver)) if self._courier else ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import collections
+import os
 import sys
 from collections.abc import Callable, Sequence
 from itertools import pairwise
@@ -13,6 +14,7 @@ import msgspec
 from msgspec.structs import replace
 from ray.util.metrics import Counter, Gauge
 
+from rayrdma.actors.objects import background
 from rayrdma.model.quorums import majority
 from rayrdma.replication.machine import ObjectMachine
 from rayrdma.replication.mail import FAILURES, Mail, Receiver
@@ -27,6 +29,28 @@ ALL = "all"
 """In place of the origin of one member of a pool."""
 Trouble = Callable[[str, Receiver], str]
 """Says why the messages of a sender for a receiver wait."""
+
+
+class Failure(msgspec.Struct, frozen=True):
+    """A background job that is failing. It is retried, and is listed until it succeeds.
+
+    Attributes:
+        job: what fails, such as ``"replica restart"``.
+        cause: the latest error, as one line.
+        pid: the process that runs the job.
+        member: the name of the pooled actor that the job belongs to. Empty for a job of the whole pool, or of a
+            stand-alone actor.
+    """
+
+    job: str
+    cause: str
+    pid: int
+    member: str = ""
+
+
+def local_failures(actor_id: str, member: str = "") -> list[Failure]:
+    """Return the background jobs of an actor that are failing in this process."""
+    return [Failure(job, cause, os.getpid(), member) for job, cause in background.failures(actor_id).items()]
 
 
 class MailStatus(msgspec.Struct, frozen=True):
@@ -121,6 +145,7 @@ class Status(msgspec.Struct, frozen=True):
         may_lose: so many machines, whichever they are, can be lost now, and it goes on. -1: it has lost too many.
         whole: whether it has a leader, and all its machines, memories and replicas. A drained machine is none.
         lacks: the machines that it waits for, in place of lost or drained ones; empty: it has all.
+        failures: the background jobs that are failing, in the actor's processes and in the calling process.
     """
 
     name: str
@@ -138,6 +163,12 @@ class Status(msgspec.Struct, frozen=True):
     may_lose: int = 0
     whole: bool = False
     lacks: str = ""
+    failures: tuple[Failure, ...] = ()
+
+    def with_local_failures(self, actor_id: str) -> Status:
+        """Return this status with the actor's failures in the calling process added."""
+        local = local_failures(actor_id, self.name if self.pool else "")
+        return replace(self, failures=tuple(dict.fromkeys([*self.failures, *local])))
 
     @property
     def leader(self) -> ReplicaStatus | None:
@@ -195,7 +226,8 @@ class Status(msgspec.Struct, frozen=True):
             )
             for name, replica in self.replicas.items()
         }
-        return replace(self, name=member.name, kind=member.kind, replicas=replicas, pool=self.name)
+        failures = tuple(failure for failure in self.failures if failure.member in ("", member.name))
+        return replace(self, name=member.name, kind=member.kind, replicas=replicas, pool=self.name, failures=failures)
 
     @property
     def fatal(self) -> int:

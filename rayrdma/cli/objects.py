@@ -135,6 +135,9 @@ def _facts(status: Status) -> Iterator[tuple[str, str]]:
         yield "waiting", f"{count:,} for {receiver!r}{trouble and '; '}{trouble}"
     for failure in mail.failures:
         yield "failed", failure
+    for job in status.failures:
+        member = f" of {job.member!r}" if job.member and not status.pool else ""
+        yield "failing", f"{job.job}{member} (pid {job.pid}): {job.cause}"
     if 2 * status.silent >= status.memories:
         why = "it takes more than half of its memories; if their machines are gone for good, so is its state"
         yield "stalled", f"{why}: stop() it, and make it anew"
