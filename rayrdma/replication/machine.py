@@ -17,6 +17,7 @@ method does depends on nothing but the object and the arguments. Time and random
 from __future__ import annotations
 
 import inspect
+import math
 import pickle
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -39,6 +40,7 @@ from .conversion import TakenApart
 from .copies import dump, expect_copies, load, parts
 from .digest import cached_names, digest
 from .mail import MAIL, TOGETHER, Collect, Mail, Message, Receipt, Receive, Timer, read_command
+from .outages import Outages, downtime_ns
 from .packing import LACKING, Raised, error_in, may_import, pack, raised, unpack, unreadable, with_answer
 
 
@@ -46,12 +48,21 @@ class Moment(Record, frozen=True):
     """When and where in the log a command stands: what it sees of the world, the same on all replicas.
 
     Attributes:
-        time_ns: nanoseconds since 1970, by the first leader's clock.
+        time_ns: the log time, in nanoseconds since 1970.
         seed: of the random numbers, together with the time; another for every command, or for every batch.
+        outages: recent periods in which the actor could not serve calls.
     """
 
     time_ns: int
     seed: int
+    outages: Outages = ()
+
+    def lease_seconds_left(self, until: float, seconds: float) -> float:
+        """Return the seconds left of a lease that was granted for ``seconds``, to end at ``until``."""
+        left = until - self.time_ns / 1e9
+        if not self.outages or math.isinf(until):
+            return left
+        return left + downtime_ns(self.outages, int((until - seconds) * 1e9)) / 1e9
 
 
 MOST_RAISED = 1_000
@@ -146,6 +157,18 @@ def now() -> float:
     return time() if (machine := running("now()")) is None else machine.moment.time_ns / 1e9
 
 
+def lease_seconds_left(until: float, seconds: float) -> float:
+    """Return the seconds left of a lease that was granted or last renewed with ``until = now() + seconds``.
+
+    The lease has expired if the result is not positive. Outages since the renewal do not count against it.
+
+    Raises:
+        UsageError: inside a read-only method, as `now` does.
+    """
+    machine = running("now()")
+    return until - time() if machine is None else machine.moment.lease_seconds_left(until, seconds)
+
+
 def random() -> Random:
     """A source of random numbers, as in ``random().choice(names)``; inside a replicated method equal on all replicas.
 
@@ -154,10 +177,10 @@ def random() -> Random:
     """
     if (machine := running("random()")) is None:
         return _RANDOM
-    if (
-        machine.generator is None or machine.drawn_at != machine.moment
-    ):  # commands of one moment draw one after the other
-        machine.drawn_at, machine.generator = machine.moment, Random(str(machine.moment))
+    moment = machine.moment
+    if machine.generator is None or machine.drawn_at != moment:  # commands of one moment share a sequence
+        # Stored batches are replayed with this seed, so its text must never change.
+        machine.drawn_at, machine.generator = moment, Random(f"Moment(time_ns={moment.time_ns}, seed={moment.seed})")
     return machine.generator
 
 
@@ -308,7 +331,8 @@ class ObjectMachine:
         answer: Sequence[Message | Receipt] = ()
         if isinstance(command, Receive):
             # Each message has a moment of its own, which no command has.
-            moments = (Moment(moment.time_ns, (1 << 72) + moment.seed * TOGETHER + place) for place in range(TOGETHER))
+            first = (1 << 72) + moment.seed * TOGETHER
+            moments = (Moment(moment.time_ns, first + place, moment.outages) for place in range(TOGETHER))
             answer = self.mail.receive(command, lambda message: self._receive(message, next(moments)))
         elif isinstance(command, Collect):
             answer = self.mail.collect(command, moment.time_ns)
