@@ -48,6 +48,7 @@ class MemberRecord(msgspec.Struct, array_like=True, gc=False):
         changes: how many commands it has had.
         leaves: why it is being moved to processes of its own; from then on it takes no calls here.
         trouble: why that has not worked so far.
+        outcomes: the stored outcomes of the first ``deferred`` commands, which they must reproduce: see `outcomes`.
     """
 
     name: str
@@ -68,6 +69,7 @@ class MemberRecord(msgspec.Struct, array_like=True, gc=False):
     changes: int = 0
     leaves: str = ""
     trouble: str = ""
+    outcomes: bytes = b""
 
     @property
     def size(self) -> int:

@@ -52,6 +52,8 @@ class ReplicaState:
         sessions: with the state machine, and the memories that the next slot is on.
         limit: the most bytes that the state machine may take now.
         stuck: why there is no snapshot of it; empty if there can be one.
+        on_applied: called with the slot, its batch and the encoded batch once it has been applied, before any client
+            gets a result.
     """
 
     def __init__(
@@ -71,6 +73,7 @@ class ReplicaState:
         self.applied = 0
         self.advanced = process.signal()
         self.stuck = ""
+        self.on_applied: Callable[[int, Batch, bytes], None] | None = None
         self.sessions = sessions_of(
             machine,
             shape.sessions,
@@ -138,6 +141,8 @@ class ReplicaState:
                 self._diverged(slot, b"", ())
             self._batches.clear()  # a whole snapshot: who begins anew need not come through the older version
             self.take_snapshot(leads=self._before is None)
+        if self.on_applied is not None:
+            self.on_applied(slot, batch, data)
         return answers
 
     def begin_term(self) -> None:
