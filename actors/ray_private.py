@@ -38,6 +38,8 @@ ACTOR_TABLE = "ray._private.state.actors"
 """Without it `actor_entry` raises: no object can keep the handle of an actor, and messages to a dead one stay due."""
 DRAINING_NODES = "ray._private.state.state.get_draining_nodes"
 """Without it an object stays on a drained machine until that is lost."""
+GLOBAL_WORKER = "ray._private.worker.global_worker"
+"""Without it a driver that runs as root calls over TCP, and cannot join, if Ray runs as another user."""
 
 
 def find(path: str) -> Any:
@@ -66,6 +68,11 @@ def replaced(values: Mapping[str, Any]) -> Iterator[None]:
     finally:
         for path, value in usual.items():
             replace(path, value)
+
+
+def raylet_socket() -> str | None:
+    """Return the path of the socket of this process's Ray node, or None if it has none. Sends no request to Ray."""
+    return getattr(getattr(find(GLOBAL_WORKER), "node", None), "raylet_socket_name", None)
 
 
 def actor_entry(actor: Any) -> dict[str, Any]:

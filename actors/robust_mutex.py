@@ -11,6 +11,8 @@ import mmap
 import time
 from pathlib import Path
 
+from rayrdma.transports.ownership import open_trusted
+
 _threads = ctypes.CDLL(None)
 _PROCESS_SHARED = _ROBUST = 1
 _TIMED_OUT = 110
@@ -30,7 +32,7 @@ class RobustMutex:
     """
 
     def __init__(self, path: Path) -> None:
-        with path.open("r+b") as file:
+        with open(path, "r+b", opener=open_trusted) as file:
             self._memory = mmap.mmap(file.fileno(), 0)
         self._mutex = ctypes.byref(ctypes.c_char.from_buffer(self._memory))
 

@@ -19,6 +19,7 @@ import msgspec
 from rayrdma.model.outcomes import ACK, Nak, Outcome
 from rayrdma.model.regions import Region
 from rayrdma.transports.connection import PENDING, Pending
+from rayrdma.transports.ownership import UntrustedPath, open_trusted
 
 from .endpoint import Endpoint
 from .segment import FULL, NoRoom, Segment
@@ -123,8 +124,10 @@ class FileEndpoint(Endpoint):
         """Read one register; None if it was never written."""
         while isinstance(held := super().read(register), bytes) and held[:1] == NAME and len(held) > 1:
             try:
-                with open(self._folder + held.decode(), "rb", buffering=0) as file:
+                with open(self._folder + held.decode(), "rb", buffering=0, opener=open_trusted) as file:
                     return file.read()
+            except UntrustedPath:  # the directory was removed, and another user has recreated it
+                return PENDING
             except FileNotFoundError:  # it was written meanwhile; or all has ended
                 if not os.path.exists(self._folder):
                     return PENDING

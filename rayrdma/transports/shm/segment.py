@@ -17,6 +17,7 @@ import msgspec
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Region
+from rayrdma.transports.ownership import UntrustedPath, open_trusted
 
 from . import compiled
 from .context import new_context, read_permission
@@ -130,11 +131,13 @@ class Segment:
         """Map a memory that somebody else made.
 
         Raises:
-            BadSegment: there is no such file, or it is not a whole segment of this version.
+            BadSegment: there is no such file, it belongs to another user, or it is not a whole segment of this version.
         """
         path = Path(path)
         try:
-            descriptor = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+            descriptor = open_trusted(path, os.O_RDWR)
+        except UntrustedPath as error:
+            raise BadSegment(str(error)) from None
         except OSError as error:
             raise BadSegment(f"{path} can not be opened as a memory: {error.strerror}; has its run ended?") from None
         try:
@@ -180,7 +183,7 @@ class Segment:
             NoRoom: the file system has not enough space.
         """
         layout, start = self.regions[region], self._offsets[region]
-        descriptor = os.open(self.path, os.O_RDWR | os.O_CLOEXEC)
+        descriptor = open_trusted(self.path, os.O_RDWR)
         try:
             for offset, length in layout.written_by(process):
                 os.posix_fallocate(descriptor, start + offset, length)
