@@ -218,6 +218,8 @@ class ObjectSpec:
         if method not in self.reads:
             if method in (UPGRADE, CLASS_VERSION) or method.startswith(MAIL):
                 return method == CLASS_VERSION
+            if self.kind.endswith(")") and not method.startswith("_"):
+                return False  # a primitive, such as "Queue(0)": its stored table may predate the method
             raise AttributeError(f"{self.kind} has no method {method!r}; it has {', '.join(self.reads)}")
         return self.reads[method]
 
