@@ -7,10 +7,11 @@ that it takes over ZeroMQ.
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import select
 import socket
-import sys
+import struct
 import threading
 from collections import deque
 from collections.abc import Iterable
@@ -21,6 +22,7 @@ import msgspec
 from rayrdma.model.regions import ENCODE, Record
 
 from .links import Envelope
+from .ownership import UntrustedPath, check_peer, peer_credentials
 
 PIECE = 1 << 16
 """Bytes that the kernel takes at once, whatever its limits are. What is longer goes in several pieces."""
@@ -30,6 +32,10 @@ EVENTS = 32
 """So many connections are heard of at a time; the others come next."""
 HELD_UP, BUSY = 0.1, 2.0
 """Seconds that a process waits for room for the next piece of a long answer, and a caller for that of a request."""
+CONNECT_TIMEOUT_MS = 100
+"""How long a client waits for a place in the backlog of a process that is too busy to accept connections."""
+
+logger = logging.getLogger(__name__)
 
 
 class MessageStream:
@@ -108,7 +114,7 @@ class LocalSocket:
     """Inbox and outbox of one live process.
 
     Args:
-        path: of the socket; who may write to this file may ask.
+        path: of the socket; only trusted users may connect to it (see `ownership`).
         first: the number of the first one who connects; the next one has the next, and so on.
     """
 
@@ -122,7 +128,8 @@ class LocalSocket:
         self._events.register(self._listens, select.EPOLLIN)
         self._bell = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._events.register(self._bell, select.EPOLLIN)
-        self._next = first
+        self._path, self._next = path, first
+        self._refusals: set[str] = set()  # already logged
         self._callers: dict[int, MessageStream] = {}
         self._numbers: dict[int, int] = {}  # of callers, by the descriptors of their sockets
         self._ready: deque[tuple[int, int]] = deque()  # descriptors, with their events
@@ -179,6 +186,14 @@ class LocalSocket:
                 self._let_in(self._listens.accept()[0])
 
     def _let_in(self, caller: socket.socket) -> None:
+        try:
+            check_peer(caller, self._path)
+        except UntrustedPath as error:
+            caller.close()
+            if str(error) not in self._refusals:
+                self._refusals.add(str(error))
+                logger.warning("refused a connection: %s", error)
+            return
         caller.setblocking(False)
         self._callers[self._next] = MessageStream(caller)
         self._numbers[caller.fileno()] = self._next
@@ -202,8 +217,7 @@ class LocalSocket:
         """The process that has connected as this number; 0: it is not known here; None: it has gone."""
         if caller not in self._callers:
             return None
-        credentials = self._callers[caller].socket.getsockopt(socket.SOL_SOCKET, socket.SO_PEERCRED, 4)
-        return int.from_bytes(credentials, sys.byteorder)
+        return peer_credentials(self._callers[caller].socket)[0]
 
     def watch(self, memory: int) -> None:
         """Have `wait` return, too, when a memory on another machine answers: when this descriptor becomes readable."""
@@ -235,15 +249,28 @@ class LocalSocket:
 class LocalSocketClient:
     """Connects to the `LocalSocket` of one process.
 
+    Args:
+        wait: whether to wait up to `CONNECT_TIMEOUT_MS` if the process's backlog is full.
     Raises:
-        OSError: nobody is there.
+        BlockingIOError: the backlog is full.
+        UntrustedPath: another user listens there.
+        OSError: no process listens there.
     """
 
     unreachable = False  # only another machine can be
 
-    def __init__(self, path: str) -> None:
+    def __init__(self, path: str, wait: bool = True) -> None:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        self._socket.connect(path)
+        try:
+            self._socket.setblocking(wait)
+            # Python's own timeout does not apply to a full backlog: the connect would fail at once.
+            timeout = struct.pack("ll", *divmod(1000 * CONNECT_TIMEOUT_MS, 1_000_000))
+            self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, timeout)
+            self._socket.connect(path)
+            check_peer(self._socket, path)
+        except BaseException:
+            self._socket.close()
+            raise
         self._socket.setblocking(False)
         self._answer = select.poll()
         self._answer.register(self._socket, select.POLLIN)
@@ -261,6 +288,18 @@ class LocalSocketClient:
                 self._line.break_off()
         except OSError:
             pass
+
+    def enqueue(self, data: bytes) -> None:
+        """Send an encoded message without waiting. `flush` sends the part that the kernel has no room for."""
+        with contextlib.suppress(OSError):  # the process has ended, which `receive` reports
+            self._line.send(data)
+
+    def flush(self) -> bool:
+        """Send enqueued data without waiting, and return whether none is left."""
+        try:
+            return self._line.flush()
+        except OSError:  # as in `enqueue`
+            return True
 
     def offer(self, message: Record) -> bool:
         """Hand over a message without waiting: whether all of it has left. Else offer it again when there is room."""

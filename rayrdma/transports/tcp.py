@@ -10,8 +10,11 @@ refused knows nothing of the memory, and reads it anew.
 from __future__ import annotations
 
 import contextlib
+import fcntl
+import hmac
 import select
 import socket
+import termios
 import threading
 import time
 from collections.abc import Callable
@@ -33,7 +36,9 @@ TCP = "tcp"
 AGAIN = 0.2
 """Seconds that another machine has to answer who connects; then it tries again."""
 STRANGERS = 256
-"""So many may be connected without having said who they are; with one more, the one is forgotten that came first."""
+"""The maximum number of unauthenticated connections. One more closes the oldest."""
+BACKLOG_RETRY_SECONDS = 0.01
+"""How often the server retries connecting to a local process whose backlog is full."""
 EVENTS = 32
 """So many connections are heard of at a time; the others come next."""
 
@@ -55,17 +60,28 @@ class _Line:
 
 
 class _Guest:
-    """A process elsewhere that is connected to one memory here, or to a process."""
+    """A remote process that is connected to one memory here, or to a local process.
+
+    Attributes:
+        process: the local process that it calls, until that connection has ended.
+        caller: the connection to that process; None while the process's backlog is full.
+        requests: those that arrived while there was no connection.
+    """
 
     def __init__(self, wire: AcceptedWire) -> None:
         self.wire = wire
         self.waits_for = wire.events
         self.line: _Line | None = None
+        self.process: int | None = None
         self.caller: LocalSocketClient | None = None
+        self.caller_waits_for = select.EPOLLIN
+        self.requests: list[bytes] = []
 
 
 class TcpServer(threading.Thread):
     """One machine's memories and processes, for processes elsewhere.
+
+    One thread serves all connections, heartbeats included, so it must never block on a socket.
 
     Args:
         endpoint: ``tcp://host:port``; with ``*`` as the port, one that is free.
@@ -99,22 +115,27 @@ class TcpServer(threading.Thread):
         self.address = f"{endpoint_of(host, self._listens.getsockname()[1])}|{public(self._key)}"
         self._lines: dict[bytes, _Line] = {}
         self._guests: dict[int, _Guest] = {}  # by the descriptors of their connections
-        self._strangers: dict[int, _Guest] = {}  # those who have not said who they are
+        self._strangers: dict[int, _Guest] = {}  # not authenticated yet
         self._callers: dict[int, _Guest] = {}  # by the descriptors of their callers
+        self._queued: dict[_Guest, int] = {}  # those that wait for a place in a backlog, with the process
         self._events = select.epoll()
         self._events.register(self._listens, select.EPOLLIN)
         self.start()
 
     def run(self) -> None:
         """Serve, for as long as this process lives."""
+        retry_at = 0.0
         while True:
-            for descriptor, _ in self._events.poll(-1, EVENTS):
+            for descriptor, _ in self._events.poll(BACKLOG_RETRY_SECONDS if self._queued else -1, EVENTS):
                 if guest := self._guests.get(descriptor):
                     self._serve(guest, self._take)
                 elif guest := self._callers.get(descriptor):
-                    self._serve(guest, self._answer)
+                    self._serve(guest, self._relay)
                 elif descriptor == self._listens.fileno():
                     self._let_in()
+            if self._queued and time.monotonic() >= retry_at:
+                self._connect_queued()
+                retry_at = time.monotonic() + BACKLOG_RETRY_SECONDS
 
     def _let_in(self) -> None:
         with contextlib.suppress(OSError):  # it has gone again
@@ -140,34 +161,71 @@ class TcpServer(threading.Thread):
             if guest.line is not None:
                 if (reply := guest.line.apply(message)) is not None:
                     guest.wire.send(reply)
-            elif guest.caller is not None:
-                guest.caller.send(msgspec.Raw(message))
-            else:
+            elif guest.process is not None:
+                guest.requests.append(message)
+                self._forward(guest)
+            elif guest.wire.socket.fileno() in self._strangers:
                 self._introduce(guest, message)
+            else:
+                raise ConnectionError("the process that it called has ended")
             if not guest.wire.come:  # an event tells of what the kernel has
                 return
 
-    def _introduce(self, guest: _Guest, says: bytes) -> None:
-        secret, part, process = msgspec.msgpack.decode(says)
-        if secret != self._secret(process):
+    def _introduce(self, guest: _Guest, identity: bytes) -> None:
+        secret, part, process = msgspec.msgpack.decode(identity)
+        if not hmac.compare_digest(secret, self._secret(process)):
             raise ValueError("it does not know the secret")
         del self._strangers[guest.wire.socket.fileno()]
         if part is None:
-            self._connect_guest(guest, process)
+            guest.process = process
+            self._connect_guest(guest)
         else:
-            guest.line = self._lines.get(says) or _Line(self._memory(part, process), process)
-            self._lines[says] = guest.line
+            guest.line = self._lines.get(identity) or _Line(self._memory(part, process), process)
+            self._lines[identity] = guest.line
 
-    def _connect_guest(self, guest: _Guest, process: int) -> None:
+    def _connect_guest(self, guest: _Guest) -> None:
+        """Connect a guest to its process. Queue it if the backlog is full, as it can be during a long method."""
+        assert guest.process is not None
         try:
-            guest.caller = LocalSocketClient(self._socket_path(process))
+            guest.caller = LocalSocketClient(self._socket_path(guest.process), wait=False)
+        except BlockingIOError:
+            self._queued[guest] = guest.process
+            return
         except OSError:
-            return guest.wire.send(b"")
+            self._leave(guest)
+            guest.wire.send(b"")
+            return
+        self._queued.pop(guest, None)
         self._callers[guest.caller.fileno()] = guest
-        self._events.register(guest.caller.fileno(), select.EPOLLIN)
+        self._events.register(guest.caller.fileno(), guest.caller_waits_for)
+        self._forward(guest)
 
-    def _answer(self, guest: _Guest) -> None:
+    def _connect_queued(self) -> None:
+        """Connect queued guests in order of arrival, up to the first failure for each process."""
+        full = set()
+        for guest, process in list(self._queued.items()):
+            if process not in full:
+                self._serve(guest, self._connect_guest)
+                if guest in self._queued:
+                    full.add(process)
+
+    def _forward(self, guest: _Guest) -> None:
+        """Pass a guest's requests to its process as far as there is room, and watch for room for the rest."""
+        caller = guest.caller
+        if caller is None:
+            return
+        while guest.requests:
+            caller.enqueue(guest.requests.pop(0))
+        events = select.EPOLLIN if caller.flush() else select.EPOLLIN | select.EPOLLOUT
+        if guest.caller_waits_for != events:
+            guest.caller_waits_for = events
+            self._events.modify(caller.fileno(), events)
+
+    def _relay(self, guest: _Guest) -> None:
+        """Handle an event on the connection to a guest's process: room for a request, or a response."""
         assert guest.caller is not None
+        if guest.caller_waits_for != select.EPOLLIN:
+            self._forward(guest)
         answer = guest.caller.receive(0)
         if answer is not None:
             guest.wire.send(answer)
@@ -175,6 +233,8 @@ class TcpServer(threading.Thread):
             self._leave(guest)
 
     def _leave(self, guest: _Guest) -> None:
+        self._queued.pop(guest, None)
+        guest.process = None
         if guest.caller is not None:
             del self._callers[guest.caller.fileno()]
             guest.caller.close()
@@ -337,6 +397,12 @@ class TcpCaller(_Client):
     def unreachable(self) -> bool:
         """Whether the other machine has left a try to connect unanswered. Its kernel answers, however busy it is."""
         return self._tries > 1
+
+    @property
+    def delivered(self) -> bool:
+        """Whether the other node's kernel has acknowledged everything written: the node is reachable, even if slow."""
+        wire = self._wire
+        return wire is not None and wire.reached and not any(fcntl.ioctl(wire.socket, termios.TIOCOUTQ, bytes(4)))
 
     def send(self, message: Record) -> None:
         """Hand over a message."""
