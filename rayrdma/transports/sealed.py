@@ -1,13 +1,18 @@
-"""An encrypted TCP connection of whole messages: each comes once and in its order, or the connection ends.
+"""An encrypted TCP connection of whole messages: each arrives once and in order, or the connection ends.
 
-Who connects knows the public key of who listens, as with CurveZMQ; ZeroMQ itself hands every message from thread to
-thread, which takes several times as long as the network. Each end makes a new key for each connection:
+The client knows the server's long-term public key, as with CurveZMQ. (ZeroMQ itself hands every message from thread to
+thread, which takes several times as long as the network.) Each end makes an ephemeral key for each connection:
 
-    hello     the new public key of who connects; behind it, sealed for the lasting one, what it says of itself
-    welcome   the new public key of who listens, sealed by the lasting one
-    ...       messages, sealed by both new keys
+    hello     client: its ephemeral public key, and an empty box for the long-term key
+    welcome   server: its ephemeral public key, in a box from the long-term key, under a random nonce
+    identity  client: who it is, sealed with both ephemeral keys
+    ...       messages, sealed with both ephemeral keys
 
-So a recorded message means nothing in another connection, nor does the lasting key open it later.
+The client sends its first message right behind its identity, so the handshake takes one round trip.
+
+A hello can be recorded and replayed, so it proves nothing. The welcome's nonce is random because a replayed hello gives
+the same key again, and a peer counts as unauthenticated until its identity arrives. No later message can be replayed in
+another connection, or decrypted with the long-term key.
 """
 
 from __future__ import annotations
@@ -27,8 +32,8 @@ ALIVE = 1
 """Seconds without a sign of life from the other machine that end a connection."""
 LENGTH = 4
 """Bytes that say how long the next message is."""
-FIRST_BYTES = 1024
-"""The most that is taken from somebody of whom nothing is known yet."""
+MAX_HANDSHAKE_BYTES = 1024
+"""The longest frame that is accepted from a peer that is not authenticated yet."""
 PIECE = 1 << 16
 NONCE, TAG = Box.NONCE_SIZE, lib.crypto_secretbox_macbytes()
 """Bytes of a message's number, and those that a sealed message is longer by."""
@@ -146,13 +151,16 @@ class Wire(ABC):
             if seal and not self.come and len(piece) == LENGTH + int.from_bytes(piece[:LENGTH], "little"):
                 return seal.open(piece[LENGTH:])  # most pieces are one whole message
             self.come += piece
-        return self._first(data) if seal is None else seal.open(data)
+        if seal is not None:
+            return seal.open(data)
+        message = self._handshake(data)
+        return self.receive() if message is None else message  # the next frame may be in `come` already
 
     def _take(self) -> bytes | None:
         come = self.come
         end = LENGTH + int.from_bytes(come[:LENGTH], "little")
-        if self._seal is None and end > FIRST_BYTES:
-            raise ConnectionError("this is nobody of ours")
+        if self._seal is None and end > MAX_HANDSHAKE_BYTES:
+            raise ConnectionError("the frame is too long for a handshake")
         if len(come) < end:
             return None
         data = bytes(memoryview(come)[LENGTH:end])
@@ -160,8 +168,8 @@ class Wire(ABC):
         return data
 
     @abstractmethod
-    def _first(self, data: bytes) -> bytes:
-        """Take the first message of the other end, which tells its new key."""
+    def _handshake(self, data: bytes) -> bytes | None:
+        """Handle a message of the handshake. Return None if another one must follow; otherwise set the seal."""
 
     def close(self) -> None:
         """End the connection."""
@@ -169,46 +177,55 @@ class Wire(ABC):
 
 
 class ConnectingWire(Wire):
-    """The end that connects. The first message that it receives is empty: from then on it may send.
+    """The client's end. The first message that it receives is empty: from then on it may send.
 
     Args:
-        host, port, key: of who listens.
-        says: what this end says of itself, which nobody else can read.
+        host, port, key: the server's address and long-term public key.
+        identity: who the client is. Only the server can read it.
     """
 
-    def __init__(self, host: str, port: int, key: str, says: bytes) -> None:
+    def __init__(self, host: str, port: int, key: str, identity: bytes) -> None:
         super().__init__(socket.socket(family(host)))
-        self._new = PrivateKey.generate()
-        self._lasting = Seal(self._new, bytes.fromhex(key), 0)
-        self.socket.connect_ex((host, port))  # `receive` tells what came of it
-        self._put(bytes(self._new.public_key) + self._lasting.close(says))
+        self._ephemeral, self._identity = PrivateKey.generate(), identity
+        self._box = Box(self._ephemeral, PublicKey(bytes.fromhex(key)))
+        self.socket.connect_ex((host, port))  # `receive` reports a failure
+        self._put(bytes(self._ephemeral.public_key) + self._box.encrypt(b""))
 
     @property
     def reached(self) -> bool:
         """Whether the other machine has answered."""
         return self._seal is not None or not self._unsent
 
-    def _first(self, data: bytes) -> bytes:
-        self._seal = Seal(self._new, self._lasting.open(data), 0)
+    def _handshake(self, data: bytes) -> bytes:
+        try:
+            self._seal = Seal(self._ephemeral, self._box.decrypt(data), 0)
+        except CryptoError as error:
+            raise ConnectionError("the server's welcome is not valid") from error
+        self.send(self._identity)
         return b""
 
 
 class AcceptedWire(Wire):
-    """The end that was connected to. The first message that it receives is what the other one says of itself."""
+    """The server's end. The first message that it receives is the client's identity."""
 
     def __init__(self, end: socket.socket, key: str) -> None:
         super().__init__(end)
         self._key = key
+        self._unconfirmed: Seal | None = None  # until the client has used it, the hello may have been a replay
 
-    def _first(self, data: bytes) -> bytes:
-        theirs, sealed = data[: PublicKey.SIZE], data[PublicKey.SIZE :]
+    def _handshake(self, data: bytes) -> bytes | None:
+        if self._unconfirmed is not None:
+            identity = self._unconfirmed.open(data)
+            self._seal = self._unconfirmed
+            return identity
+        theirs = data[: PublicKey.SIZE]
         try:
-            lasting = Seal(PrivateKey(bytes.fromhex(self._key)), theirs, 1)
-        except (CryptoError, ValueError, TypeError) as error:
-            raise ConnectionError("this is no key") from error
-        says = lasting.open(sealed)
-        new = PrivateKey.generate()
-        self._put(lasting.close(bytes(new.public_key)))
+            box = Box(PrivateKey(bytes.fromhex(self._key)), PublicKey(theirs))
+            box.decrypt(data[PublicKey.SIZE :])
+        except CryptoError as error:
+            raise ConnectionError("the client's hello is not valid") from error
+        ephemeral = PrivateKey.generate()
+        self._unconfirmed = Seal(ephemeral, theirs, 1)
+        self._put(box.encrypt(bytes(ephemeral.public_key)))
         self._flush()
-        self._seal = Seal(new, theirs, 1)
-        return says
+        return None
