@@ -99,7 +99,17 @@ class Upgraded(Record, frozen=True):
     state: int
 
 
-Request = Open | Command | CommandPart | Configure | Upgraded
+class Expire(Record, frozen=True):
+    """Ends a stand-alone actor whose ttl is over: no command is executed afterwards.
+
+    Attributes:
+        after: the last slot that the leader knew. If any request was decided since, nothing happens.
+    """
+
+    after: int
+
+
+Request = Open | Command | CommandPart | Configure | Upgraded | Expire
 
 
 class Batch(Record, frozen=True):
@@ -108,11 +118,14 @@ class Batch(Record, frozen=True):
     Attributes:
         time: when it was proposed, in nanoseconds, and never before the last slot; the state machine knows no other.
         digest: of the leader's state just before this slot, which all others must have, too; 0: not this time.
+        outage_ns: how much of the time since the last slot the actor could not serve calls. None: the batch was logged
+            in format 3.
     """
 
     time: int
     digest: int
     requests: tuple[Request, ...]
+    outage_ns: int | None = None
 
 
 class Entry(Record, frozen=True, gc=True, weakref=True):

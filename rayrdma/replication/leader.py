@@ -120,6 +120,7 @@ class Leader:
         """Lead until something shows that another process does."""
         with self.process.nursery() as self._nursery:
             if self.number == FIRST_NUMBER:  # process 0 may write everywhere from the start
+                self.state.clock.end_wait()
                 self.prepared.set(None)
             self._nursery.start(self.publish())
             self._nursery.start(self.make_room())
@@ -215,6 +216,7 @@ class Leader:
         self.advance(max((entry.commit for entry in found), default=self.base))
         if self.over:
             return False
+        self.state.clock.end_wait()
         self.prepared.set(None)
         self.propose()
         return True
@@ -325,7 +327,7 @@ class Leader:
             if not self.requests.waiting:
                 return self._resting.happens()
             if self.last >= self._enough and not self.has_room():
-                return None
+                return self.state.clock.begin_wait()
             roomy = self.state.has_room(self.requests.next_bytes)
             batch = self.state.stamp(self.last + 1, self.requests.take() if roomy else self.requests.take(1))
             self.begin(batch, ENCODE(batch))

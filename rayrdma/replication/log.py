@@ -40,12 +40,14 @@ from .entries import (
     PUBLISHED,
     Command,
     Configure,
+    Expire,
     LogShape,
     MemorySet,
     Open,
     read_batch,
 )
 from .leader import COPIED, FIRST_NUMBER, Leader
+from .log_clock import LogClock
 from .machine import StateMachine
 from .reads import next_entry
 from .requests import Answer, Requests
@@ -59,7 +61,7 @@ class Replica:
 
     Args:
         memories: the first set, or any later one that it is told of.
-        clock: gives the time in nanoseconds.
+        clock: measures log time and outages. A function that returns nanoseconds stands for a clock that is never set.
         tell: is told of the present set of memories once all older ones may be let go. Who lacks them has to `hear` of
             it, then or later, or he waits for them for ever.
         from_snapshot: whether the machine has no state yet.
@@ -77,7 +79,7 @@ class Replica:
         machine: StateMachine,
         shape: LogShape,
         memories: MemorySet,
-        clock: Callable[[], int],
+        clock: LogClock | Callable[[], int],
         diverged: Diverged,
         tell: Callable[[MemorySet], None],
         life: int = 0,
@@ -91,6 +93,7 @@ class Replica:
         first = memories if memories.base == 0 else MemorySet(0, ())
         if from_snapshot:  # on the first set, too
             first = MemorySet(-1, ())
+        clock = clock if isinstance(clock, LogClock) else LogClock(clock, clock)
         self.state = ReplicaState(process, machine, self.snapshots, shape, clock, diverged, first, room)
         self.requests = Requests(shape, self.state.sessions.growth)
         self.seen = life * LIFE
@@ -161,7 +164,7 @@ class Replica:
         n = self.process.n
         return (self.seen // n + 1) * n + self.process.id + 1
 
-    def ask(self, request: Open | Command | Configure, answer: Answer, more: bool = False) -> None:
+    def ask(self, request: Open | Command | Configure | Expire, answer: Answer, more: bool = False) -> None:
         """Have a request decided. ``answer`` is called once, when it is applied here, or with `AskAgain`.
 
         It must not raise, and whoever is told to ask again has to wait a little before he does.
@@ -188,7 +191,10 @@ class Replica:
         decided: give up after a while, and ask the leader.
         """
         if self.leader is not None:
-            return await self.leader.read()
+            asked_at = self.state.clock.elapsed()
+            if leads := await self.leader.read():
+                self.state.clock.confirmed(asked_at)
+            return leads
         while not enough():
             memories, slot = self.state.sessions.memories, self.state.applied + 1
             highest, entry = await next_entry(self.process, self.shape, memories.memories, slot)

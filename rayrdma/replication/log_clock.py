@@ -1,54 +1,165 @@
-"""What time it is for the log: by the clock of who leads, unless the log has had another time for long.
+"""A replica's view of log time, and of the outages since the last batch. docs/clocks.md describes the behaviour.
 
-Leases must not end early or late because another machine leads, whose clock is wrong: so the log comes to its time
-slowly. But who hears late of a slot, as after a restart, must not take that for a clock that is behind.
+Invariants:
+    T1  Log time advances with elapsed time. The wall clock only changes its rate, by at most a tenth.
+    T2  A new leader continues from the log's time, as far as it could observe that time.
+    T3  Time in which the actor could not serve calls is reported as an outage by the next batch.
+    T4  Idle time is no outage, and any period in which a leader runs counts partly as service. So leases do end.
 """
 
 from __future__ import annotations
 
 from collections.abc import Callable
 
-SKEW = 1_000_000_000
-"""Nanoseconds by which the log may be ahead of a leader's clock, for it hears of a slot after that was written."""
-LATE = 10_000_000_000
-"""Nanoseconds by which it may be behind: a follower that has nothing to do, on a busy machine, may hear as late."""
-SLOWLY = 10
-"""In so many seconds the log comes one second closer to its leader's clock."""
+SECOND_NS = 1_000_000_000
+SLEW_DIVISOR = 10
+"""Log time gains or loses at most one second in this many seconds to approach the wall clock."""
+SAMPLE_INTERVAL_NS = 50_000_000
+"""How often a busy replica reads the wall clock and checks for an outage."""
+MAX_DELAY_NS = 400_000_000
+"""The longest time between two ticks, or waiting for a quorum or the storage, that still counts as service."""
+MAX_HEARING_DELAY_NS = 10 * SECOND_NS
+"""How late a follower on a busy node may learn of a batch. A larger, steady difference is an error of its own clock."""
+MAX_UNNOTICED_OUTAGE_NS = 60 * SECOND_NS
+"""How long an actor is assumed to have been unavailable before a replica noticed that the leader or quorum was lost."""
+MAX_CONFIRMATION_NS = SECOND_NS
+"""A read that needs longer to reach a quorum shows that the quorum was lost."""
 
 
 class LogClock:
-    """That of one replica.
+    """The log clock of one replica. Only `alive`, `begin_storing` and `end_storing` may be called by other threads.
 
     Args:
-        clock: gives the time in nanoseconds.
+        wall: returns nanoseconds since 1970. It may be set at any time.
+        elapsed: returns nanoseconds since an arbitrary instant, including time in which the node was suspended.
+        offset_ns: log time minus ``elapsed``, if an earlier replica on this node knew it. Otherwise ``wall`` is used.
+        save_offset: is called with that offset at first, and whenever it has changed by a second.
     """
 
-    def __init__(self, clock: Callable[[], int]) -> None:
-        self._clock = clock
-        self._ahead = 0  # of this clock was the log as the present term began
-        self._began = self._heard = clock()
-        self._before = 0, self._heard  # the time of a slot some while ago, and when it was heard of
-        self._least: int | None = None  # that the log was behind, of slots that were heard of as they were written
+    def __init__(
+        self,
+        wall: Callable[[], int],
+        elapsed: Callable[[], int],
+        offset_ns: int | None = None,
+        save_offset: Callable[[int], None] = lambda offset_ns: None,
+    ) -> None:
+        self._wall, self.elapsed, self._save_offset = wall, elapsed, save_offset
+        now = elapsed()
+        self._offset = wall() - now if offset_ns is None else offset_ns
+        self._saved_offset = offset_ns
+        self._sampled_at = self._alive_at = self._next_sample = now
+        self._is_ticking = False  # without ticks, a pause cannot be told from idle time
+        self._waiting_since: int | None = None  # for a quorum, or for room in the log
+        self._storing_since: int | None = None
+        self._is_steady = False  # this replica proposed the last batch, and has kept its quorum since
+        self._outage = 0  # since the last stamp; used while steady
+        self._service = 0  # since the last batch was applied; used otherwise
+        self._window_start = 0, now  # the time of an earlier batch, and when it was applied here
+        self._window_offset: int | None = None  # the highest offset that a batch has shown since
+
+    def tick(self) -> None:
+        """Record that the replica is running. Once called, this or `alive` must be called within `MAX_DELAY_NS`."""
+        if (now := self.elapsed()) >= self._next_sample:
+            self._sample(now)
+        self._is_ticking = True
+
+    def alive(self) -> None:
+        """Record that the replica is resting and would notice a request. A gap is left for the next `tick` to find."""
+        now = self.elapsed()
+        if now - max(self._alive_at, self._sampled_at) <= MAX_DELAY_NS:
+            self._alive_at = now
+
+    def read(self, last_time: int) -> tuple[int, int]:
+        """Return the log time, and how much of the time since the last batch, stamped ``last_time``, was an outage."""
+        self._sample(self.elapsed())
+        time = max(self._sampled_at + self._offset, last_time)
+        passed = time - last_time
+        return time, min(self._outage, passed) if self._is_steady else max(0, passed - self._service)
+
+    def stamp(self, last_time: int) -> tuple[int, int]:
+        """Return what `read` returns, for a batch that waits for a quorum from now on."""
+        now = self.elapsed()
+        if now < self._next_sample and self._is_steady and not self._outage:
+            self._waiting_since, time = now, now + self._offset
+            return time if time > last_time else last_time, 0
+        stamp = self.read(last_time)
+        self._waiting_since, self._outage, self._is_steady = self._sampled_at, 0, True
+        return stamp
+
+    def committed(self) -> None:
+        """Record that the batch of the last `stamp` has been applied."""
+        self._waiting_since, self._service = None, 0
 
     def hear(self, time: int) -> None:
-        """A slot of this time was applied."""
-        now = self._heard = self._clock()
-        before, heard = self._before
-        if (passed := time - before) < LATE:
-            return
-        if passed < 2 * (now - heard) < 4 * passed:  # else many came at once, as to who was away
-            self._least = now - time if self._least is None else min(self._least, now - time)
-        self._before = time, now
+        """Record that a batch or a snapshot of another leader has been applied."""
+        self._sample(self.elapsed())
+        now = self._sampled_at
+        self._waiting_since, self._service, self._is_steady = None, 0, False
+        offset = time - now  # too low by the time that the batch took to get here
+        self._offset = max(self._offset, offset)
+        self._window_offset = best = offset if self._window_offset is None else max(self._window_offset, offset)
+        first_time, first_heard = self._window_start
+        if (passed := time - first_time) >= MAX_HEARING_DELAY_NS:
+            is_live = passed < 2 * (now - first_heard) < 4 * passed  # else this replica is catching up
+            if is_live and self._offset > best + MAX_HEARING_DELAY_NS:
+                self._offset = best
+            self._window_start, self._window_offset = (time, now), offset
 
-    def begin_term(self, time: int) -> None:
-        """Go on from the last time that the log has."""
-        self._began, self._ahead = self._clock(), 0
-        if time > self._heard + SKEW:
-            self._ahead = time - self._heard
-        elif self._least is not None and self._least > LATE:
-            self._ahead = -self._least
+    def begin_term(self, last_time: int) -> None:
+        """Record that this replica tries to take over. It does not serve until `end_wait`."""
+        self._doubt_service(0)
+        self._offset = max(self._offset, last_time - self._sampled_at)
+        self._window_start, self._window_offset = (0, self._sampled_at), None
+        self._waiting_since = self._sampled_at - MAX_DELAY_NS
 
-    def time_at(self, now: int) -> int:
-        """The log's time while this replica leads, by the time of its clock."""
-        nearer = (now - self._began) // SLOWLY
-        return now + (max(0, self._ahead - nearer) if self._ahead > 0 else min(0, self._ahead + nearer))
+    def begin_wait(self) -> None:
+        """Record that requests cannot be proposed until `end_wait` or the next batch."""
+        if self._waiting_since is None:
+            self._waiting_since = self.elapsed()
+
+    def end_wait(self) -> None:
+        """Record that requests can be proposed."""
+        self._sample(self.elapsed())
+        self._waiting_since = None
+
+    def confirmed(self, asked_at: int) -> None:
+        """Record that a quorum has confirmed a read that began at this `elapsed` time."""
+        if (waited := self.elapsed() - asked_at) > MAX_CONFIRMATION_NS:
+            self._doubt_service(waited)
+
+    def begin_storing(self) -> None:
+        """Record that results wait for the storage until `end_storing`."""
+        if self._storing_since is None:
+            self._storing_since = self.elapsed()
+
+    def end_storing(self) -> None:
+        """Record that the storage has worked."""
+        self._storing_since = None
+
+    def _doubt_service(self, waited: int) -> None:
+        """Take back the service of the recent past: an outage began some time before it was noticed."""
+        self._sample(self.elapsed())
+        self._service = max(0, self._service - waited - MAX_UNNOTICED_OUTAGE_NS)
+        self._is_steady = False
+
+    def _sample(self, now: int) -> None:
+        """Divide the time since the last sample into service and outage, and slew toward the wall clock."""
+        running_until = min(now, max(self._alive_at, self._sampled_at) + MAX_DELAY_NS) if self._is_ticking else now
+        serving_until = running_until
+        for since in self._waiting_since, self._storing_since:
+            if since is not None:
+                serving_until = min(serving_until, since + MAX_DELAY_NS)
+        served = max(0, serving_until - self._sampled_at)
+        self._service += served
+        self._outage += now - self._sampled_at - served
+        self._slew((running_until - self._sampled_at) // SLEW_DIVISOR)
+        self._sampled_at, self._next_sample = now, now + SAMPLE_INTERVAL_NS
+
+    def _slew(self, max_step: int) -> None:
+        # The thread may be preempted between two readings, so the wall clock's offset is only known to be in a range.
+        before, now, after = self._wall(), self.elapsed(), self._wall()
+        error = min(max(self._offset, before - now), after - now) - self._offset
+        self._offset += max(-max_step, min(error, max_step))
+        if self._saved_offset is None or abs(self._offset - self._saved_offset) > SECOND_NS:
+            self._saved_offset = self._offset
+            self._save_offset(self._offset)

@@ -51,11 +51,18 @@ class Moment(Record, frozen=True):
         time_ns: the log time, in nanoseconds since 1970.
         seed: of the random numbers, together with the time; another for every command, or for every batch.
         outages: recent periods in which the actor could not serve calls.
+        legacy: whether the command was logged in format 3. This is the default, as stored moments of that format lack
+            the field.
     """
 
     time_ns: int
     seed: int
     outages: Outages = ()
+    legacy: bool = True
+
+    def service_ns(self, since_ns: int) -> int:
+        """Return how much log time has passed since ``since_ns``, not counting outages."""
+        return self.time_ns - since_ns - downtime_ns(self.outages, since_ns)
 
     def lease_seconds_left(self, until: float, seconds: float) -> float:
         """Return the seconds left of a lease that was granted for ``seconds``, to end at ``until``."""
@@ -149,7 +156,9 @@ class StateMachine(Protocol):
 
 
 def now() -> float:
-    """Seconds since 1970, as `time.time` has them; inside a replicated method equal on all replicas, and never less.
+    """Return seconds since 1970: the log time inside a replicated method, and `time.time` elsewhere.
+
+    Log time is equal on all replicas and never decreases. It follows a step of the wall clock only gradually.
 
     Raises:
         UsageError: inside a method that only reads, which has no place in the log.
@@ -332,7 +341,7 @@ class ObjectMachine:
         if isinstance(command, Receive):
             # Each message has a moment of its own, which no command has.
             first = (1 << 72) + moment.seed * TOGETHER
-            moments = (Moment(moment.time_ns, first + place, moment.outages) for place in range(TOGETHER))
+            moments = (msgspec.structs.replace(moment, seed=first + place) for place in range(TOGETHER))
             answer = self.mail.receive(command, lambda message: self._receive(message, next(moments)))
         elif isinstance(command, Collect):
             answer = self.mail.collect(command, moment.time_ns)

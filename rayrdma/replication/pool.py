@@ -32,7 +32,8 @@ from .copies import dump, load
 from .machine import CLASS_VERSION, REFUSE, Moment, OtherCode
 from .member_record import MemberRecord, PooledClass, read_class, read_record
 from .members import Load, Notes
-from .packing import raised, unpack
+from .outages import downtime_ns
+from .packing import NO_ARGUMENTS, raised, unpack
 from .roster import NotHere, Roster
 
 MAKE, STOP, EXPIRE, TOGETHER, WHERE = "make", "stop", "expire", "together", "where"
@@ -102,6 +103,7 @@ class Chores(Record, frozen=True):
         leaving: the origins of those that wait for processes of their own.
         moved: the names of those that have them, by their origins.
         expires: no ttl is over before this time, in nanoseconds.
+        seconds: no ttl is over within this many seconds.
     """
 
     members: int
@@ -110,6 +112,7 @@ class Chores(Record, frozen=True):
     leaving: list[str]
     moved: dict[str, str]
     expires: float
+    seconds: float
 
 
 class Pool(Roster):
@@ -139,7 +142,7 @@ class Pool(Roster):
             REFUSE: lambda moment, answer: unpack(answer),
         }  # fmt: skip
         self._reads: dict[str, Callable[..., Any]] = {
-            FIND: self._find, LIST: self._list, EXPORT: self._export, CHORES: self._chores, CLASS_VERSION: bytes
+            FIND: self._find, LIST: self._list, EXPORT: self._export, CLASS_VERSION: bytes
         }  # fmt: skip
         self.restore(EMPTY)
 
@@ -177,7 +180,7 @@ class Pool(Roster):
             raise NotHere
         if record.name not in self._origins:
             if len(self.records) >= MOST:
-                raise PoolFull((self._next_end() - moment.time_ns) / 1e9)
+                raise PoolFull((self._next_end(moment) - moment.time_ns) / 1e9)
             if not pooled and record.key not in self.classes:
                 return None
             record.used = moment.time_ns
@@ -247,7 +250,7 @@ class Pool(Roster):
         """
         before = len(self.records)
         for record in filter(None, map(self.records.get, expired)):
-            if not record.leaves and record.ttl * 1e9 <= moment.time_ns - record.used:
+            if not record.leaves and record.ttl * 1e9 <= moment.service_ns(record.used):
                 self.remove(record.origin)
         for origin in ended:
             if self.moved.pop(origin, None) is not None:
@@ -284,23 +287,31 @@ class Pool(Roster):
             self.pack(member)
         return ENCODE((record, self.classes[record.key]))
 
-    def _chores(self, time: int) -> bytes:
-        """The `Chores` at a time."""
+    def chores(self, moment: Moment) -> bytes:
+        """Return the result of the read `CHORES` at the leader's present moment."""
+        return self._answer({CHORES: self._chores}, CHORES, NO_ARGUMENTS, moment)
+
+    def _chores(self, moment: Moment) -> bytes:
         self.notes.look()
-        expired = []
+        time, expired = moment.time_ns, []
         if time >= self._expires:
-            self._expires = self._next_end()
+            self._expires = self._next_end(moment)
             due = (record for record in self.records.values() if 0 < record.ttl * 1e9 <= time - record.used)
-            expired = [*islice((record.origin for record in due if self.is_over(record, time)), AT_ONCE)]
+            expired = [*islice((record.origin for record in due if self.is_over(record, moment)), AT_ONCE)]
         self.read_lately &= self.records.keys()
         asked = [origin for origin in (*self.notes.suspects, *self.read_lately) if origin in self.records]
         leaving = [origin for origin in self._tickets if origin in self.records]
         moved = {origin: departure.name for origin, departure in self.moved.items()}
-        return ENCODE(Chores(len(self.records), expired, sorted({*asked} - {*leaving}), leaving, moved, self._expires))
+        asked, seconds = sorted({*asked} - {*leaving}), (self._expires - time) / 1e9
+        return ENCODE(Chores(len(self.records), expired, asked, leaving, moved, self._expires, seconds))
 
-    def _next_end(self) -> float:
-        """The time at which the next ttl is over."""
-        return min((each.used + each.ttl * 1e9 for each in self.records.values() if each.ttl), default=math.inf)
+    def _next_end(self, moment: Moment) -> float:
+        """Return the log time at which the next ttl is over, unless there is another outage."""
+        first = math.inf
+        for record in self.records.values():
+            if record.ttl and (end := record.used + record.ttl * 1e9) < first:
+                first = min(first, end + downtime_ns(moment.outages, record.used))
+        return first
 
     def digest(self) -> int:
         """Of the member that was changed last: to go through all would have callers wait. Raises UsageError."""

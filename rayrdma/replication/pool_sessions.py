@@ -11,7 +11,7 @@ from .machine import Moment, StateMachine, StateTooLarge
 from .member_record import MemberRecord
 from .members import HANDLES
 from .packing import may_import, pack
-from .pool import EXPIRE, MOVE, OWN_READS, TOGETHER, WHERE, Pool
+from .pool import CHORES, EXPIRE, MOVE, OWN_READS, TOGETHER, WHERE, Pool
 from .rehearsal import LARGE, OUTGROWN, Instead, Twins
 from .sessions import POSITIONS, Sessions
 
@@ -42,6 +42,8 @@ class PoolSessions(Sessions):
     def read(self, method: str, arguments: bytes) -> bytes:
         called, _, origin = method.rpartition("@")
         record = self._pool.records.get(origin)
+        if record is None and method == CHORES:
+            return self._pool.chores(self.present())
         if record is None or not record.watched:
             return self._pool.read(method, arguments, False)
         calls = self._reads[record.key + called] = self._reads.get(record.key + called, 0) + 1
@@ -76,13 +78,15 @@ class PoolSessions(Sessions):
         last = self._pool.records.get(self._pool.last)
         return last is not None and last.size < COMPARED
 
-    def proposal(self, slot: int, time: int, requests: Sequence[Request], most: int, more: int) -> tuple[Request, ...]:
+    def proposal(
+        self, slot: int, time: int, requests: Sequence[Request], most: int, more: int, outage_ns: int = 0
+    ) -> tuple[Request, ...]:
         pool = self._pool
         if len(requests) == 1 and type(request := requests[0]) is Command:
             record = pool.records.get(request.method.rpartition("@")[2])
             if record is not None and self._is_plain(record, request.arguments, most):
                 return (request,)  # as nearly all
-        proposed, numbers = [], dict[int, int]()
+        proposed, numbers, outages = [], dict[int, int](), self.outages_at(time, outage_ns)
         steps = len(requests) > 1 and any(map(self._may_be_step, requests))
         for place, each in enumerate(requests, slot * POSITIONS):
             instead = None
@@ -90,7 +94,7 @@ class PoolSessions(Sessions):
                 follows = type(each) is Command and numbers.get(each.session) == each.number - 1
                 if call := (each.method, each.arguments) if follows else self.call_of(each):  # type: ignore[union-attr]
                     numbers[each.session] = each.number
-                    instead = self._instead(*call, Moment(time, place), most, steps)
+                    instead = self._instead(*call, Moment(time, place, outages, False), most, steps)
                 if instead is not None:
                     each = Command(each.session, each.number, each.done_below, *instead)
             proposed.append(each)
@@ -122,7 +126,7 @@ class PoolSessions(Sessions):
             origins = [call[1] for call in load(arguments)[0][0]] if method == TOGETHER else []
         records = [record for record in map(pool.records.get, origins) if record is not None and not record.leaves]
         for record in records:
-            if pool.is_over(record, moment.time_ns):
+            if pool.is_over(record, moment):
                 return EXPIRE, pack((record.origin,))
             if why := pool.notes.suspects.get(record.origin):
                 return MOVE, pack((record.origin, why))

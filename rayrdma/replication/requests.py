@@ -8,7 +8,7 @@ from typing import Any
 
 from rayrdma.model.regions import ENCODE
 
-from .entries import Command, CommandPart, Configure, Entry, LogShape, Open, Request
+from .entries import Command, CommandPart, Configure, Entry, Expire, LogShape, Open, Request
 from .sessions import AskAgain, RequestRefused, split
 
 Answer = Callable[[Any], None]
@@ -38,7 +38,7 @@ class Requests:
         self._growth = growth
         self._asked: dict[Any, Answer] = {}  # for what waits
 
-    def add(self, request: Open | Command | Configure, answer: Answer) -> None:
+    def add(self, request: Open | Command | Configure | Expire, answer: Answer) -> None:
         """One more. When too many wait, it has to be asked for again.
 
         Who asks again for what waits takes the place of who asked before: else a log that is slow for a while would get

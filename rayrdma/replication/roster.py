@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import Any
 
@@ -282,16 +282,26 @@ class Roster(Members):
         else:
             self._turns.append(origin)
 
-    def is_over(self, record: MemberRecord, time: int) -> bool:
-        """Whether a member's ttl is over. That waits for its messages, and for who holds a lease of it."""
-        if not 0 < record.ttl * 1e9 <= time - record.used or record.leaves or record.origin in self.read_lately:
+    def is_over(self, record: MemberRecord, moment: Moment) -> bool:
+        """Return whether a member's ttl is over. Waiting messages and held leases keep it alive."""
+        if not 0 < record.ttl * 1e9 <= moment.time_ns - record.used or record.ttl * 1e9 > moment.service_ns(
+            record.used
+        ):
+            return False
+        if record.leaves or record.origin in self.read_lately:
             return False
         if record.origin in self.mails and self.mails[record.origin].waiting:
             return False
         with suppress(OtherCode):
             if self.classes[record.key].ready_made and (member := self.wake(record.origin)) is not None:
-                return held_until(member.value) * 1e9 <= time
+                return lease_seconds_held(member.value, moment) <= 0
         return True
+
+
+def lease_seconds_held(value: Any, moment: Moment) -> float:
+    """Return the seconds until the last lease of a primitive ends, or 0 if it has none."""
+    leases: Callable[[], Iterable[tuple[float, float]]] = getattr(value, "_leases", lambda: [(held_until(value), 10.0)])
+    return max((moment.lease_seconds_left(until, seconds) for until, seconds in leases()), default=0.0)
 
 
 def held_until(value: Any) -> float:

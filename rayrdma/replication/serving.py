@@ -9,7 +9,9 @@ from typing import Any
 from rayrdma.model.process import Process
 from rayrdma.model.regions import Record
 
+from .copies import dump, load
 from .entries import Command, Configure, MemorySet, Open
+from .expiry import CHECK_TTL, check_ttl
 from .log import Replica
 from .sessions import AskAgain, Forgotten, Opened, RequestRefused, UnknownSession
 from .waits import WaitCall, Waits
@@ -129,4 +131,9 @@ class Server:
             process.note(READ_AGAIN, number)
         if isinstance(look, WaitCall):
             return self._waits.add(client, number, look)
+        if look.method == CHECK_TTL:
+            if replica.leader is None:
+                return process.send(client, Redirect(number, process.leader()))
+            seconds = await check_ttl(replica, *load(look.arguments)[0])
+            return process.send(client, Response(number, dump(seconds, "the answer")))
         process.send(client, Response(number, replica.state.sessions.read(look.method, look.arguments)))

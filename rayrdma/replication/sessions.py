@@ -12,12 +12,14 @@ from contextlib import suppress
 from typing import Any
 
 import msgspec
+from msgspec.structs import astuple
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import Pieces, Record, Value
 
-from .entries import Batch, Command, CommandPart, Configure, MemorySet, Open, Request, Upgraded
+from .entries import Batch, Command, CommandPart, Configure, Expire, MemorySet, Open, Request, Upgraded
 from .machine import HUGE, NEVER, REFUSE, UPGRADE, Call, Moment, StateMachine
+from .outages import Outages, with_outage
 from .packing import NO_ARGUMENTS, SHORT, largest_number, may_have_large
 
 POSITIONS = 1 << 20
@@ -29,7 +31,7 @@ TRIED = 1 << 20
 UNKNOWN = 1 << 64
 """Bytes by which a call may make the state larger if none like it was tried: more than there can be."""
 
-FOUR = b"\x94"
+SIX = b"\x96"
 """With it MessagePack begins an array of as many things."""
 
 NEW = 4
@@ -94,6 +96,17 @@ class Session(msgspec.Struct, array_like=True):
     parts: list[bytes] = []
 
 
+class SessionsSnapshot(msgspec.Struct, array_like=True):
+    """What `Sessions.pieces` encodes. Snapshots of format 3 end after ``time``."""
+
+    memories: MemorySet
+    sessions: dict[int, Session]
+    machine: memoryview
+    time: int
+    outages: Outages = ()
+    expired: bool = False
+
+
 class Growth:
     """How much larger the calls of a method make the state, beside their arguments, as a leader has seen it on copies.
 
@@ -120,6 +133,9 @@ class Sessions:
     Attributes:
         memories: the set that the next slot is on.
         time: of the last slot.
+        outages: the most recent ones, up to that time.
+        expired: whether `Expire` has ended the actor.
+        present: returns the moment that a command would have now. A pool's maintenance reads judge ttls by it.
         size: of the state machine as it was last measured, in bytes, and of all that it was told since.
         calls: where to keep what the state machine is told; None: nowhere.
         known: the methods that were tried on a copy as this process led, and left a state that can be kept. Their calls
@@ -131,6 +147,9 @@ class Sessions:
         self.machine = machine
         self.memories = memories
         self.time = 0
+        self.outages: Outages = ()
+        self.expired = False
+        self.present: Callable[[], Moment] = lambda: Moment(self.time, 0, self.outages)
         self.size = 0
         self.calls: list[Call] | None = None
         self.known: dict[str, Growth] = {}
@@ -146,7 +165,10 @@ class Sessions:
         """Carry out what a slot decided: the answers to its requests, in their order."""
         if slot % self._tidy == 0:
             self._make_room(slot)
-        self.time = batch.time
+        self.time = time = batch.time
+        if batch.outage_ns:
+            self.outages = self.outages_at(time, batch.outage_ns)
+        outages, legacy = self.outages, batch.outage_ns is None
         answers: list[Any] = []
         place = slot * POSITIONS
         for request in batch.requests:
@@ -155,17 +177,24 @@ class Sessions:
                 if (growth := self._growths.get(request.method)) is not None:
                     self.size += growth.each
                     growth.total += growth.each
-                answers.append(self._command(request, slot, Moment(batch.time, place)))
+                answers.append(self._command(request, slot, Moment(time, place, outages, legacy)))
             elif type(request) is CommandPart:
-                answers.append(self._part(request, slot, Moment(batch.time, place)))
+                answers.append(self._part(request, slot, Moment(time, place, outages, legacy)))
             elif type(request) is Open:
                 answers.append(Opened(self._opened(request.nonce, slot, place)))
             elif type(request) is Configure:
                 if request.replaces == self.memories.base:
                     self.memories = MemorySet(slot, request.memories)
                 answers.append(self.memories)
+            elif type(request) is Expire:
+                self.expired |= place == (request.after + 1) * POSITIONS
+                answers.append(self.expired)
             place += 1
         return answers
+
+    def outages_at(self, time: int, outage_ns: int) -> Outages:
+        """Return the outages that the commands of the next batch see, given its `Batch.time` and `Batch.outage_ns`."""
+        return with_outage(self.outages, time - outage_ns, time) if outage_ns else self.outages
 
     def read(self, method: str, arguments: bytes) -> bytes:
         """The answer to a call that changes nothing. On a copy it is tried whether that is so.
@@ -206,6 +235,8 @@ class Sessions:
         session.used = slot
         number, answers = request.number, session.answers
         if number == session.last + 1:
+            if self.expired:  # the client retries until it finds the actor deleted
+                return AskAgain()
             if self.calls is not None:
                 self.calls.append((request.method, request.arguments, moment))
             answer = self.machine.call(request.method, request.arguments, moment)
@@ -261,10 +292,12 @@ class Sessions:
         """Tells of a method that only reads whether it may have another answer than when this was last called."""
         return bool
 
-    def proposal(self, slot: int, time: int, requests: Sequence[Request], most: int, more: int) -> tuple[Request, ...]:
+    def proposal(
+        self, slot: int, time: int, requests: Sequence[Request], most: int, more: int, outage_ns: int = 0
+    ) -> tuple[Request, ...]:
         """What a leader proposes for its next slot, if these requests wait: see `vetted` and `tried`."""
         if len(requests) == 1:
-            return self.tried(slot, time, self.vetted(requests[0]), most, more)
+            return self.tried(slot, time, self.vetted(requests[0]), most, more, outage_ns)
         return tuple(map(self.vetted, requests))
 
     def vetted(self, request: Request) -> Request:
@@ -280,7 +313,9 @@ class Sessions:
             return request
         return Command(request.session, request.number, request.done_below, REFUSE, refusal) if refusal else request
 
-    def tried(self, slot: int, time: int, request: Request, most: int, more: int) -> tuple[Request, ...]:
+    def tried(
+        self, slot: int, time: int, request: Request, most: int, more: int, outage_ns: int = 0
+    ) -> tuple[Request, ...]:
         """What a leader proposes for its next slot, to which this request alone belongs.
 
         An upgrade comes with the digest of the state that it makes here. A call is tried on a copy if with its `growth`
@@ -294,7 +329,9 @@ class Sessions:
                 return (request,)  # as nearly all
         if not isinstance(request, Command | CommandPart) or (call := self.call_of(request)) is None:
             return (request,)
-        (method, arguments), moment = call, Moment(time, slot * POSITIONS)
+        if self.expired:
+            return (request,)
+        (method, arguments), moment = call, Moment(time, slot * POSITIONS, self.outages_at(time, outage_ns), False)
         if method == UPGRADE:
             self.known.clear()
             outcome = self.machine.try_upgrade(arguments, moment)
@@ -381,7 +418,8 @@ class Sessions:
             name: msgspec.structs.replace(session, answers={}) if name in without else session
             for name, session in self._open.items()
         }
-        return FOUR, _encode(self.memories), _encode(sessions), *machine.encoded, _encode(self.time)
+        rest = _encode(self.time) + _encode(self.outages) + _encode(self.expired)
+        return SIX, _encode(self.memories), _encode(sessions), *machine.encoded, rest
 
     def measure(self) -> Pieces:
         """A snapshot of the state machine; from now on its size is known."""
@@ -391,14 +429,14 @@ class Sessions:
 
     def restore(self, data: bytes) -> None:
         """Go on from a snapshot."""
-        self.memories, self._open, machine, self.time = _decode(data)
+        self.memories, self._open, machine, self.time, self.outages, self.expired = astuple(_decode(data))
         self.machine.restore(machine if len(machine) > HUGE else bytes(machine))  # a view takes no room
         self.size = len(machine)
 
 
 def machine_in(snapshot: bytes) -> bytes:
     """The snapshot of the state machine in one of `Sessions`."""
-    return bytes(_decode(snapshot)[2])
+    return bytes(_decode(snapshot).machine)
 
 
 def split(command: Command, size: int) -> Iterator[CommandPart]:
@@ -412,6 +450,4 @@ def split(command: Command, size: int) -> Iterator[CommandPart]:
 
 _decode_call = msgspec.msgpack.Decoder(tuple[str, bytes]).decode
 _encode: Callable[[Any], bytes] = msgspec.msgpack.Encoder().encode
-_decode: Callable[[bytes], tuple[MemorySet, dict[int, Session], Any, int]] = msgspec.msgpack.Decoder(
-    tuple[MemorySet, dict[int, Session], memoryview, int]
-).decode
+_decode: Callable[[bytes], SessionsSnapshot] = msgspec.msgpack.Decoder(SessionsSnapshot).decode

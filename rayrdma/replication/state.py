@@ -11,7 +11,7 @@ from rayrdma.model.process import Process
 
 from .entries import Batch, LogShape, MemorySet, Request, Upgraded, read_batch
 from .log_clock import LogClock
-from .machine import Call, StateMachine
+from .machine import Call, Moment, StateMachine
 from .pool_sessions import sessions_of
 from .sessions import machine_in
 from .snapshots import Snapshot, Snapshots
@@ -43,7 +43,7 @@ class ReplicaState:
     """That of one replica.
 
     Args:
-        clock: gives the time in nanoseconds.
+        clock: measures log time and outages.
         room: gives the most bytes that a state of a size may take by what is free here.
 
     Attributes:
@@ -62,7 +62,7 @@ class ReplicaState:
         machine: StateMachine,
         snapshots: Snapshots,
         shape: LogShape,
-        clock: Callable[[], int],
+        clock: LogClock,
         diverged: Diverged,
         memories: MemorySet,
         room: Callable[[int], int],
@@ -81,7 +81,8 @@ class ReplicaState:
             room=min(ANSWERS, shape.snapshot_bytes // 4),
             tidy=max(1, shape.ring // 4),
         )
-        self._clock = clock
+        self.sessions.present = self.moment
+        self.clock = clock
         self._diverged = diverged
         self._room = room
         self._batches: deque[bytes] = deque(maxlen=shape.ring)  # that were applied last, encoded
@@ -89,26 +90,33 @@ class ReplicaState:
         self._more = shape.batch_bytes or shape.entry_bytes
         self._next_look = 0  # at what is free
         self._next_digest = 0
-        self._time = LogClock(clock)
+        self._stamped: Batch | None = None
         self.remember(self.sessions.snapshot())
 
     def stamp(self, slot: int, requests: tuple[Request, ...]) -> Batch:
         """What a leader proposes for the next slot: with the time, and now and then with a digest of its state."""
-        clock, digest = self._clock(), 0
-        time = max(self._time.time_at(clock), self.sessions.time)
-        if clock >= self._next_look:
+        (time, outage_ns), digest = self.clock.stamp(self.sessions.time), 0
+        if time >= self._next_look:
             self.limit = min(self.shape.limit, self._room(self.sessions.size))
-            self._next_look = clock + LOOK
+            self._next_look = time + LOOK
             if self.sessions.size < SMALL:
                 self.sessions.known.clear()
-        if slot % self.shape.digest_every == 0 and clock >= self._next_digest and self.sessions.comparable:
+        if slot % self.shape.digest_every == 0 and time >= self._next_digest and self.sessions.comparable:
+            began = self.clock.elapsed()
             digest = self._digest()
-            self._next_digest = clock + DIGESTS * (self._clock() - clock)
-        return Batch(time, digest, self.sessions.proposal(slot, time, requests, self.limit, self._more))
+            self._next_digest = time + DIGESTS * (self.clock.elapsed() - began)
+        requests = self.sessions.proposal(slot, time, requests, self.limit, self._more, outage_ns)
+        self._stamped = batch = Batch(time, digest, requests, outage_ns)
+        return batch
 
     def now(self) -> int:
         """The time that the next slot would have, in nanoseconds."""
-        return max(self._time.time_at(self._clock()), self.sessions.time)
+        return self.clock.read(self.sessions.time)[0]
+
+    def moment(self) -> Moment:
+        """Return the time and the outages that a command would see if this replica proposed it now."""
+        time, outage_ns = self.clock.read(self.sessions.time)
+        return Moment(time, 0, self.sessions.outages_at(time, outage_ns), legacy=False)
 
     def has_room(self, size: int) -> bool:
         """Whether the state may surely have so many bytes more."""
@@ -131,11 +139,14 @@ class ReplicaState:
         if batch.digest and self._before is not None and batch.digest != self._digest():
             before = self._before if self._before == NOT_KEPT else machine_in(self._before)
             self._diverged(slot, before, self.sessions.calls or ())
-        self._time.hear(batch.time)
         self.applied = slot
         self._batches.append(data)
         self.advanced.happens()
         answers = self.sessions.apply(slot, batch)
+        if batch is self._stamped:
+            self.clock.committed()
+        else:
+            self.clock.hear(batch.time)
         if len(batch.requests) == 2 and type(upgraded := batch.requests[1]) is Upgraded:
             if self.sessions.machine.digest() != upgraded.state:
                 self._diverged(slot, b"", ())
@@ -149,7 +160,7 @@ class ReplicaState:
         """From now on this replica may lead."""
         self.remember(None)
         self.sessions.begin_term()
-        self._time.begin_term(self.sessions.time)
+        self.clock.begin_term(self.sessions.time)
 
     def take_snapshot(self, leads: bool) -> None:
         """Have it written to the memories as it is now."""
@@ -177,10 +188,10 @@ class ReplicaState:
     def install(self, snapshot: Snapshot) -> None:
         """Go on from a snapshot."""
         self.sessions.restore(snapshot.state)
-        self._time.hear(self.sessions.time)
         self.remember(snapshot.state)
         for slot, batch in enumerate(snapshot.batches, snapshot.base + 1):
             self.sessions.apply(slot, read_batch(batch))
+        self.clock.hear(self.sessions.time)
         self.applied = snapshot.slot
         self._batches.clear()
         self.advanced.happens()

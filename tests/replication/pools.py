@@ -8,7 +8,7 @@ import cloudpickle
 
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.entries import Batch, Command, MemorySet, Open
-from rayrdma.replication.machine import READS
+from rayrdma.replication.machine import READS, Moment
 from rayrdma.replication.member_record import MemberRecord, PooledClass, key_of
 from rayrdma.replication.members import pack_state
 from rayrdma.replication.packing import pack, unpack
@@ -46,11 +46,12 @@ class Led:
     def __init__(self, **options):
         self.sessions, self.log, self.time, self.most, self.number = replica(**options), [], SECOND, ROOMY, 0
         self.pool = self.sessions.machine
+        self.sessions.present = lambda: Moment(self.time, 0, self.sessions.outages)
         self.session = self.decide(Open("caller"))[0].session
 
     def decide(self, *requests):
         slot = len(self.log) + 1
-        self.log.append(Batch(self.time, 0, self.sessions.proposal(slot, self.time, requests, self.most, 0)))
+        self.log.append(Batch(self.time, 0, self.sessions.proposal(slot, self.time, requests, self.most, 0), 0))
         return self.sessions.apply(slot, self.log[-1])
 
     def command(self, method, *args):

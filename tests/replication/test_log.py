@@ -16,7 +16,6 @@ from rayrdma.model.regions import Region, Value
 from rayrdma.replication.copies import dump
 from rayrdma.replication.entries import Command, LogShape, MemorySet, Open
 from rayrdma.replication.log import Replica
-from rayrdma.replication.log_clock import SKEW, SLOWLY, LogClock
 from rayrdma.replication.machine import ObjectMachine, StateTooLarge, now
 from rayrdma.replication.packing import pack, unpack
 from rayrdma.replication.sessions import AskAgain, Opened, RequestRefused
@@ -141,17 +140,6 @@ def test_the_next_leader_goes_on_from_the_time_of_the_last_one(clocks: tuple[flo
     assert len(told) > ASKS, "the second one led, too"
     assert [said for _, said in told] == sorted(said for _, said in told)
     assert all(abs(said - right - clocks[0]) < 40 for right, said in told), told
-
-
-def test_a_wrong_time_does_not_last() -> None:
-    now = 0
-    clock = LogClock(lambda: now)
-    clock.begin_term(100 * SLOWLY * SKEW)
-    times = []
-    for _ in range(3):
-        times.append(clock.time_at(now) - now)
-        now += 50 * SLOWLY**2 * SKEW
-    assert times == [100 * SLOWLY * SKEW, 50 * SLOWLY * SKEW, 0]
 
 
 def test_who_hears_late_of_a_slot_does_not_take_that_for_a_wrong_clock() -> None:

@@ -87,7 +87,7 @@ def step(*calls):
 
 
 def chores(led):
-    return unpack(led.sessions.read(CHORES, pack((led.time,))))
+    return unpack(led.sessions.read(CHORES, pack()))
 
 
 def ticket(call, *args):
@@ -340,7 +340,7 @@ def test_a_neighbours_read_counts_as_a_call(led):
     led.time += 9 * SECOND
     assert led.read(reader, "get", read) == 5
     led.time += 2 * SECOND
-    expected = Chores(2, [], [read], [], {}, expires=11 * SECOND)  # the log does not know of the read yet
+    expected = Chores(2, [], [read], [], {}, 11 * SECOND, seconds=-1.0)  # the log does not know of the read yet
     assert (decode(chores(led), type=Chores), led.ask(WHERE, read)) == (expected, True)
     led.time += 10 * SECOND
     assert decode(chores(led), type=Chores).expired == [read]
