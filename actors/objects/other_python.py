@@ -10,6 +10,8 @@ from typing import Any
 
 from cloudpickle import cloudpickle
 
+from rayrdma.replication import pickling
+
 REFUSED = "classes and functions of a script, and functions without a name, run only under the Python that stored them"
 
 
@@ -54,7 +56,7 @@ def expect_no_code(own: str | None) -> None:
 
 def dumps(value: Any) -> bytes:
     """A value by cloudpickle, whose code is all of this version of Python."""
-    return without_code(cloudpickle.dumps(value))
+    return without_code(pickling.dumps(value))
 
 
 def without_code(data: bytes) -> bytes:

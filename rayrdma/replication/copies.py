@@ -7,7 +7,7 @@ import pickle
 import sys
 from collections.abc import Callable, Iterator
 from functools import _lru_cache_wrapper, cached_property, lru_cache
-from types import FunctionType
+from io import BytesIO
 from typing import Any
 
 import cloudpickle
@@ -18,6 +18,7 @@ from rayrdma.model.regions import ENCODE
 
 from .conversion import has_module
 from .digest import digest
+from .pickling import Pickler, RepairingUnpickler, dumps, recreate_exception
 
 PLAIN = frozenset({type(None), bool, int, float, str, bytes})
 """Types whose values MessagePack copies as well as pickle, in a quarter of the time."""
@@ -51,29 +52,8 @@ def _cache(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
 
 cloudpickle.CloudPickler.dispatch_table[_lru_cache_wrapper] = _reduced_cache
 
-
-class _Exception:
-    """An exception whose own ``__init__`` pickle would call with the arguments of ``super().__init__``."""
-
-    def __init__(self, error: BaseException) -> None:
-        self.error = error
-
-    def __reduce__(self) -> tuple[Any, ...]:
-        reduced: Any = self.error.__reduce__()
-        kind, args, *state = reduced
-        return _exception, (kind, args), *state
-
-
-def _exception(kind: type[BaseException], args: tuple[Any, ...]) -> BaseException:
-    error = kind.__new__(kind, *args)
-    inits = (vars(each).get("__init__") for each in kind.__mro__)
-    next(init for init in inits if init and not isinstance(init, FunctionType))(error, *args)
-    return error
-
-
-def for_pickle(error: BaseException) -> Any:
-    """What to pickle in place of an exception, so that it comes back as it was raised."""
-    return error if isinstance(type(error).__reduce__, FunctionType) else _Exception(error)
+_exception = recreate_exception
+"""The name that pickles of 5ff93e9 have for it."""
 
 
 def dump(value: Any, what: str, plain: bool = False, protocol: int = pickle.HIGHEST_PROTOCOL) -> bytes:
@@ -88,22 +68,37 @@ def dump(value: Any, what: str, plain: bool = False, protocol: int = pickle.HIGH
     try:
         if plain or type(value) in PLAIN:
             return ENCODE(value)
-        if isinstance(value, BaseException):
-            value = for_pickle(value)
-        data = pickle.dumps(value, protocol)
+        data = dumps(value, protocol, Pickler)
         if data.find(b"__main__") < 0:  # a third of the time that "in" takes
             return data
     except Exception:  # whatever it was, cloudpickle says it again
         pass
     try:
-        return cloudpickle.dumps(value, protocol)  # type: ignore[no-any-return]
+        return dumps(value, protocol)
     except Exception as error:
         raise UsageError(f"{what} can not be sent to other processes: {error}") from error
 
 
 def load(data: bytes) -> Any:
-    """What `dump` was given."""
+    """Return the value that `dump` was given."""
     return pickle.loads(data) if data[:1] == PICKLED else _decode(data)
+
+
+def load_snapshot(data: bytes) -> Any:
+    """Load the state in a snapshot, also if 5ff93e9 wrote an exception into it that pickle cannot recreate."""
+    try:
+        return load(data)
+    except TypeError:
+        return RepairingUnpickler(BytesIO(data)).load()
+
+
+def check_loads(value: Any, data: bytes) -> None:
+    """Check that ``data``, the pickle of ``value``, loads. If not, raise UsageError with the attribute's name."""
+    try:
+        load(data)
+    except Exception as error:
+        expect_copies(value)
+        raise UsageError(f"{type(value).__name__} can not be copied to other replicas: {error}") from error
 
 
 def expect_copies(value: Any) -> None:

@@ -18,7 +18,7 @@ from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from rayrdma.model.place import place
 from rayrdma.model.regions import ENCODE, Record
 
-from .copies import CHANGEABLE, PICKLED, PLAIN, dump, for_pickle, load
+from .copies import CHANGEABLE, PICKLED, PLAIN, dump, load
 
 NO_ARGUMENTS = ENCODE(((), {}))
 """Those of a call that has none. Others begin like that, if they are plain."""
@@ -102,7 +102,7 @@ def may_import(data: bytes) -> bool:
 def with_answer(arguments: tuple[Sequence[Any], dict[str, Any]], said: Any) -> bytes:
     """Arguments, packed with one more: what another call has returned, or the exception that it has `Raised`."""
     args, kwargs = arguments
-    return pack((*args, for_pickle(_exception(said)) if isinstance(said, Raised) else said), kwargs)
+    return pack((*args, _exception(said) if isinstance(said, Raised) else said), kwargs)
 
 
 def error_in(answer: bytes) -> str:

@@ -1,0 +1,71 @@
+"""Picklers that keep exceptions intact.
+
+Pickle recreates an exception by calling its class with ``error.args``. If the class has an ``__init__`` of its own,
+those are the arguments that it passed to ``super().__init__``, so loading fails or garbles the message. These picklers
+recreate such an exception like any other object: without calling its ``__init__``.
+"""
+
+from __future__ import annotations
+
+import copyreg
+import pickle
+from io import BytesIO
+from types import FunctionType
+from typing import Any, ClassVar
+
+import cloudpickle
+
+
+def recreate_exception(kind: type[BaseException], args: tuple[Any, ...]) -> BaseException:
+    """Create an exception without running any ``__init__`` that is written in Python. Stored pickles name this."""
+    error = kind.__new__(kind, *args)
+    inits = (vars(each).get("__init__") for each in kind.__mro__)
+    next(init for init in inits if init and not isinstance(init, FunctionType))(error, *args)
+    return error
+
+
+def _reduce_exception(error: BaseException) -> Any:
+    kind: Any = type(error)
+    custom = isinstance(kind.__reduce__, FunctionType) or isinstance(kind.__reduce_ex__, FunctionType)
+    if custom or kind in copyreg.dispatch_table or not isinstance(kind.__init__, FunctionType):
+        return NotImplemented
+    reduced: Any = error.__reduce__()
+    return recreate_exception, reduced[:2], *reduced[2:]
+
+
+class Pickler(pickle.Pickler):
+    """Refers to classes and functions by name, as pickle does."""
+
+    def reducer_override(self, part: Any) -> Any:
+        return _reduce_exception(part) if isinstance(part, BaseException) else NotImplemented
+
+
+class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
+    """Includes classes and functions that no module has, as cloudpickle does."""
+
+    def reducer_override(self, part: Any) -> Any:
+        return _reduce_exception(part) if isinstance(part, BaseException) else super().reducer_override(part)
+
+
+def dumps(value: Any, protocol: int = pickle.HIGHEST_PROTOCOL, pickler: Any = CloudPickler) -> bytes:
+    """Pickle a value. Use this instead of ``cloudpickle.dumps`` for anything that may hold a user's exception."""
+    file = BytesIO()
+    pickler(file, protocol).dump(value)
+    return file.getvalue()
+
+
+class RepairingUnpickler(pickle._Unpickler):
+    """Loads the exceptions in pickles that were written without these picklers. It is slow, so it is a fallback."""
+
+    stack: list[Any]
+
+    def _load_reduce(self) -> None:
+        args, function = self.stack.pop(), self.stack[-1]
+        try:
+            self.stack[-1] = function(*args)
+        except TypeError:
+            if not (isinstance(function, type) and issubclass(function, BaseException)):
+                raise
+            self.stack[-1] = recreate_exception(function, args)
+
+    dispatch: ClassVar[dict[int, Any]] = {**pickle._Unpickler.dispatch, pickle.REDUCE[0]: _load_reduce}
