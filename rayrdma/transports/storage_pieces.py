@@ -2,6 +2,9 @@
 
 from __future__ import annotations
 
+import logging
+from collections.abc import Iterable
+from functools import lru_cache
 from hashlib import blake2b
 from struct import Struct
 
@@ -12,6 +15,9 @@ MAGIC = b"rayrdma1"
 FORMER = b"rayrdma\n"
 """The same of release b50c748, whose files are one piece each, without its length."""
 _HEAD = Struct(">8s16sQ")  # and the checksum, and the length, of what follows
+_PREFIX = MAGIC[:-1]
+
+logger = logging.getLogger(__name__)
 
 
 class NewerFormat(EnvironmentProblem):
@@ -24,38 +30,82 @@ def piece_of(data: bytes) -> bytes:
 
 
 def pieces_in(content: bytes) -> list[bytes | None]:
-    """The pieces of a file: None in place of what is damaged, if anything whole follows.
+    """Return the pieces of a file. A damaged piece is None if an intact one follows, and is omitted otherwise.
 
     Raises:
-        NewerFormat: this version can not read them.
+        NewerFormat: this version cannot read them.
     """
-    if content.startswith(MAGIC[:-1]) and content[len(MAGIC) - 1 : len(MAGIC)] > MAGIC[-1:]:
-        raise NewerFormat("a newer version of rayrdma has written it; install that one here, too")
-    if content.startswith(FORMER):
+    return split_pieces(content)[0]
+
+
+def split_pieces(content: bytes) -> tuple[list[bytes | None], int]:
+    """Return what `pieces_in` does, and the number of unreadable bytes after the last piece, without padding.
+
+    The checksum decides whether a piece is intact, not its version byte. A later format must therefore include its
+    version in the checksum.
+    """
+    if content.startswith(_PREFIX) and _piece_at(content, 0) is None:
         data = content[len(FORMER) + 16 :]
-        return [data] if content[len(FORMER) :][:16] == blake2b(data, digest_size=16).digest() else []
+        if content[len(FORMER) :][:16] == blake2b(data, digest_size=16).digest():
+            return [data], 0
+        if content[len(_PREFIX) : len(MAGIC)] > MAGIC[-1:]:
+            raise NewerFormat("a newer version of rayrdma has written it; install that one here, too")
     pieces: list[bytes | None] = []
-    place = whole = 0
-    while place < len(content):
-        piece = _piece_at(content, place)
+    offset = intact = end = 0
+    while 0 <= offset < len(content):
+        piece = _piece_at(content, offset)
         if piece is not None:
             pieces.append(piece)
-            place += _HEAD.size + len(piece)
-            whole = len(pieces)
+            end = offset = offset + _HEAD.size + len(piece)
+            intact = len(pieces)
         else:
-            if whole == len(pieces):
+            if intact == len(pieces):
                 pieces.append(None)
-            place = content.find(MAGIC, place + 1)
-            if place < 0:
-                break
-    return pieces[:whole]
+            offset = content.find(MAGIC, offset + 1)
+    return pieces[:intact], len(content[end:].rstrip(b"\0"))
 
 
-def _piece_at(content: bytes, place: int) -> bytes | None:
-    if len(content) < place + _HEAD.size:
+def _piece_at(content: bytes, offset: int) -> bytes | None:
+    if len(content) < offset + _HEAD.size:
         return None
-    magic, checksum, length = _HEAD.unpack_from(content, place)
-    data = content[place + _HEAD.size : place + _HEAD.size + length]
-    if magic != MAGIC or len(data) < length or blake2b(data, digest_size=16).digest() != checksum:
+    magic, checksum, length = _HEAD.unpack_from(content, offset)
+    data = content[offset + _HEAD.size : offset + _HEAD.size + length]
+    if not magic.startswith(_PREFIX) or len(data) < length or blake2b(data, digest_size=16).digest() != checksum:
         return None
     return data
+
+
+def decode_file(location: str, name: str, content: bytes) -> list[bytes | None]:
+    """Return the pieces of a stored file, with a warning if it is a stream whose end is unreadable."""
+    pieces, unreadable = split_pieces(content)
+    if unreadable and is_stream(name):
+        _warn_of_tail(f"{location}/{name}", unreadable)
+    return pieces
+
+
+@lru_cache(maxsize=256)  # one restore reads a stream several times
+def _warn_of_tail(path: str, size: int) -> None:
+    logger.warning(
+        "ignoring %d unreadable bytes at the end of %s: this is harmless if a crash interrupted the write, but if the "
+        "file was damaged later, the calls of that write may be lost",
+        size,
+        path,
+    )
+
+
+def is_stream(name: str) -> bool:
+    """Return whether a file can have several pieces."""
+    return name.endswith(".batches")
+
+
+def part_name(name: str, number: int) -> str:
+    """Return the name of the object that holds one piece of a stream in a bucket."""
+    return f"{name}+{number:08}"
+
+
+def group_parts(entries: Iterable[str]) -> dict[str, list[str]]:
+    """Return the entries of a directory, in order, by the file or stream that they belong to."""
+    files: dict[str, list[str]] = {}
+    for entry in sorted(entries):
+        files.setdefault(entry.partition("+")[0], []).append(entry)
+    return files

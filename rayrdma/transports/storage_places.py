@@ -12,7 +12,8 @@ from pathlib import Path
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.epochs import Epochs
 
-from .storage_files import files_in
+from .storage_credentials import keyring, split_credentials
+from .storage_files import files_in, local_path
 
 _PLACE = re.compile(r"[A-Za-z0-9-]*-[0-9a-f]{12}")
 LONGEST_NAME = 80
@@ -20,16 +21,17 @@ LONGEST_NAME = 80
 
 
 def absolute(storage_path: str | Path) -> str:
-    """The same path for all processes of this machine; a URI stays as it is.
+    """Return a path that means the same in all processes of this node. A URI's credentials move to the keyring.
 
     Raises:
         UsageError: a file is there, or it is no path.
     """
     path = str(storage_path)
     if not path or "://" in path:
-        return path
+        return keyring.take(path)
     if re.match(r"\w+:/", path):  # it would be a folder of this machine, and its user believes that it is a bucket
-        raise UsageError(f"{path} lacks a slash after the colon, as a URI does that went through Path; give a str")
+        shown = without_keys(path.replace(":/", "://", 1)).replace("://", ":/", 1)
+        raise UsageError(f"{shown} lacks a slash after the colon, as a URI does that went through Path; give a str")
     try:
         folder = Path(path).expanduser().absolute()
     except RuntimeError as error:
@@ -100,6 +102,11 @@ def _below(storage_path: str | Path, place: str) -> str:
     return f"{root.rstrip('/')}/{place}{mark}{options}"
 
 
+def is_bucket(place: str) -> bool:
+    """Return whether a path names an object store, rather than a folder or the ``file://`` URI of one."""
+    return local_path(place) is None
+
+
 def without_keys(place: str) -> str:
-    """A place for people to read: a URI may have keys and options in it."""
-    return re.sub(r"(?<=://)[^/@]*@|\?.*", "", place) if "://" in place else place
+    """Return a path for people to read: a URI without its user, credentials and options."""
+    return re.sub(r"(?<=://)[^/@]*@|\?.*", "", split_credentials(place)[0]) if "://" in place else place

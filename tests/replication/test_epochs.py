@@ -15,7 +15,7 @@ import pytest
 from rayrdma.mutants.diff import Patch, read_patches
 from rayrdma.mutants.mutant import mutate
 from rayrdma.replication import epochs
-from rayrdma.replication.epochs import Append, Delete, Epochs, Get, List, Put
+from rayrdma.replication.epochs import Append, Delete, Epochs, Get, List, Put, Read
 from tests.schedules import schedules
 
 Task = Generator[Any, Any, Any]
@@ -38,6 +38,9 @@ class Storage:
                 if (pieces := self.files.get(name)) is None:
                     return None
                 return pieces[: max((place for place, piece in enumerate(pieces, 1) if piece is not None), default=0)]
+            case Read(names, tail):
+                files = [self.carry_out(Get(name)) for name in names]
+                return [pieces and pieces[-1 if tail else 0 :] for pieces in files]
             case Put(name, data):
                 self.files[name] = [data]
             case Append(name, data):
@@ -88,7 +91,7 @@ class World:
                 decided = len(cluster.log)
             if self.rng.random() < 0.2:
                 self.time += 1
-                yield from journal.tidy(self.time, self.keep)
+                self.tasks.append((journal.tidy(self.time, self.keep), None))
             elif self.rng.random() < 0.2:
                 yield from journal.sign("here", 1, 0.0)
             elif decided > journal.stored:
@@ -215,6 +218,23 @@ def late_addition(module: Any) -> None:
     assert stored.slot + len(stored.batches) == 4, "D1: slot 4 was told"
 
 
+def late_garbage_collection(module: Any) -> None:
+    """A deposed leader starts its journal after its successor has, and collects garbage."""
+    storage = Storage()
+    drive(storage, module.keep(1, 0, b""))
+    old, new = module.Journal(1, "old"), module.Journal(1, "new")
+    drive(storage, new.begin(1))
+    drive(storage, new.store([b"1"]))
+    drive(storage, new.store([b"2"]))
+    drive(storage, old.begin(1))
+    for slot in (2, 3):
+        drive(storage, module.keep(1, slot, b"all"))
+    drive(storage, old.tidy())
+    drive(storage, new.store([b"3", b"4"]))
+    _, stored = drive(storage, module.claim("next"))
+    assert stored.slot + len(stored.batches) == 4, "D1: slot 4 was acknowledged"
+
+
 def damaged_snapshot(module: Any) -> None:
     """The newest snapshot is damaged, after what it covers was deleted."""
     storage, journal = Storage(), module.Journal(1, "a")
@@ -303,6 +323,37 @@ def test_what_a_deposed_leader_adds_stays_until_its_successor_has_it() -> None:
     late_addition(epochs)
 
 
+def test_a_deposed_leader_does_not_delete_the_stream_of_its_successor() -> None:
+    late_garbage_collection(epochs)
+
+
+@pytest.mark.parametrize(("keep", "max_snapshots"), [(0, 3), (400, 4 + epochs.CHECKPOINTS_PER_RETENTION + 1)])
+def test_frequent_snapshots_do_not_accumulate(keep: int, max_snapshots: int) -> None:
+    storage, journal = Storage(), epochs.Journal(1, "a")
+    drive(storage, epochs.claim("a"))
+    drive(storage, epochs.keep(1, 0, b"0"))
+    drive(storage, journal.begin(0))
+    for now in range(1, 601):
+        drive(storage, journal.store([b"%d" % now]))
+        drive(storage, epochs.keep(1, now, b"%d" % now))
+        drive(storage, journal.tidy(now, keep))
+        assert sum(name.endswith(".snapshot") for name in storage.files) <= max_snapshots
+    assert sum(name.endswith(".batches") for name in storage.files) <= 1 + keep * 1.25
+    for time in range(600 - keep, 601, 20):
+        then = drive(storage, epochs.read_at(time, int))
+        assert int(then.state) + len(then.batches) == time
+
+
+def test_a_new_leader_resumes_before_a_gap() -> None:
+    storage, journal = begun()
+    drive(storage, journal.tidy())
+    drive(storage, journal.store([b"3"]))
+    del storage.files[min(name for name in storage.files if name.endswith(".batches"))]
+    successor = epochs.Journal(1, "b")
+    drive(storage, successor.begin(3))
+    assert successor.stored == 0
+
+
 def test_one_damaged_snapshot_is_no_loss() -> None:
     damaged_snapshot(epochs)
 
@@ -319,6 +370,7 @@ def test_a_mistake_in_the_order_is_caught(mistake: Patch) -> None:
 
 def attack(module: Any) -> None:
     late_addition(module)
+    late_garbage_collection(module)
     damaged_snapshot(module)
     for seed in count():
         World(seed, module).run()

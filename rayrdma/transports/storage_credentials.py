@@ -1,0 +1,131 @@
+"""Keeps the credentials of a storage URI apart from the path, which ends up in handles, files, names and errors.
+
+`Keyring.take` splits them off where a URI enters the package. They are added again only to open the bucket.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from typing import NamedTuple
+from urllib.parse import quote, unquote
+
+MAX_CREDENTIALS = 4
+"""Credentials that are remembered for one storage. During a key rotation, jobs use different ones."""
+# A password may contain an unescaped "/", "?" or "@". A number after the colon is a port.
+_USER_INFO = re.compile(r"([^:/]+://)([^:/?@]*):(?!\d+(?:[/?]|$))([^@]*(?:@[^/?@]*(?=@))*)@")
+_SECRET_OPTION = re.compile(r"secret|key|token|password|sig|credential", re.IGNORECASE)
+_AZURE_SCHEMES = "abfs://", "abfss://"
+_AZURE_OPTION = re.compile(r"\w+_authority|credential_kind|enable_tls|background_writes|tenant_id|client_id")
+"""In an Azure URI, every other option belongs to a shared access signature."""
+
+
+class Credentials(NamedTuple):
+    """The secret parts of a URI.
+
+    Attributes:
+        user_info: ``key:secret``, percent-encoded.
+        options: query parameters, joined by ``&``.
+    """
+
+    user_info: str = ""
+    options: str = ""
+
+    def __repr__(self) -> str:
+        return "Credentials(...)"
+
+    def add_to(self, uri: str) -> str:
+        """Return the URI that opens a storage."""
+        if self.user_info:
+            uri = re.sub(r"://([^/?@]*@)?", lambda _: f"://{self.user_info}@", uri, count=1)
+        return f"{uri}{'&' if '?' in uri else '?'}{self.options}" if self.options else uri
+
+    def redact(self, text: str) -> str:
+        """Return a text without these secrets."""
+        options = (option.partition("=") for option in self.options.split("&"))
+        secrets = [self.user_info, self.options, self.user_info.partition(":")[2]]
+        secrets += (value for name, _, value in options if _SECRET_OPTION.search(name))
+        for secret in filter(None, secrets):
+            text = text.replace(secret, "***").replace(unquote(secret), "***")
+        return text
+
+
+NO_CREDENTIALS = Credentials()
+
+
+def split_credentials(uri: str) -> tuple[str, Credentials]:
+    """Return a URI without its credentials, and the credentials. A user name without a password is not secret."""
+    azure, user_info = uri.startswith(_AZURE_SCHEMES), ""
+    if match := _USER_INFO.match(uri):
+        scheme, user, password = match.groups()
+        user_info = f"{user}:{quote(password, safe='%+=')}"
+        uri = scheme + (f"{user}@" if azure and user else "") + uri[match.end() :]  # Azure's user is the container
+    path, _, query = uri.partition("?")
+    public, secret = [], []
+    for option in filter(None, query.split("&")):
+        name = option.partition("=")[0]
+        is_secret = not _AZURE_OPTION.fullmatch(name) if azure else _SECRET_OPTION.search(name)
+        (secret if is_secret else public).append(option)
+    if secret:
+        uri = f"{path}?{'&'.join(public)}" if public else path
+    return uri, Credentials(user_info, "&".join(secret))
+
+
+def storage_key(uri: str) -> str:
+    """Return the name under which the credentials of a secret-free URI are kept."""
+    path, mark, options = uri.partition("?")
+    return f"{path.rstrip('/')}{mark}{options}"
+
+
+def _keys(uri: str) -> list[str]:
+    """Return the keys that may apply to a URI, which names either a storage or an actor's folder in it."""
+    path, mark, options = storage_key(uri).partition("?")
+    return [f"{each}{mark}{options}" for each in (path, path.rpartition("/")[0])]
+
+
+def merge(*lists: Sequence[Credentials]) -> tuple[Credentials, ...]:
+    """Return the first few distinct credentials of these lists."""
+    return tuple(dict.fromkeys(each for credentials in lists for each in credentials))[:MAX_CREDENTIALS]
+
+
+class Keyring:
+    """The credentials that this process knows for each storage, in the order in which to try them.
+
+    Every update is a single dict operation, so threads need no lock.
+
+    Attributes:
+        fetch: returns the credentials that other processes have shared under a `storage_key`.
+    """
+
+    def __init__(self) -> None:
+        self._known: dict[str, tuple[Credentials, ...]] = {}
+        self.fetch: Callable[[str], Sequence[Credentials]] = lambda key: ()
+
+    def take(self, uri: str) -> str:
+        """Remember the credentials of a URI, and return the URI without them."""
+        public, credentials = split_credentials(uri)
+        if credentials != NO_CREDENTIALS and credentials not in self.known(public):
+            self.prefer(public, credentials)
+        return public
+
+    def prefer(self, uri: str, credentials: Credentials) -> None:
+        """Try these credentials first from now on."""
+        self._known[storage_key(uri)] = merge([credentials], self._known.get(storage_key(uri), ()))
+
+    def known(self, uri: str) -> tuple[Credentials, ...]:
+        """Return the credentials for a secret-free URI that this process has."""
+        return merge(*(self._known.get(key, ()) for key in _keys(uri)))
+
+    def preferred(self, uri: str) -> Credentials:
+        """Return the credentials to try first. Without any, pyarrow uses those of the environment."""
+        known = self.known(uri) or (() if storage_key(uri) in self._known else self.refresh(uri))
+        return known[0] if known else NO_CREDENTIALS
+
+    def refresh(self, uri: str) -> tuple[Credentials, ...]:
+        """Fetch what other processes have shared, and return all credentials for a URI."""
+        for key in _keys(uri):
+            self._known[key] = merge(self.fetch(key), self._known.get(key, ()))
+        return self.known(uri)
+
+
+keyring = Keyring()
