@@ -58,6 +58,7 @@ from rayrdma.actors.objects.pooling import (
     make_alone,
     make_member,
 )
+from rayrdma.actors.objects.shared_credentials import hide_credentials
 from rayrdma.actors.objects.storage_options import expect_folder, expect_seconds, storage_of
 from rayrdma.actors.objects.stored_object import Settings
 from rayrdma.actors.objects.stored_pool import USUAL
@@ -224,7 +225,8 @@ class ReplicatedClass:
     def __init__(
         self, kind: type, settings: Settings, storage_path: str | Path | None, shares: str | None = None
     ) -> None:
-        self._kind, self._settings, self._storage_path, self._shares = kind, settings, storage_path, shares
+        self._kind, self._settings, self._shares = kind, settings, shares
+        self._storage_path = hide_credentials(storage_path)
         self.ready_made = False
         self._name, self._get_if_exists = "", False
         self._namespace: str | None = None
@@ -264,7 +266,7 @@ class ReplicatedClass:
             _expect_pool(shares, self._settings)
             named._shares = shares
         if storage_path is not None:
-            named._storage_path = storage_path
+            named._storage_path = hide_credentials(storage_path)
         given = {"flush_seconds": flush_seconds, "keep": keep, "ttl": _ttl(ttl) or None}
         given = {option: value for option, value in given.items() if value is not None}
         named._settings = msgspec.structs.replace(self._settings, **given)

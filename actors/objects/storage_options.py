@@ -12,10 +12,11 @@ from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
 
 from rayrdma.actors.machines import NAMESPACE, connection, this_job
 from rayrdma.actors.objects.object_spec import Storage
+from rayrdma.actors.objects.shared_credentials import share_credentials
 from rayrdma.actors.objects.stored_object import Settings
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.transports.storage_places import absolute, place_of
+from rayrdma.transports.storage_places import absolute, is_bucket, place_of, storage_path_of
 
 BUCKET_FLUSH = 1.0
 """Seconds for which a bucket may lack what was answered, if nobody says otherwise: it takes long to write there."""
@@ -51,6 +52,7 @@ def init(storage_path: str | Path, flush_seconds: float | None = None, keep: flo
     expect_seconds(flush_seconds=flush_seconds, keep=keep)
     job = JobStorage(absolute(storage_path), flush_seconds, keep)
     _internal_kv_put(_job_key(), ENCODE(job), namespace=NAMESPACE)
+    share_credentials(job.storage_path)
 
 
 def _job_key() -> str:
@@ -72,12 +74,14 @@ def storage_of(name: str, storage_path: str | Path | None, settings: Settings | 
     if not path:
         return None
     place = place_of(path, name)
+    if bucket := is_bucket(place):
+        share_credentials(storage_path_of(place))
 
     def said(option: str, usual: float) -> float:
         values = (getattr(who, option, None) for who in (settings, job))
         return next((value for value in values if value is not None), usual)
 
-    flush_seconds = said("flush_seconds", BUCKET_FLUSH if "://" in place else 0.0)
+    flush_seconds = said("flush_seconds", BUCKET_FLUSH if bucket else 0.0)
     if settings is not None and settings.keep is None:  # so that later clusters know, whose jobs may not say it
         settings = msgspec.structs.replace(settings, keep=job.keep)
     return Storage(name, place, settings, flush_seconds, said("keep", 0.0))
@@ -93,6 +97,7 @@ def expect_folder(storage_path: str | Path | None) -> None:
 def _said_by_environment() -> str:
     path = os.environ.get(VARIABLE, "")
     if path and "://" not in path and not os.path.isabs(os.path.expanduser(path)):
+        absolute(path)  # refuses a mistyped URI without showing its credentials
         raise UsageError(f"{VARIABLE}={path} would be another folder for each process; give the whole path")
     return path
 
