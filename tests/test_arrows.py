@@ -134,7 +134,10 @@ def test_no_modules_import_each_other_in_a_circle() -> None:
 def test_what_the_simulator_runs_does_no_io() -> None:
     """No clock, no files, no network, no randomness of their own but a process's seeded one."""
     banned = {"time", "os", "io", "socket", "asyncio", "threading", "secrets", "subprocess", "pathlib", "logging"}
-    allowed = {"replication/machine.py": {"time"}}  # of now(), for classes that are tested by themselves
+    allowed = {
+        "replication/machine.py": {"time"},  # of now(), for classes that are tested by themselves
+        "replication/pickling.py": {"io"},  # BytesIO
+    }
     for path in MODULES:
         if room_of_file(path) in ("model", "protocols", "replication"):
             used = {name.split(".", 1)[0] for name, _ in imports(path)}

@@ -7,7 +7,6 @@ import pickle
 import sys
 from collections.abc import Callable, Iterator
 from functools import _lru_cache_wrapper, cached_property, lru_cache
-from io import BytesIO
 from typing import Any
 
 import cloudpickle
@@ -18,7 +17,7 @@ from rayrdma.model.regions import ENCODE
 
 from .conversion import has_module
 from .digest import digest
-from .pickling import Pickler, RepairingUnpickler, dumps, recreate_exception
+from .pickling import Pickler, dumps, load_repairing, recreate_exception
 
 PLAIN = frozenset({type(None), bool, int, float, str, bytes})
 """Types whose values MessagePack copies as well as pickle, in a quarter of the time."""
@@ -89,7 +88,7 @@ def load_snapshot(data: bytes) -> Any:
     try:
         return load(data)
     except TypeError:
-        return RepairingUnpickler(BytesIO(data)).load()
+        return load_repairing(data)
 
 
 def check_loads(value: Any, data: bytes) -> None:

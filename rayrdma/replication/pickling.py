@@ -54,9 +54,12 @@ def dumps(value: Any, protocol: int = pickle.HIGHEST_PROTOCOL, pickler: Any = Cl
     return file.getvalue()
 
 
-class RepairingUnpickler(pickle._Unpickler):
-    """Loads the exceptions in pickles that were written without these picklers. It is slow, so it is a fallback."""
+def load_repairing(data: bytes) -> Any:
+    """Load a pickle with exceptions that was written without these picklers. This is slow, so it is a fallback."""
+    return _RepairingUnpickler(BytesIO(data)).load()
 
+
+class _RepairingUnpickler(pickle._Unpickler):
     stack: list[Any]
 
     def _load_reduce(self) -> None:

@@ -9,7 +9,7 @@ within a budget: after every call of an actor that is called now and then, and e
 
 from __future__ import annotations
 
-import time
+import math
 from collections import defaultdict
 from collections.abc import Callable, Sequence
 from functools import partial
@@ -29,8 +29,9 @@ from .roster import LONG
 from .sessions import Sessions
 
 MAX_DIGESTED_STATE_BYTES = 1 << 16
-DIGEST_TIME_SHARE = 0.02
-MAX_DIGEST_BURST_S = 0.02
+DIGEST_TIME_DIVISOR = 50
+"""A leader spends at most one part in this many of its time on state digests."""
+MAX_DIGEST_BURST_NS = 20_000_000
 """Unused budget accumulates up to this, so that every call of a short burst gets a digest."""
 TRANSACTIONS = ""
 """In place of an actor id: the transactions of a pool, or a stand-alone actor."""
@@ -109,15 +110,18 @@ class OutcomeRecorder:
 
     Args:
         leads: returns whether the replica leads. Only a leader takes state digests.
+        clock: returns elapsed nanoseconds.
     """
 
-    def __init__(self, sessions: Sessions, machine: ObjectMachine | Pool, leads: Callable[[], bool]) -> None:
-        self._sessions, self._machine, self._leads = sessions, machine, leads
+    def __init__(
+        self, sessions: Sessions, machine: ObjectMachine | Pool, leads: Callable[[], bool], clock: Callable[[], int]
+    ) -> None:
+        self._sessions, self._machine, self._leads, self._clock = sessions, machine, leads, clock
         self._outcomes: list[Outcome | None] = []
-        self._budget_from = 0.0  # the budget is the share of the time since then
+        self._budget_from = -math.inf  # the budget is a part of the time since then
+        sessions.on_executed = self._add
 
-    def add(self, method: str, arguments: bytes, result: bytes) -> None:
-        """Record a command that has just been executed."""
+    def _add(self, method: str, arguments: bytes, result: bytes) -> None:
         call = _call_in(self._machine, method, arguments)
         if call is None or any(record.deferred for record, _ in call.members):  # this replica could not execute it
             self._outcomes.append(None)
@@ -125,12 +129,12 @@ class OutcomeRecorder:
             self._outcomes.append(outcome_of(call.method, result, self._sample(call)))
 
     def _sample(self, call: _Call) -> int:
-        began = time.monotonic()
+        began = self._clock()
         if began < self._budget_from or not self._leads() or not self._is_digestible(call):
             return 0
         digest = state_digest(partial(_digest, self._machine, call))
-        unused_since = max(self._budget_from, began - MAX_DIGEST_BURST_S / DIGEST_TIME_SHARE)
-        self._budget_from = unused_since + (time.monotonic() - began) / DIGEST_TIME_SHARE
+        unused_since = max(self._budget_from, began - MAX_DIGEST_BURST_NS * DIGEST_TIME_DIVISOR)
+        self._budget_from = unused_since + (self._clock() - began) * DIGEST_TIME_DIVISOR
         return digest
 
     def _is_digestible(self, call: _Call) -> bool:
