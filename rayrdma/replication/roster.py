@@ -14,6 +14,7 @@ from .machine import CLASS_VERSION, NEVER, REFUSE, UPGRADE, Moment, NoRead, Othe
 from .mail import MAIL, Mail
 from .member_record import MemberRecord, PooledClass, read_class
 from .members import CALL_BYTES, HANDLES, KEPT_BYTES, Load, Member, Members, Notes
+from .outcomes import ReplayDiffers, run_deferred
 from .packing import may_import, raised
 
 QUICK, LONG, IMPORT = 0.4, 5.0, 60.0
@@ -75,6 +76,7 @@ class Roster(Members):
         self.touched: set[str] | None = None
         self.mails: dict[str, Mail] = {}
         self._news: dict[str, int] = {}  # of each member's mail, as it was last seen
+        self._disputed: dict[str, str] = {}  # why members differ from their stored outcomes in this process
         self._turns: deque[str] = deque()  # of those that are awake
         for record in records:
             if record.mail and not record.leaves:
@@ -111,7 +113,7 @@ class Roster(Members):
         self._release(record.key)
         self.size -= record.size
         self._touch(origin)
-        for kept in self.awake, self.twins, self.mails, self._news:
+        for kept in self.awake, self.twins, self.mails, self._news, self._disputed:
             kept.pop(origin, None)
 
     def freeze(self, record: MemberRecord, why: str) -> None:
@@ -240,18 +242,26 @@ class Roster(Members):
 
     def _wake(self, record: MemberRecord, noted: bool = True) -> Member:
         origin, pooled = record.origin, self.classes[record.key]
+        if origin in self._disputed:
+            raise ReplayDiffers(self._disputed[origin])
         if record.watched and noted:
             self.notes.note(origin, "the loading of its state", IMPORT)
-        member = Member(self, record, pooled, self.mails.get(origin) or Mail(record.mail))
+        mail = None if record.outcomes else self.mails.get(origin)  # a replay that differs must leave no trace
+        member = Member(self, record, pooled, mail or Mail(record.mail))
         if any(member.try_arguments(method, arguments) for method, arguments, _ in record.deferred):
             raise OtherCode(f"{record.name!r} has had calls whose arguments can not be read in its pool")
-        step, self.step = self.step, {}
-        deferred, record.deferred = record.deferred, ()
-        for call in deferred:
-            member.call(*call)
-            member.weight += CALL_BYTES
-            self.news += 1
-        self.step, self.awake[origin] = step, member
+        step, self.step, deferred = self.step, {}, len(record.deferred)
+        try:
+            if deferred:
+                run_deferred(member)
+        except ReplayDiffers as error:
+            self._disputed[origin] = str(error)
+            raise
+        finally:
+            self.step = step
+        member.weight += deferred * CALL_BYTES
+        self.news += deferred
+        self.awake[origin] = member
         self._index(origin, member.mail)
         self._turns.append(origin)
         return member

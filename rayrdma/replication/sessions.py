@@ -140,7 +140,7 @@ class Sessions:
         calls: where to keep what the state machine is told; None: nowhere.
         known: the methods that were tried on a copy as this process led, and left a state that can be kept. Their calls
             are not tried again before they have larger numbers as arguments.
-        on_executed: called with the method and the result of each command, right after it was executed.
+        on_executed: called with the method, arguments and result of each command, right after it was executed.
     """
 
     def __init__(self, machine: StateMachine, most: int, memories: MemorySet, room: int, tidy: int) -> None:
@@ -153,7 +153,7 @@ class Sessions:
         self.size = 0
         self.calls: list[Call] | None = None
         self.known: dict[str, Growth] = {}
-        self.on_executed: Callable[[str, bytes], None] | None = None
+        self.on_executed: Callable[[str, bytes, bytes], None] | None = None
         self._growths: dict[str, Growth] = {}
         self._reads: dict[str, int] = {}  # calls of each method that only reads
         self._most = most
@@ -241,7 +241,7 @@ class Sessions:
                 self.calls.append((request.method, request.arguments, moment))
             answer = self.machine.call(request.method, request.arguments, moment)
             if self.on_executed is not None:
-                self.on_executed(request.method, answer)
+                self.on_executed(request.method, request.arguments, answer)
             session.last = number
             if session.parts:  # of this command, which may be another one than that was to be
                 session.parts = []

@@ -189,8 +189,10 @@ class ReplicaState:
         """Go on from a snapshot."""
         self.sessions.restore(snapshot.state)
         self.remember(snapshot.state)
-        for slot, batch in enumerate(snapshot.batches, snapshot.base + 1):
-            self.sessions.apply(slot, read_batch(batch))
+        for slot, data in enumerate(snapshot.batches, snapshot.base + 1):
+            self.sessions.apply(slot, batch := read_batch(data))
+            if self.on_applied is not None:
+                self.on_applied(slot, batch, data)
         self.clock.hear(self.sessions.time)
         self.applied = snapshot.slot
         self._batches.clear()
