@@ -9,6 +9,7 @@ from __future__ import annotations
 import ctypes
 import mmap
 import time
+from functools import partial
 from pathlib import Path
 
 from rayrdma.transports.ownership import open_trusted
@@ -56,12 +57,21 @@ class RobustMutex:
 
     def outlives(self, seconds: float) -> bool:
         """Whether its holder has ended, or does so within so many seconds."""
-        until = time.time() + seconds
-        told = _threads.pthread_mutex_timedlock(self._mutex, ctypes.byref(_Until(int(until), int(until % 1 * 1e9))))
+        until = time.monotonic() + seconds
+        told = self._lock_until(until)
         if told == _TIMED_OUT:
             return False
         _threads.pthread_mutex_unlock(self._mutex)  # it was left as it was, so from now on nobody gets it
         if told:
             return True
-        time.sleep(max(0.0, until - time.time()))  # nobody has held it yet
+        time.sleep(max(0.0, until - time.monotonic()))  # nobody has held it yet
         return False
+
+    def _lock_until(self, deadline: float) -> int:
+        """Try to lock until a `time.monotonic` deadline, and return the error number."""
+        if hasattr(_threads, "pthread_mutex_clocklock"):
+            lock = partial(_threads.pthread_mutex_clocklock, self._mutex, time.CLOCK_MONOTONIC)
+        else:  # musl, or glibc before 2.30: a step of the wall clock changes this one wait
+            lock = partial(_threads.pthread_mutex_timedlock, self._mutex)
+            deadline += time.clock_gettime(time.CLOCK_REALTIME) - time.monotonic()
+        return int(lock(ctypes.byref(_Until(int(deadline), int(deadline % 1 * 1e9)))))
