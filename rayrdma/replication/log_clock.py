@@ -27,7 +27,10 @@ MAX_CONFIRMATION_NS = SECOND_NS
 
 
 class LogClock:
-    """The log clock of one replica. Only `alive`, `begin_storing` and `end_storing` may be called by other threads.
+    """The log clock of one replica.
+
+    Any thread may call `alive`, `synchronize`, `begin_storing` and `end_storing`. The other methods belong to the
+    thread that steps the replica.
 
     Args:
         wall: returns nanoseconds since 1970. It may be set at any time.
@@ -56,6 +59,7 @@ class LogClock:
         self._service = 0  # since the last batch was applied; used otherwise
         self._window_start = 0, now  # the time of an earlier batch, and when it was applied here
         self._window_offset: int | None = None  # the highest offset that a batch has shown since
+        self._leader_offsets: list[tuple[int, int]] = []  # ranges from `synchronize` that the next sample applies
 
     def tick(self) -> None:
         """Record that the replica is running. Once called, this or `alive` must be called within `MAX_DELAY_NS`."""
@@ -105,6 +109,10 @@ class LogClock:
                 self._offset = best
             self._window_start, self._window_offset = (time, now), offset
 
+    def synchronize(self, time: int, asked_at: int) -> None:
+        """Adopt the log time that the leader has returned for a request sent at this `elapsed` time."""
+        self._leader_offsets.append((time - self.elapsed(), time - asked_at))
+
     def begin_term(self, last_time: int) -> None:
         """Record that this replica tries to take over. It does not serve until `end_wait`."""
         self._doubt_service(0)
@@ -152,6 +160,9 @@ class LogClock:
         served = max(0, serving_until - self._sampled_at)
         self._service += served
         self._outage += now - self._sampled_at - served
+        while self._leader_offsets:
+            lowest, highest = self._leader_offsets.pop(0)
+            self._offset = min(max(self._offset, lowest), highest)
         self._slew((running_until - self._sampled_at) // SLEW_DIVISOR)
         self._sampled_at, self._next_sample = now, now + SAMPLE_INTERVAL_NS
 

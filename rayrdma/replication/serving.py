@@ -18,6 +18,10 @@ from .waits import WaitCall, Waits
 
 READ_AGAIN = "read again"
 """Noted by a replica whose log moved to other memories while it read, so that it had to read there, too."""
+LOG_TIME = "log time"
+"""A read that returns the present log time in nanoseconds."""
+CLOCK_READS = LOG_TIME, CHECK_TTL
+"""Reads that depend on the leader's clock. They do not reach the state machine."""
 TIDY = 256
 """After so many reads, those that are over are let go."""
 
@@ -131,9 +135,13 @@ class Server:
             process.note(READ_AGAIN, number)
         if isinstance(look, WaitCall):
             return self._waits.add(client, number, look)
-        if look.method == CHECK_TTL:
-            if replica.leader is None:
-                return process.send(client, Redirect(number, process.leader()))
-            seconds = await check_ttl(replica, *load(look.arguments)[0])
-            return process.send(client, Response(number, dump(seconds, "the answer")))
+        if look.method in CLOCK_READS:
+            return await self._read_clock(client, number, look)
         process.send(client, Response(number, replica.state.sessions.read(look.method, look.arguments)))
+
+    async def _read_clock(self, client: int, number: int, read: ReadCall) -> None:
+        process, replica = self._process, self._replica
+        if replica.leader is None:
+            return process.send(client, Redirect(number, process.leader()))
+        result = replica.state.now() if read.method == LOG_TIME else await check_ttl(replica, *load(read.arguments)[0])
+        process.send(client, Response(number, dump(result, "the answer")))
