@@ -5,6 +5,7 @@ It attaches the memories, opens its socket, and runs `ObjectProtocol`, whose `Re
 
 from __future__ import annotations
 
+import contextlib
 import os
 import threading
 import time
@@ -20,12 +21,13 @@ from rayrdma.actors.objects.connecting import connect, connect_pulses
 from rayrdma.actors.objects.elsewhere import elsewhere
 from rayrdma.actors.objects.limits import room
 from rayrdma.actors.objects.log_folder import LogFolder, ReplicaId
+from rayrdma.actors.objects.node_clock import log_clock
 from rayrdma.actors.objects.notes import SharedNotes
 from rayrdma.actors.objects.object_modules import Modules, ObjectModules
 from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.actors.objects.stored_log import StoredLog
 from rayrdma.actors.omega import MemoryBoard, goes_on
-from rayrdma.model.errors import RayrdmaError
+from rayrdma.model.errors import ProtocolError, RayrdmaError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import UNREADABLE, Record, Region, Value
 from rayrdma.model.signatures import Identity, Signer, Verifier
@@ -34,6 +36,7 @@ from rayrdma.model.waits import Change, Watch
 from rayrdma.replication.blame import blame, retrace
 from rayrdma.replication.entries import LOG, Command, LogShape, MemorySet
 from rayrdma.replication.log import Replica
+from rayrdma.replication.log_clock import LogClock
 from rayrdma.replication.machine import NO_STATE, Call, ObjectMachine, OtherCode, StateMachine
 from rayrdma.replication.pool import Pool
 from rayrdma.replication.serving import ClientRequest, ReadCall, Redirect, Response, Server
@@ -62,6 +65,10 @@ _read_request = msgspec.msgpack.Decoder(ClientRequest).decode
 
 class Diverged(RayrdmaError):
     """The state of this replica is not that of the leader, so a method is not deterministic."""
+
+
+class Interrupted(RayrdmaError):
+    """A caller's thread was interrupted, as by Ctrl-C, while it ran this replica."""
 
 
 class ObjectProcess(LiveProcess):
@@ -101,6 +108,7 @@ class ObjectProtocol(Protocol):
         shape: how large the log is.
         memories: those that the log is on.
         life: the number of this incarnation.
+        clock: gives the log its timestamps.
         socket: at which it is asked.
         notes: of this process, if the object is a pool.
     """
@@ -113,6 +121,7 @@ class ObjectProtocol(Protocol):
     shape: ClassVar[LogShape]
     memories: ClassVar[MemorySet]
     life: ClassVar[int]
+    clock: ClassVar[LogClock]
     socket: ClassVar[LocalSocket]
     notes: ClassVar[SharedNotes | None]
 
@@ -128,7 +137,7 @@ class ObjectProtocol(Protocol):
             cast(StateMachine, self.machine),
             self.shape,
             self.memories,
-            time.time_ns,
+            self.clock,
             self.diverged,
             lambda memories: None,
             life=self.life,
@@ -180,7 +189,14 @@ class Awaited(threading.Event):
 
 
 class Incarnation:
-    """One process of the log, from its first step to its end. What failed begins anew as another one."""
+    """One process of the log, from its first step to its end. A replica that fails restarts as a new incarnation.
+
+    It owns ``replica_id``, and releases that together with everything else if it cannot start.
+
+    Attributes:
+        running: whether it may be used. After a failure its state may hold half of a call.
+        error: why it failed, if it did.
+    """
 
     def __init__(
         self,
@@ -192,7 +208,25 @@ class Incarnation:
         elected: Callable[[int, bool], None],
         store: Callable[[LocalSocket], StoredLog] | None = None,
     ) -> None:
-        self._folder = folder
+        self.running = True
+        self.error: Exception | None = None
+        with contextlib.ExitStack() as self._resources:
+            self._resources.callback(os.close, replica_id.lock)
+            self._resources.callback(folder.disappear, replica_id.process)
+            self._start(folder, spec, modules, own, replica_id, elected, store)
+            self._resources = self._resources.pop_all()
+
+    def _start(
+        self,
+        folder: LogFolder,
+        spec: ObjectSpec,
+        modules: Modules,
+        own: Sequence[Region],
+        replica_id: ReplicaId,
+        elected: Callable[[int, bool], None],
+        store: Callable[[LocalSocket], StoredLog] | None,
+    ) -> None:
+        on_end = self._resources.callback
         id, n, shape = replica_id.process, folder.processes, folder.shape
         regions = [*shape.regions(n), *own]
         here = [folder.attach(memory, id) for memory in folder.here(folder.present.memories)]
@@ -207,12 +241,17 @@ class Incarnation:
         self.replica_id = replica_id
         socket: Any = LocalSocket(folder.socket_path(id), n)
         self.socket = socket
+        on_end(socket.close)
         self.stored = None if store is None else store(socket)
+        if self.stored is not None:
+            on_end(self.stored.close)
         outbox: Any = socket if self.stored is None else self.stored
         self._connections: list[Any] = [ShmConnection(memory, regions, id, 0) for memory in near]
         if not near:
             self._connections = connect(folder, replica_id, regions, socket.watch)
         self._pulses = connect_pulses(folder, replica_id)
+        for connection in (*self._connections, *self._pulses):
+            on_end(connection.close)
         self.omega = CalmOmega(
             id,
             n,
@@ -227,7 +266,9 @@ class Incarnation:
             calms=bool(spec.replicas),
         )
         signer, notes = Signer(id), SharedNotes(folder.path) if spec.is_pool else None
+        self.clock = log_clock(folder.path, spec.origin)
         served = {"spec": spec, "modules": modules, "shape": shape, "memories": folder.present, "socket": socket}
+        served |= {"life": replica_id.life, "notes": notes, "clock": self.clock}
         self.process: ObjectProcess = ObjectProcess(
             id,
             n,
@@ -236,7 +277,7 @@ class Incarnation:
             str(id),
             instance=0,
             epoch_ns=0,
-            protocol=type("Served", (ObjectProtocol,), served | {"life": replica_id.life, "notes": notes}),
+            protocol=type("Served", (ObjectProtocol,), served),
             inbox=socket,
             outbox=outbox,
             omega=self.omega,
@@ -246,7 +287,6 @@ class Incarnation:
             trace=False,
             pause=LONGEST_NAP if folder.whole else LONG_NAP,
         )
-        self.error: Exception | None = None  # what ended this incarnation
         if self.stored is not None:
             self.process.observed, self.process.stored = True, self.stored
         self.process.begin(None)
@@ -255,6 +295,25 @@ class Incarnation:
             self.stored.start()
         folder.appear(id)  # before its first heartbeat, or others would ask the kernel after an earlier life
         self.omega.start()
+        on_end(self.omega.join)
+        on_end(self.omega.stop)
+
+    def fail(self, error: BaseException) -> None:
+        """Take this incarnation out of use after an exception has escaped from its code, and wake its thread.
+
+        Raises:
+            KeyboardInterrupt, SystemExit: if that is the exception. It is meant for the thread's own code.
+        """
+        # A task reports SystemExit, which a signal handler may have raised, as a bug of its protocol.
+        if isinstance(error, ProtocolError) and isinstance(error.__cause__, SystemExit) and on_main_thread():
+            error = error.__cause__
+        if self.running:
+            self.running = False
+            interrupted = Interrupted(f"it restarted after {type(error).__name__} had interrupted a call")
+            self.error = error if isinstance(error, Exception) else interrupted
+            self.socket.ring()
+        if not isinstance(error, Exception):
+            raise error from None
 
     def _changed(self, led: bool) -> None:
         self.omega.wake()
@@ -308,6 +367,7 @@ class Incarnation:
         """
         until, seen = time.monotonic() + seconds, self._seen
         while (left := until - time.monotonic()) > 0:
+            self.clock.alive()
             if self.socket.is_ready(min(left, GLANCE)) or self._log_here.changes() != seen:
                 break
         self._seen = self._log_here.changes()
@@ -342,13 +402,5 @@ class Incarnation:
 
     def end(self) -> None:
         """Stop all threads, close everything, and leave the number to others."""
-        self._ended = True
-        self.omega.stop()
-        self.omega.join()
-        if self.stored is not None:
-            self.stored.close()
-        self.socket.close()
-        for connection in (*self._connections, *self._pulses):
-            connection.close()
-        self._folder.disappear(self.replica_id.process)
-        os.close(self.replica_id.lock)
+        self.running, self._ended = False, True
+        self._resources.close()

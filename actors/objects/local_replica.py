@@ -5,13 +5,13 @@ How it starts:
 2. It claims a number in the object's `LogFolder`, and an `Incarnation` begins under that number.
 3. The incarnation attaches the memories, opens its socket, and runs `ObjectProtocol`, whose `Replica` reads the log.
 4. `LiveOmega` sends heartbeats from then on; the replica leads as soon as that names it.
-If anything goes wrong, the incarnation ends and says why, and the next one begins a second later.
+If anything goes wrong, the incarnation ends and says why, and the next one begins a second later. A restart that fails,
+as when /dev/shm is full, is retried each second. The status shows the cause meanwhile.
 """
 
 from __future__ import annotations
 
 import contextlib
-import logging
 import math
 import os
 import threading
@@ -22,15 +22,17 @@ from functools import partial
 from queue import Empty, SimpleQueue
 from typing import Any
 
+from rayrdma.actors.objects import background
 from rayrdma.actors.objects.busy_wait import BusyWait
 from rayrdma.actors.objects.effects import refuse_effects
 from rayrdma.actors.objects.forks import forks
-from rayrdma.actors.objects.incarnation import LONGEST_NAP, NAP, Awaited, Diverged, Incarnation
+from rayrdma.actors.objects.incarnation import LONGEST_NAP, NAP, Awaited, Incarnation, Interrupted
 from rayrdma.actors.objects.limits import room
-from rayrdma.actors.objects.log_folder import LogFolder, ReplicaId
+from rayrdma.actors.objects.log_folder import LogFolder, ReplicaId, explaining_no_room
 from rayrdma.actors.objects.object_modules import USERS, Modules
 from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
 from rayrdma.actors.objects.status import (
+    NO_PART,
     Failure,
     ReplicaStatus,
     local_failures,
@@ -45,9 +47,8 @@ from rayrdma.model.regions import Region
 from rayrdma.model.tasks import Task
 from rayrdma.replication.entries import Command, Open
 from rayrdma.replication.machine import ObjectMachine, OtherCode
-from rayrdma.replication.mail import Receiver
+from rayrdma.replication.mail import Mail, Receiver
 from rayrdma.replication.pool import Pool
-from rayrdma.replication.roster import held_until
 from rayrdma.replication.serving import ReadCall
 from rayrdma.replication.sessions import AskAgain, Sessions
 from rayrdma.transports.local_socket import LocalSocket
@@ -64,16 +65,17 @@ LOOK = 1.0
 """Seconds between two looks at whether the object was stopped, or its log has moved."""
 ANSWERED = 5.0
 """Seconds without an answer after which a memory on another machine counts as crashed."""
-AGAIN = 1.0
-"""Seconds between the end of an incarnation that failed and the beginning of the next one."""
+RESTART_DELAY_S = 1.0
+"""The pause after an incarnation has failed, or could not start."""
 MEASURED = 1 << 20
 """Bytes that a state has to be smaller than if the leader is to measure it for its status: callers wait meanwhile."""
 REMEMBERED = 5
 """How many changes of the leader a replica keeps for its status."""
 LONG_METHOD = 0.3
 """Seconds that the status waits for a method before it names that."""
-
-logger = logging.getLogger(__name__)
+STABLE_AFTER_S = 5.0
+"""The failure of an incarnation is listed until the next one has run for this long."""
+RUN_JOB, RESTART_JOB = "replica", "replica start"
 
 
 class LocalReplica:
@@ -126,12 +128,11 @@ class LocalReplica:
         self._incarnation.forked()
 
     def _begin(self) -> Incarnation:
-        self._folder = self._folder.anew()
-        id = self._claim_id()
-        store = (
-            None if self._spec.storage is None else partial(self._store, self._folder, id.process, self._spec.storage)
-        )
-        return Incarnation(self._folder, self._spec, self._modules, self._own, id, self._changed, store)
+        self._folder = folder = self._folder.anew()
+        with explaining_no_room():
+            id, storage = self._claim_id(), self._spec.storage
+            store = None if storage is None else partial(self._store, folder, id.process, storage)
+            return Incarnation(folder, self._spec, self._modules, self._own, id, self._changed, store)
 
     def _store(self, folder: LogFolder, process: int, storage: Storage, outbox: LocalSocket) -> StoredLog:
         return StoredLog(storage, outbox, self._snapshot, lambda: folder.nearest() == process, folder.leave)
@@ -139,13 +140,16 @@ class LocalReplica:
     def _snapshot(self) -> tuple[int, bytes]:
         """The last slot that was applied, and the object after it as it is stored."""
         with self._turn:
+            if not self._incarnation.running:  # its state may hold half of a call
+                raise EnvironmentProblem("the replica is restarting")
             state = self._incarnation.replica.state
             return state.applied, stored_snapshot(self._spec, state.sessions.snapshot())
 
     def _changed(self, leader: int, led: bool) -> None:
         if led:  # else nobody did: this process has just been born
             self._leaders.append((time.time(), leader))
-        self._elected(leader)
+        with background.attempt(self._spec.origin, "on_leader_change callback"):
+            self._elected(leader)
 
     @property
     def leader(self) -> int:
@@ -153,46 +157,74 @@ class LocalReplica:
         return self._incarnation.omega.leader
 
     def _run(self) -> None:
-        while not self._left.is_set():
-            incarnation = self._incarnation
-            look, nap = 0.0, NAP
-            while not self._left.is_set() and incarnation.error is None:
-                calm = incarnation.omega.calm
-                self._step()
-                if time.monotonic() > look:
-                    if self._is_gone():
-                        self._left.set()
-                    elif self._folder.moved:
-                        break
-                    look = time.monotonic() + LOOK
-                if rests := incarnation.process.rests:
-                    nap = NAP if incarnation.rest(min(rests, nap)) else min(2 * nap, LONGEST_NAP)
-                    if calm and not incarnation.omega.calm:  # its next looks were planned for much later
-                        incarnation.process.look_now()
-                    if self._folder.whole:  # else a look takes a message
-                        self._serve(incarnation)
-                        incarnation.process.look_now()
-            if incarnation.error is not None:
-                if str(incarnation.error) != self._trouble:  # else it was told of that
-                    explained = isinstance(incarnation.error, Diverged | OtherCode)
-                    logger.error(
-                        "a replica has to end: %s", incarnation.error, exc_info=None if explained else incarnation.error
-                    )
-                self._trouble = str(incarnation.error)
-                if isinstance(incarnation.error, OtherCode) and self._modules is USERS:
-                    self.outdated = True  # the program has imported what it has, and others answer its calls
-                    self._left.set()
-                self._left.wait(AGAIN)
-            with self._turn:
-                incarnation.end()
+        """Run one incarnation after the other, until this replica leaves."""
+        try:
+            while True:
+                incarnation = self._incarnation
+                try:
+                    self._drive(incarnation)
+                except Exception as error:
+                    incarnation.fail(error)
+                with self._turn, background.attempt(self._spec.origin, "replica shutdown"):
+                    incarnation.end()
+                if incarnation.error is not None:
+                    self._report(incarnation.error)
+                if not self._restart():
+                    return
+        finally:
+            self._left.set()
+            if not self.outdated:
+                for job in RUN_JOB, RESTART_JOB:
+                    background.resolve(self._spec.origin, job)
+
+    def _drive(self, incarnation: Incarnation) -> None:
+        """Step an incarnation until it fails, its log moves, or this replica leaves."""
+        next_check, nap, stable_at = 0.0, NAP, time.monotonic() + STABLE_AFTER_S
+        while not self._left.is_set() and incarnation.error is None:
+            calm = incarnation.omega.calm
+            self._step()
+            if (now := time.monotonic()) > next_check and incarnation.error is None:
                 if self._is_gone():
                     self._left.set()
-                if not self._left.is_set():
-                    self._incarnation = self._begin()
+                elif self._folder.moved:
+                    return
+                elif not incarnation.omega.is_alive():
+                    raise EnvironmentProblem("the heartbeat thread has died; its traceback is in the process's log")
+                if now > stable_at:
+                    background.resolve(self._spec.origin, RUN_JOB)
+                next_check = time.monotonic() + LOOK
+            if incarnation.error is None and (rests := incarnation.process.rests):
+                nap = NAP if incarnation.rest(min(rests, nap)) else min(2 * nap, LONGEST_NAP)
+                if calm and not incarnation.omega.calm:  # its next polls were planned for much later
+                    incarnation.process.look_now()
+                if self._folder.whole:  # on several nodes a poll costs a message
+                    self._serve(incarnation)
+                    incarnation.process.look_now()
+
+    def _report(self, error: Exception) -> None:
+        """Report the error that ended an incarnation, and pause so that a persistent one does not cause a busy loop."""
+        self._trouble = str(error)
+        if isinstance(error, Interrupted) or not self._folder.path.exists():  # the caller knows; a stop is no failure
+            return
+        background.report(self._spec.origin, RUN_JOB, error)
+        if isinstance(error, OtherCode) and self._modules is USERS:
+            self.outdated = True  # the program cannot import the new version, so other replicas serve its calls
+            self._left.set()
+        self._left.wait(RESTART_DELAY_S)
+
+    def _restart(self) -> bool:
+        """Start the next incarnation, retrying until that works. Return False if this replica has left instead."""
+        while True:
+            with self._turn, background.attempt(self._spec.origin, RESTART_JOB):
+                if self._left.is_set() or self._is_gone():
+                    return False
+                self._incarnation = self._begin()
+                return True
+            self._left.wait(RESTART_DELAY_S)
 
     def _is_gone(self) -> bool:
         """Whether the object was stopped, or has left this machine."""
-        return not self._folder.path.exists() or self._folder.vacated
+        return self._folder.removed or self._folder.vacated
 
     def _serve(self, incarnation: Incarnation) -> None:
         """As the leader, answer callers as long as they follow each other closely, and do nothing else meanwhile."""
@@ -200,10 +232,10 @@ class LocalReplica:
         while (leader := replica.leader) is not None and not leader.looks:
             with self._turn:
                 try:
-                    if not incarnation.serve():
+                    if not (incarnation.running and incarnation.serve()):
                         return
                 except Exception as error:
-                    incarnation.error = error
+                    incarnation.fail(error)
                     return
             if time.monotonic() > until or not self._awake.until(incarnation.socket.is_ready):
                 return
@@ -212,11 +244,12 @@ class LocalReplica:
         with self._turn:
             incarnation = self._incarnation
             try:
-                if incarnation.error is None:
+                if incarnation.running:
+                    incarnation.clock.tick()
                     incarnation.process.step()
-            except Exception as error:
-                incarnation.error = error
-            self._tell_courier(incarnation)
+                    self._tell_courier(incarnation)
+            except BaseException as error:
+                incarnation.fail(error)
 
     def _tell_courier(self, incarnation: Incarnation) -> None:
         """Wake it if there is something new to do, for the thread that has the turn."""
@@ -244,6 +277,10 @@ class LocalReplica:
         machine = self._incarnation.machine
         return self._spec.of_member(machine.facts(machine.records[sender])) if isinstance(machine, Pool) else self._spec
 
+    def mail_of(self, sender: str) -> Mail | None:
+        """Return the messages of a sender, as `mail_due` names it, without taking the lock."""
+        return self._incarnation.machine.mails.get(sender)
+
     def has_member(self, origin: str) -> bool:
         """Whether the object is a pool, and has this member."""
         machine = self._incarnation.machine
@@ -257,21 +294,6 @@ class LocalReplica:
 
     def _trouble_of(self, sender: str, receiver: Receiver) -> str:
         return self._courier.trouble((sender, receiver)) if self._courier else ""
-
-    def is_over(self, since: float) -> bool:
-        """Whether the object's ttl is over, which began no earlier than this. Then nothing is answered any more."""
-        if not self._turn.acquire(timeout=LONG_METHOD):
-            return False
-        try:
-            machine, state = self._incarnation.machine, self._incarnation.replica.state
-            assert not isinstance(machine, Pool)
-            now, called = state.now() / 1e9, max(since, state.sessions.time / 1e9)
-            if now < max(called + self._spec.ttl, held_until(machine.value)) or machine.mail.waiting:
-                return False
-            self._folder.remove()
-            return True
-        finally:
-            self._turn.release()
 
     @property
     def news(self) -> tuple[int, int, int]:
@@ -288,23 +310,25 @@ class LocalReplica:
     def leads(self) -> bool:
         """Whether this replica leads now."""
         incarnation = self._incarnation
-        return incarnation.error is None and incarnation.replica.leader is not None
+        return incarnation.running and incarnation.replica.leader is not None
 
-    def _now(self) -> Incarnation:
-        """The present incarnation, for the thread that has the turn.
+    def _now(self) -> Incarnation | None:
+        """Return the current incarnation, or None while the replica restarts. The caller must hold the turn.
 
         Raises:
-            EnvironmentProblem: the object was stopped.
+            EnvironmentProblem: the actor was stopped, or this replica has left it.
         """
         if self._left.is_set():
             self._folder.expect()
             raise EnvironmentProblem("this process has left the object; join it again")
-        return self._incarnation
+        return self._incarnation if self._incarnation.running else None
 
     def ask(self, request: Open | Command | ReadCall) -> Any:
-        """Answer a request here if that can be done at once.
+        """Execute a request here if that can be done at once.
 
-        None: the leader has to be asked; AskAgain: it has to be, too, and the request may yet be carried out.
+        Returns:
+            The response; None if the leader must be asked; AskAgain if the leader must be asked and the request may
+            have been applied.
         """
         if isinstance(request, ReadCall):
             return self.look(request)
@@ -313,9 +337,14 @@ class LocalReplica:
             return None
         answers: SimpleQueue[Any] = SimpleQueue()
         with self._turn:
-            incarnation = self._now()
-            incarnation.replica.ask(request, answers.put)
-            self._tell_courier(incarnation)
+            if (incarnation := self._now()) is None:
+                return None
+            try:
+                incarnation.replica.ask(request, answers.put)
+                self._tell_courier(incarnation)
+            except BaseException as error:
+                incarnation.fail(error)
+                raise
         if incarnation.process.ready:  # somebody may wait for what this has changed
             self._step()
         try:  # memories here answer at once; of others the thread hears that steps the process
@@ -334,18 +363,23 @@ class LocalReplica:
         if self.outdated or self._spec.storage is not None or self._spec.is_pool:
             return None
         with self._turn:
-            incarnation = self._now()
-            if isinstance(request, Command) and (answer := incarnation.answer(request)) is not None:
-                return answer
-            if incarnation.fresh:
-                return incarnation.answer(request)
-            task = Task(incarnation.process, incarnation.refresh(request), 0)
-            if not self._folder.whole:
-                task.waiter = answered = Awaited()
-            task.step()
+            if (incarnation := self._now()) is None:
+                return None
+            try:
+                if isinstance(request, Command) and (answer := incarnation.answer(request)) is not None:
+                    return answer
+                if incarnation.fresh:
+                    return incarnation.answer(request)
+                task = Task(incarnation.process, incarnation.refresh(request), 0)
+                if not self._folder.whole:
+                    task.waiter = answered = Awaited()
+                task.step()
+            except BaseException as error:
+                incarnation.fail(error)
+                raise
         if self._folder.whole:
             until = time.monotonic() + ASK_AFTER
-            while not task.done and time.monotonic() < until:
+            while not task.done and incarnation.running and time.monotonic() < until:
                 incarnation.process.look_now()
                 self._step()
         else:  # the thread that steps the process hears from other machines
@@ -353,19 +387,29 @@ class LocalReplica:
         return task.value if task.done else None
 
     def operate(self, operation: str, *arguments: Any) -> Any:
-        """Carry out an operation of `Process` on a memory, and return its outcome.
+        """Execute an operation of `Process` on a memory, and return its outcome.
 
         Raises:
-            EnvironmentProblem: the memory does not answer.
+            EnvironmentProblem: the memory does not respond, or the replica cannot restart.
         """
-        answered = Awaited()
-        with self._turn:
-            completion = getattr(self._now().process, operation)(*arguments)
-            completion.waiter = answered
+        answered, deadline = Awaited(), time.monotonic() + ANSWERED
+        while True:
+            with self._turn:
+                if (incarnation := self._now()) is not None:
+                    completion = getattr(incarnation.process, operation)(*arguments)
+                    completion.waiter = answered
+                    break
+            if time.monotonic() > deadline:
+                raise EnvironmentProblem(f"the replica in this process is restarting: {self._restart_cause()}")
+            time.sleep(NAP)
         # Shared memory answers at once, or never.
         if not completion.done and (self._folder.whole or not answered.wait(ANSWERED)):
             raise EnvironmentProblem(f"memory {arguments[0]} has crashed: it does not answer")
         return completion.value
+
+    def _restart_cause(self) -> str:
+        error = self._incarnation.error
+        return background.failures(self._spec.origin).get(RESTART_JOB) or str(error or "its log has moved")
 
     @property
     def version(self) -> bytes:
@@ -377,14 +421,17 @@ class LocalReplica:
         """The bytes of its state, as `ReplicaStatus` has them."""
         return self._incarnation.replica.state.sessions.size
 
-    def snapshot(self) -> bytes:
-        """The state that this replica has now."""
+    def snapshot(self) -> bytes | None:
+        """Return the current state of this replica, or None while it restarts."""
         with self._turn:
-            return self._now().machine.snapshot()
+            return None if (incarnation := self._now()) is None else incarnation.machine.snapshot()
 
     def status(self, members: str = "") -> ReplicaStatus:
         """What this replica knows of itself, and of these ``members`` of a pool: see `pool_status`."""
         incarnation = self._incarnation
+        if incarnation.error is not None or (not incarnation.running and not self.left):
+            cause = self._restart_cause()
+            return ReplicaStatus(NO_PART, os.getpid(), False, 0, 0.0, tuple(self._leaders), cause, restarting=True)
         state, machine = incarnation.replica.state, incarnation.machine
         running, applied = "", state.applied
         if self._turn.acquire(timeout=LONG_METHOD):
@@ -404,7 +451,7 @@ class LocalReplica:
             state.applied,
             max(0, applied - covered) / state.shape.ring,
             tuple(self._leaders),
-            running or self._trouble or ("" if incarnation.stored is None else incarnation.stored.trouble),
+            running or ("" if incarnation.stored is None else incarnation.stored.trouble) or self._trouble,
             state.sessions.size,
             min(state.shape.limit, room(state.sessions.size)),
             0 if incarnation.stored is None else incarnation.stored.unstored,
@@ -425,7 +472,8 @@ class LocalReplica:
     def leave(self) -> None:
         """End this replica, and wait until its thread has ended."""
         with self._turn:
-            if not self._left.is_set():  # else its socket may be closed
-                self._left.set()
+            running = not self._left.is_set() and self._incarnation.running  # else its socket may be closed
+            self._left.set()
+            if running:
                 self._incarnation.socket.ring()
         self._thread.join()

@@ -7,6 +7,7 @@ All of it is in one folder in shared memory, which is gone soon after Ray is, wh
 from __future__ import annotations
 
 import contextlib
+import errno
 import fcntl
 import os
 import shutil
@@ -17,6 +18,7 @@ from typing import Any, NamedTuple, Protocol, TypeAlias
 import msgspec
 from ray.exceptions import ActorDiedError
 
+from rayrdma.actors.objects.ray_user import trust_ray_user
 from rayrdma.actors.omega import goes_on, heartbeat_region, is_ending
 from rayrdma.actors.robust_mutex import RobustMutex
 from rayrdma.actors.sweeper import make_swept
@@ -27,8 +29,14 @@ from rayrdma.replication.entries import LOG, LogShape, MemorySet, snapshot_of
 from rayrdma.replication.epochs import Moved
 from rayrdma.transports import SHARED_MEMORY
 from rayrdma.transports.local_socket import LocalSocketClient
-from rayrdma.transports.shm import BadSegment, Segment
+from rayrdma.transports.ownership import UntrustedPath, check_directory, is_private, open_trusted, read_private
+from rayrdma.transports.shm import BadSegment, NoRoom, Segment
 from rayrdma.transports.tcp import TcpCaller
+from rayrdma.version import FORMAT
+
+PRESENT = f"present-{FORMAT}"
+"""The file that names the log's memories. A process with another FORMAT does not find it, so it asks the actor through
+Ray and is refused there."""
 
 
 class ReplicaId(NamedTuple):
@@ -55,6 +63,24 @@ class ObjectStopped(EnvironmentProblem, ActorDiedError):  # type: ignore[misc]
     def __init__(self, why: str = "the object was stopped, or Ray has ended on this machine") -> None:
         ActorDiedError.__init__(self)
         self.error_msg = f"{why}; if there is another one by now, get that by its name"
+
+
+class SharedMemoryFull(EnvironmentProblem):
+    """/dev/shm has no space for what a process needs to start."""
+
+
+@contextlib.contextmanager
+def explaining_no_room() -> Iterator[None]:
+    """Turn an error that a full /dev/shm causes in this block into one line with the remedy."""
+    try:
+        yield
+    except (NoRoom, OSError) as error:
+        if isinstance(error, OSError) and error.errno != errno.ENOSPC:
+            raise
+        raise SharedMemoryFull(
+            f"{SHARED_MEMORY} is full on {os.uname().nodename}; free some space, or make it larger "
+            "(docker run --shm-size=..., mount -o remount,size=... /dev/shm)"
+        ) from error
 
 
 class MachineShare(Record, frozen=True):
@@ -124,6 +150,7 @@ class LogFolder:
 
     def __init__(self, name: str) -> None:
         self.path = SHARED_MEMORY / name
+        trust_ray_user()
 
     def make(self, shape: LogShape, processes: int, until: int) -> None:
         """Make the folder, unless it is there. It lasts until the process ``until`` ends.
@@ -131,6 +158,7 @@ class LogFolder:
         Args:
             processes: the most that there are at a time, on all machines; each takes room, whether it lives or not.
         """
+        check_directory(self.path)
         if (self.path / "shape").exists():
             return
         shutil.rmtree(self.path, ignore_errors=True)
@@ -162,9 +190,10 @@ class LogFolder:
 
     def settle(self, memories: MemorySet) -> None:
         """Say which memories the log is on. Only then there can be processes."""
-        self._write("present", memories)
+        self._write(PRESENT, memories)
 
     def _write(self, name: str, what: Any) -> None:
+        check_directory(self.path)
         new = self.path / f"{name}.new"
         new.write_bytes(ENCODE(what))
         new.rename(self.path / name)
@@ -185,17 +214,27 @@ class LogFolder:
 
     @cached_property
     def _made(self) -> tuple[LogShape, int]:
-        return _read_shape((self.path / "shape").read_bytes())
+        return _read_shape(read_private(self.path / "shape"))
+
+    @property
+    def removed(self) -> bool:
+        """Whether the directory was removed or emptied, also if another user has recreated it since."""
+        try:
+            os.close(open_trusted(self.path / "shape", os.O_RDONLY))
+        except (FileNotFoundError, NotADirectoryError, PermissionError):
+            return True
+        return False
 
     @property
     def settled(self) -> bool:
         """Whether the log is on any memories yet."""
-        return (self.path / "present").exists()
+        check_directory(self.path)
+        return (self.path / PRESENT).exists()
 
     @cached_property
     def present(self) -> MemorySet:
         """The memories that the log is on."""
-        return _read_set((self.path / "present").read_bytes())
+        return _read_set(read_private(self.path / PRESENT))
 
     @property
     def moved(self) -> bool:
@@ -212,7 +251,7 @@ class LogFolder:
     def shares_from(self, first: int) -> MachineShares | None:
         """The same of another set, whose first memory this is; None if nobody said it here."""
         try:
-            return _read_shares((self.path / f"shares-{first}").read_bytes())
+            return _read_shares(read_private(self.path / f"shares-{first}"))
         except FileNotFoundError:
             return None
 
@@ -230,7 +269,7 @@ class LogFolder:
     def ids(self) -> range:
         """The numbers that processes of this machine can have."""
         try:
-            return range(*_read_seats((self.path / "ids").read_bytes()))
+            return range(*_read_seats(read_private(self.path / "ids")))
         except FileNotFoundError:
             return range(0)
 
@@ -274,7 +313,8 @@ class LogFolder:
         return (self.path / "elsewhere").exists()
 
     def expect(self) -> None:
-        """Raise MajorityLost, Moved or ObjectStopped if nobody answers here any more."""
+        """Raise MajorityLost, Moved or ObjectStopped if nobody answers here any more, or UntrustedPath."""
+        check_directory(self.path)
         if self.left:
             raise Moved
         if (self.path / "lost").exists():
@@ -299,6 +339,8 @@ class LogFolder:
 
     def remove(self) -> None:
         """End the memories, with all that is on them. Nothing that is asked from now on is answered any more."""
+        if not is_private(self.path):  # it is gone, or another user has recreated it
+            return
         for memory in self.path.glob("memory-*"):
             with contextlib.suppress(BadSegment):  # somebody else removes it, too
                 Segment.attach(memory).crash(0)
@@ -351,21 +393,26 @@ class LogFolder:
         Raises:
             EnvironmentProblem: there are as many as there can be, or somebody else is this one.
         """
+        check_directory(self.path)
+        free: dict[int, int] = {}
         lives = os.open(self.path / "lives", os.O_CREAT | os.O_APPEND | os.O_WRONLY, 0o600)
-        fcntl.flock(lives, fcntl.LOCK_EX)  # one comes after the other
-        os.write(lives, b".")
-        life = os.lseek(lives, 0, os.SEEK_CUR)
-        free = {process: lock for process in self.ids if (lock := self._lock(process)) is not None}
-        wanted = self._choose(list(free), leads) if process is None else process
-        for other in free:
-            if other != wanted:
-                os.close(free[other])
-        os.close(lives)
-        if wanted is None:
-            raise EnvironmentProblem(f"{len(self.ids)} processes hold this object already, which are the most")
-        if wanted not in free:
-            raise EnvironmentProblem(f"process {self.pid(wanted)} is number {wanted} here, and lives; take another one")
-        return ReplicaId(wanted, life, free[wanted])
+        try:
+            fcntl.flock(lives, fcntl.LOCK_EX)  # one comes after the other
+            os.write(lives, b".")
+            life = os.lseek(lives, 0, os.SEEK_CUR)
+            for each in self.ids:
+                if (lock := self._lock(each)) is not None:
+                    free[each] = lock
+            wanted = self._choose(list(free), leads) if process is None else process
+            if wanted is None:
+                raise EnvironmentProblem(f"{len(self.ids)} processes hold this object already, which are the most")
+            if wanted not in free:
+                pid = self.pid(wanted)
+                raise EnvironmentProblem(f"process {pid} is number {wanted} here, and lives; take another one")
+            return ReplicaId(wanted, life, free.pop(wanted))
+        finally:
+            for descriptor in (*free.values(), lives):
+                os.close(descriptor)
 
     def _choose(self, free: Sequence[int], leads: bool) -> int | None:
         middle = self.ids[len(self.ids) // 2]
@@ -400,15 +447,15 @@ class LogFolder:
         if process not in self.ids:
             return None
         try:
-            return int((self.path / f"{process}.pid").read_text())
-        except FileNotFoundError:
+            return int(read_private(self.path / f"{process}.pid"))
+        except (FileNotFoundError, UntrustedPath):
             return 0
 
     def mutex(self, process: int) -> RobustMutex | None:
         """What a process holds as long as it lives; None: there was none here."""
         try:
             return RobustMutex(self.path / f"{process}.mutex")
-        except FileNotFoundError:
+        except (FileNotFoundError, UntrustedPath):
             return None
 
     def appeared(self) -> list[int]:

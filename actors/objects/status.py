@@ -111,6 +111,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
         unstored: so many calls that it has carried out are not in the object's storage yet, if it leads.
         messages: that the object has sent.
         objects: that it holds, if it is of a pool.
+        restarting: whether it takes no part only until it has restarted.
     """
 
     process: int
@@ -125,6 +126,7 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
     unstored: int = 0
     messages: MailStatus = msgspec.field(default_factory=MailStatus)
     objects: PoolStatus | None = None
+    restarting: bool = False
 
 
 class Status(msgspec.Struct, frozen=True):
