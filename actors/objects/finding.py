@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import time
 from collections.abc import Collection
-from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
 
 import msgspec
+from ray.exceptions import RayActorError
 
 from rayrdma.actors.machines import named, this_job
 from rayrdma.actors.objects.class_code import NO_CODE, ClassCode
@@ -72,12 +72,17 @@ def find_or_restore(
 
 def _alive(name: str, short: str) -> ObjectInfo | None:
     """The object of this Ray that has a full name, or its ``short`` form in all namespaces."""
-    there = named()
-    if (member := find_member(name, short, there)) is not None:  # N2: it is in its pool until it has arrived
-        return member
-    with suppress(ValueError):  # it has just been stopped
-        return find(name) if name in there else of_all(short, there)
-    return None
+    deadline = time.monotonic() + ENDS
+    while True:
+        there = named()
+        if (member := find_member(name, short, there)) is not None:  # N2: it is in its pool until it has arrived
+            return member
+        try:
+            return find(name) if name in there else of_all(short, there)
+        except ValueError:  # it has just been stopped
+            return None
+        except RayActorError as error:  # it is ending, and still has its name
+            give_up(name, error, deadline)
 
 
 def _restore(

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import contextlib
 import inspect
-import logging
 import math
 import os
 import runpy
@@ -27,15 +26,16 @@ from ray.util.metrics import Histogram
 import rayrdma.version
 from rayrdma.actors.head import HeadLost, head
 from rayrdma.actors.machines import actors_of, addresses, draining, this_machine
+from rayrdma.actors.objects import background
 from rayrdma.actors.objects.callers import Callers
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.forwarding import Forwarder
-from rayrdma.actors.objects.local_replica import LocalReplica
+from rayrdma.actors.objects.local_replica import RESTART_JOB, LocalReplica
 from rayrdma.actors.objects.log_client import LogClient, result
-from rayrdma.actors.objects.log_folder import LogFolder, MachineShares, MajorityLost, ReplicaId
+from rayrdma.actors.objects.log_folder import LogFolder, MachineShares, MajorityLost, ObjectStopped, ReplicaId
 from rayrdma.actors.objects.notes import Watchdog
 from rayrdma.actors.objects.object_modules import ObjectModules
-from rayrdma.actors.objects.object_spec import NotRestored, ObjectSpec
+from rayrdma.actors.objects.object_spec import NotRestored, ObjectSpec, Unavailable
 from rayrdma.actors.objects.reachable import closed
 from rayrdma.actors.objects.status import ALL, NO_PART, Failure, ReplicaStatus, Status, local_failures, may_lose
 from rayrdma.actors.objects.storing import expect_stored_here
@@ -81,7 +81,6 @@ _decode_wait = msgspec.msgpack.Decoder(WaitCall).decode
 
 method = inspect.unwrap(ray.method)
 """Programs that use Ray Client get another one there, which refuses some options."""
-logger = logging.getLogger(__name__)
 
 
 class Gateway:
@@ -97,7 +96,7 @@ class Gateway:
         self._name, self._spec, self._folder = name, spec, folder
         self._replica: LocalReplica | None = None
         self._excluded = ""  # why there is none, for as long as this process lives
-        self._refusal: NotRestored | None = None  # why there is no object
+        self._refusal: NotRestored | Unavailable | None = None  # why this process cannot describe the actor
         self._seconds = Histogram(
             "rayrdma_call_seconds",
             "From a call's arrival to its answer, after its commit.",
@@ -111,7 +110,7 @@ class Gateway:
         self._watchdog: Watchdog | None = None
 
     @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
-    def describe(self, format: int, begins: bool = False) -> tuple[ObjectSpec | NotRestored | str, str, int]:
+    def describe(self, format: int, begins: bool = False) -> tuple[ObjectSpec | EnvironmentProblem | str, str, int]:
         """What the object is made of, or why there is none, and the machine and the process that this actor is on.
 
         Whose version of this package can not work with this one is only told which one this is.
@@ -120,12 +119,22 @@ class Gateway:
             begins: whether the first state is to be told, too. It may be large.
         """
         if format != FORMAT:
-            return VERSION, this_machine(), os.getpid()
+            return f"{VERSION} (format {FORMAT})", this_machine(), os.getpid()
+        if (refusal := self._refuse()) is not None:
+            return refusal, this_machine(), os.getpid()
         replica = self._replica  # which may leave meanwhile, here as below
         present = replica.version if replica is not None else b""
         spec = self._spec if begins else replace(self._spec, first=b"")
         machine = "" if self._folder.vacated else this_machine()  # callers there are to go elsewhere, too
-        return self._refusal or spec.upgraded(present), machine, os.getpid()
+        return spec.upgraded(present), machine, os.getpid()
+
+    def _refuse(self) -> EnvironmentProblem | None:
+        """Return the error that a lookup gets instead of the actor, if there is one."""
+        return self._refusal or (ObjectStopped() if self._has_lost_memories() else None)
+
+    def _has_lost_memories(self) -> bool:
+        """Return whether all memories were on this node, and their directory has been removed."""
+        return len(self._spec.machines) == 1 and self._folder.removed
 
     @method(concurrency_group=OVERVIEW)  # type: ignore[untyped-decorator]
     def shares(self) -> MachineShares:
@@ -205,21 +214,21 @@ class Gateway:
         So some seconds pass between two such ends, in which the object can be looked at, and stopped.
         """
         born = self._folder.path / f"born-{ray.get_runtime_context().get_actor_id()}"  # its name would take a message
-        short = born.exists() and time.time() < born.stat().st_mtime + SHORT_LIFE
+        short = born.exists() and -1 < time.time() - born.stat().st_mtime < SHORT_LIFE
         born.touch()
         return not short
 
     def _hold(self, claim_id: Callable[[], ReplicaId]) -> None:
         """Hold a replica here, unless this machine lacks something that the object's class needs."""
         if self._spec.is_pool and self._folder.whole:  # else the actor that has the memories here has one
-            self._watchdog = self._watchdog or Watchdog(self._folder.path)
+            self._watchdog = self._watchdog or Watchdog(self._folder.path, actor_id=self._spec.origin)
         try:
             if self._spec.storage is not None and len(self._spec.machines) > 1:
                 expect_stored_here(self._spec.storage)
             self._replica = LocalReplica(self._folder, self._spec, claim_id, modules=ObjectModules())
         except OtherCode as error:
             self._excluded = str(error)
-            logger.error("%s: %s", self._name, error)
+            background.report(self._spec.origin, "class loading", error)
 
     @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
     def snapshot(self) -> bytes | None:
@@ -243,6 +252,8 @@ class Gateway:
         if self._excluded:
             return [ReplicaStatus(NO_PART, os.getpid(), False, 0, 0.0, (), self._excluded)]
         replica = self._replica
+        if replica is None and (cause := background.failures(self._spec.origin).get(RESTART_JOB)):
+            return [ReplicaStatus(NO_PART, os.getpid(), False, 0, 0.0, (), cause, restarting=True)]
         return [] if replica is None else [replica.status(members)]
 
     @method(concurrency_group=CALLS, max_task_retries=0)  # type: ignore[untyped-decorator]
@@ -325,7 +336,7 @@ class Gateway:
             return
         if not self._excluded or list(self._folder.living()):  # a process that has joined the object holds one, too
             return
-        if all(said and said[0].process == NO_PART for said in self._ask_all().values()):
+        if all(said and said[0].process == NO_PART and not said[0].restarting for said in self._ask_all().values()):
             raise OtherCode(self._excluded)
 
     @contextlib.contextmanager

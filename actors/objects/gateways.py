@@ -15,7 +15,7 @@ from rayrdma.actors.machines import NAMESPACE, connection, this_machine
 from rayrdma.actors.objects.far_answers import far_answers
 from rayrdma.actors.objects.gateway import gateways_of
 from rayrdma.actors.objects.log_folder import LogFolder, ObjectStopped
-from rayrdma.actors.objects.object_spec import ObjectSpec, expect_spec
+from rayrdma.actors.objects.object_spec import ObjectSpec, Unavailable, expect_spec
 from rayrdma.actors.omega import goes_on
 from rayrdma.version import FORMAT
 
@@ -26,6 +26,8 @@ LOOK = 0.005
 """Seconds between two looks at whether its process goes on."""
 ANOTHER, GLANCE = 5.0, 0.1
 """Seconds after which a process looks for a better one, and for how long."""
+WITHOUT_MANAGER_TIMEOUT_S = 2.0
+"""How long the replicas have to respond once the manager has reported that it cannot restart."""
 LOST = "the object was lost with its machine"
 
 
@@ -114,7 +116,9 @@ class Gateways:
             patience: seconds after which the present one stays, if none has answered.
         Raises:
             RayActorError: there is none any more.
+            Unavailable: the manager cannot restart yet, and no other one responds.
         """
+        unavailable: Unavailable | None = None
         found: dict[Rank, Gateway] = {}
         asked = {self.manager.describe.remote(FORMAT): self.manager}
         if head().answers():  # else those will do that are known: no call needs the head
@@ -138,6 +142,9 @@ class Gateways:
                 if isinstance(error, ActorUnschedulableError):
                     raise ObjectStopped(LOST) from error
                 raise
+            if isinstance(told, Unavailable):  # the other replicas serve calls without the manager
+                unavailable, until = told, until or time.monotonic() + WITHOUT_MANAGER_TIMEOUT_S
+                continue
             spec = expect_spec(self.name, told)
             if spec.birth != getattr(self, "spec", spec).birth:  # that one was stopped, and another one has its name
                 continue
@@ -146,6 +153,8 @@ class Gateways:
             here, leads = machine == this_machine(), actor is self.manager
             near, far = (Rank.NEAR_MANAGER, Rank.FAR_MANAGER) if leads else (Rank.NEAR_REPLICA, Rank.FAR_REPLICA)
             found.setdefault(near if here else far, Gateway(actor, pid[0] if here else 0, leads))
+        if unavailable is not None and not found and patience is None:
+            raise unavailable
         if found or patience is None:
             self._chosen = found[min(found)]
         self._again = time.monotonic() + ANOTHER

@@ -25,6 +25,7 @@ from zlib import crc32
 
 import msgspec
 
+from rayrdma.actors.objects import background
 from rayrdma.actors.omega import goes_on, is_ending
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.mail import MAIL
@@ -93,7 +94,7 @@ class SharedNotes(Notes):
         self._struck: dict[Call, Path] = {}  # calls that have one strike
         self._call: Call | None = None  # that runs now, if some have a strike
         with open(folder / f"note-{os.getpid()}", "a+b") as file:
-            file.truncate(_NOTE.size)
+            os.posix_fallocate(file.fileno(), 0, _NOTE.size)  # a sparse page of a full /dev/shm would cause SIGBUS
             self._note = mmap.mmap(file.fileno(), _NOTE.size)
         gc.callbacks[:] = [
             *(each for each in gc.callbacks if getattr(each, "__func__", None) is not SharedNotes._collects),
@@ -145,11 +146,12 @@ class Watchdog(threading.Thread):
 
     Args:
         tell: is given the name and the content of each strike, for other machines.
+        actor_id: the pool's, under which failures are reported.
     """
 
-    def __init__(self, folder: Path, tell: Callable[[str, bytes], None] | None = None) -> None:
+    def __init__(self, folder: Path, tell: Callable[[str, bytes], None] | None = None, actor_id: str = "") -> None:
         super().__init__(name="watchdog", daemon=True)
-        self._folder, self._tell = folder, tell
+        self._folder, self._tell, self._actor_id = folder, tell, actor_id
         self._tick = TICK if tell is None else FAR_TICK
         self._seen: dict[int, tuple[Note, float, dict[str, int]]] = {}  # a note, its seconds, and `_waits`
         self._told: set[Path] = set()
@@ -161,7 +163,8 @@ class Watchdog(threading.Thread):
         while self._folder.exists():
             began = time.monotonic()
             time.sleep(CALM_TICK if began > self._since + CALM else self._tick)
-            with contextlib.suppress(FileNotFoundError):
+            # A file vanishes when the pool or one of its processes ends.
+            with background.attempt(self._actor_id, "pool watchdog"), contextlib.suppress(FileNotFoundError):
                 self._look(min(time.monotonic() - began, 2 * self._tick))  # the whole machine may have stood still
 
     def _look(self, passed: float) -> None:
@@ -252,7 +255,7 @@ def _strikes(folder: Path) -> Iterator[tuple[Path, Strike]]:
     """Those that still count."""
     for path in (folder / name for name in os.listdir(folder) if name.startswith("strike-")):
         with contextlib.suppress(FileNotFoundError):
-            if time.time() > path.stat().st_mtime + REMEMBERED:
+            if not -1 < time.time() - path.stat().st_mtime <= REMEMBERED:  # the clock may have been set back
                 path.unlink()
             else:
                 yield path, _read_strike(path.read_bytes())

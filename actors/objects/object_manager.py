@@ -11,26 +11,30 @@ What happens when an object is made, `Inventory.remote()`:
 from __future__ import annotations
 
 import contextlib
+import logging
 import threading
 import time
+from collections.abc import Callable, Iterator
 from functools import partial
 from itertools import islice
 
 import ray
-from ray.exceptions import RayError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.machines import NAMESPACE, addresses, draining, raylet, this_machine, was_here
+from rayrdma.actors.objects import background
 from rayrdma.actors.objects.gateway import ENOUGH, LARGE, TAKES_CALLS, Gateway, gateways_of
 from rayrdma.actors.objects.large_specs import drop, take_out
-from rayrdma.actors.objects.log_folder import LogFolder, MachineShare
+from rayrdma.actors.objects.local_replica import RESTART_DELAY_S, RESTART_JOB
+from rayrdma.actors.objects.log_folder import LogFolder, MachineShare, SharedMemoryFull, explaining_no_room
 from rayrdma.actors.objects.memory_placement import MemoryPlacement, end
 from rayrdma.actors.objects.news import News
-from rayrdma.actors.objects.object_spec import NotRestored, ObjectSpec
+from rayrdma.actors.objects.object_spec import NotRestored, ObjectSpec, Unavailable
 from rayrdma.actors.objects.replica_host import give_back_memory, make_replicas, replica_places
 from rayrdma.actors.objects.status import NO_PART, Metrics, Status
 from rayrdma.actors.objects.storage_options import note_taken
 from rayrdma.actors.objects.storing import begin_epoch, end_epoch, show_life
+from rayrdma.actors.objects.ttl import end_after_ttl
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.quorums import majority
 from rayrdma.replication.entries import MemorySet
@@ -40,6 +44,11 @@ TENDED, SELDOM = 5.0, 30.0
 """Seconds between two looks at the object's health; the second number while it is whole and nothing happens."""
 GLANCE = 0.5
 """Seconds between two looks at its size, which may grow by 100 MB a second."""
+REFUSAL_LINGER_S = 5.0
+"""How long a manager that could not create its actor keeps the name after it has reported why."""
+MANAGER_RESTART_JOB = "manager restart"
+
+logger = logging.getLogger(__name__)
 
 
 class ObjectManager(Gateway):
@@ -52,44 +61,104 @@ class ObjectManager(Gateway):
 
     def __init__(self, name: str, given: ObjectSpec | str) -> None:
         spec = take_out(given)
-        folder = LogFolder(spec.folder(name, this_machine()))
-        if spec.storage is not None:
-            try:
-                spec = begin_epoch(spec, spec.storage, len(spec.machines) > 1 and was_here())
-                show_life(spec)
-            except RayrdmaError as error:  # raised here it would come as a page of Ray's
-                super().__init__(name, spec, folder)
-                self._refusal = NotRestored(str(error))
-                return
-        super().__init__(name, spec, folder)
-        try:
-            self._make_memories()
-        except NoRoom as error:
-            if was_here():
-                raise
-            self._refusal = NotRestored(
-                f"{name!r} has no room on {error.host}: {error.lack}, or ask for less, or for other machines"
-            )
-            folder.remove()
-            return
-        give_back_memory()
+        super().__init__(name, spec, LogFolder(spec.folder(name, this_machine())))
+        self._restarted, self._has_epoch = was_here(), False
+        self._stopped, self._joins = threading.Event(), threading.Lock()
         self._prepared: set[str] = set()  # machines that have the object's runtime_env
-        self._joins = threading.Lock()
-        self._fill()
+        if not self._restarted:
+            self._create()
+        elif self._is_lost() or not self._try_restart():  # Ray never restarts an actor whose constructor raised
+            _spawn("manager restart", self._retry_restart)
+
+    def _create(self) -> None:
+        """Create or restore the actor. A foreseeable error becomes a refusal: raised, it would be a page of Ray's."""
+        try:
+            self._open_storage()
+        except (RayrdmaError, OSError) as error:
+            self._refusal = NotRestored(str(error))
+            return
+        try:
+            with explaining_no_room():
+                self._make_memories()
+                self._fill()
+                self._join()
+        except SharedMemoryFull as error:
+            cause = error.__cause__
+            self._refusal = NotRestored(
+                f"{self._name!r} has no room on {cause.host}: {cause.lack}, or ask for less, or for other machines"
+                if isinstance(cause, NoRoom)
+                else f"{self._name!r} has no room: {error}"
+            )
+            self._folder.remove()
+            return
+        self._supervise()
+
+    def _try_restart(self) -> bool:
+        """Take up the actor again after Ray has restarted this process. Return whether that worked."""
+        try:
+            self._open_storage()
+            with explaining_no_room():
+                self._make_memories()
+            self._fill()
+        except Exception as error:
+            background.report(self._spec.origin, MANAGER_RESTART_JOB, error)
+            why = background.describe(error)
+            self._refusal = Unavailable(f"the manager of {self._name!r} cannot restart yet, and keeps trying: {why}")
+            return False
+        background.resolve(self._spec.origin, MANAGER_RESTART_JOB)
+        self._try_join()
+        self._supervise()
+        self._refusal = None
+        return True
+
+    def _retry_restart(self) -> None:
+        while not self._stopped.is_set():
+            if self._is_lost():
+                return self._release()
+            if self._stopped.wait(RESTART_DELAY_S) or self._try_restart():
+                return None
+
+    def _open_storage(self) -> None:
+        """Begin this cluster's epoch in the storage, or find it again. A restart only reads, so a full disk is fine."""
+        spec = self._spec
+        if spec.storage is not None and not self._has_epoch:
+            again = self._restarted and (len(spec.machines) > 1 or self._folder.settled)
+            self._spec, self._has_epoch = begin_epoch(spec, spec.storage, again), True
+            background.forget(spec.origin)  # a restored actor has its stored origin from here on
+            if not self._restarted:
+                show_life(self._spec)
+
+    def _supervise(self) -> None:
+        """Start the threads that look after the actor."""
         self._filled = self._folder.present  # the memories whose machines have replicas
-        self._join()
-        self._stopped, self._began = threading.Event(), time.time()
-        threading.Thread(target=self._tend, name="object manager", daemon=True).start()
+        _spawn("object manager", self._tend)
         if self._placement is not None:
-            threading.Thread(target=self._keep_placed, args=(self._placement,), name="placement", daemon=True).start()
-        if spec.keeper is not None:
-            spec.keeper(name, spec, self._folder.path.name, self._end, self._news())
+            _spawn("placement", partial(self._keep_placed, self._placement))
+        if self._spec.ttl:
+            _spawn("ttl", partial(end_after_ttl, self._spec, self._client, self._stopped, self._end))
+        if (keeper := self._spec.keeper) is not None:
+            keeper(self._name, self._spec, self._folder.path.name, self._end, self._news())
+
+    def _refuse(self) -> EnvironmentProblem | None:
+        if isinstance(self._refusal, NotRestored):  # its creator kills this process, unless the creator has died
+            threading.Timer(REFUSAL_LINGER_S, self._exit).start()
+        return super()._refuse()
+
+    @contextlib.contextmanager
+    def _attempt(self, job: str) -> Iterator[None]:
+        """Run one attempt of a repair job. Errors are reported, unless the actor was stopped meanwhile."""
+        with background.attempt(self._spec.origin, job):
+            try:
+                yield
+            except Exception:
+                if not self._stopped.is_set():
+                    raise
 
     def _make_memories(self) -> None:
         """Make those that are not there yet: here, or on several machines."""
         name, spec, folder = self._name, self._spec, self._folder
         self._placement = MemoryPlacement(name, spec) if len(spec.machines) > 1 else None
-        if self._placement is None and was_here():
+        if self._placement is None and self._restarted:
             folder.expect()  # memories that are lost do not come back empty
         folder.make(spec.shape, spec.processes, until=raylet())
         if self._placement is not None:
@@ -99,6 +168,7 @@ class ObjectManager(Gateway):
             whole = MachineShare(this_machine(), 0, memories, (0, spec.processes), "")
             folder.take((whole,), whole, spec.regions)
             folder.settle(MemorySet(0, memories))
+        give_back_memory()
 
     def _follow(self, placement: MemoryPlacement) -> None:
         """Note where the log is, also if none of its memories is on this machine."""
@@ -121,24 +191,28 @@ class ObjectManager(Gateway):
         make_replicas(self._name, self._places)
 
     def _tend(self) -> None:
-        """Every few seconds, report the metrics, and see that as many replicas are held as there are to be."""
+        """Every few seconds, check that the actor has the replicas that it should have, and export the metrics."""
         metrics, news = Metrics(), self._news()
-        status, again = None, 0.0
+        status, next_status = None, 0.0
         while not self._rest():
-            if self._folder.left:
-                note_taken(self._spec.birth)
-                return self._give_way()
-            # The object has just been stopped, or a machine is being lost. The next look tells.
-            with contextlib.suppress(FileNotFoundError, RayError, EnvironmentProblem):
-                self._join()
-                if news.any() or status is None or not status.whole or time.monotonic() > again:
-                    status, again = self.status(), time.monotonic() + SELDOM
+            self._try_join()
+            with self._attempt("health check"):
+                if news.any() or not status or not status.whole or status.failures or time.monotonic() > next_status:
+                    next_status = 0.0  # until this check has succeeded
+                    status = self.status()
                     if self._placement is None:
                         self._spare(status)
                     else:
                         self._level(status)
+                    next_status = time.monotonic() + SELDOM
             if status is not None:
-                metrics.take(status)  # also an unchanged one, for Ray may drop a gauge that is not set
+                with self._attempt("metrics export"):
+                    metrics.take(status)  # also an unchanged one, for Ray may drop a gauge that is not set
+
+    def _try_join(self) -> None:
+        if self._replica is None:  # a replica that exists restarts by itself, and reports under the same job
+            with self._attempt(RESTART_JOB), explaining_no_room():
+                self._join()
 
     def _news(self) -> News:
         return News(lambda: None if (replica := self._replica) is None else replica.news)
@@ -146,7 +220,7 @@ class ObjectManager(Gateway):
     def _keep_placed(self, placement: MemoryPlacement) -> None:
         """Replace machines that are lost or drained. That may take long, so the metrics have another thread."""
         while True:
-            with contextlib.suppress(RayError, EnvironmentProblem):  # more is being lost; the next time it is known
+            with self._attempt("node replacement"):
                 self._mend(placement)
             if self._stopped.wait(TENDED):
                 return
@@ -157,8 +231,9 @@ class ObjectManager(Gateway):
         while time.monotonic() < until and not (small and self._size() > 1.25 * LARGE):
             if self._stopped.wait(GLANCE):
                 return True
-            if self._spec.ttl and self._replica is not None and self._replica.is_over(self._began):
-                self._end()
+            with self._attempt("shared memory check"):
+                if self._is_lost():
+                    self._release()
         return False
 
     def _size(self) -> int:
@@ -189,7 +264,7 @@ class ObjectManager(Gateway):
             self._folder.lose()
             placement.lose()
             if self._spec.storage is not None:  # its next caller restores it
-                self._give_way()
+                self._release()
             return
         if not self._spec.replicas:  # a group stays where its registers are
             return
@@ -214,27 +289,79 @@ class ObjectManager(Gateway):
                 strategy = NodeAffinitySchedulingStrategy(machine, soft=False)
                 ray.remote(num_cpus=0, scheduling_strategy=strategy)(lambda: None).remote()
 
-    def _give_way(self) -> None:
-        """End it here, for it is lost or another cluster has it. Who asks for it gets it from the storage again."""
+    def _is_lost(self) -> bool:
+        """Return whether another cluster has taken the actor over, or its memories were removed from /dev/shm."""
+        return self._has_lost_memories() or self._folder.left
+
+    def _release(self) -> None:
+        """End the processes of a lost actor and release its name. If it is stored, its next caller restores it."""
+        if not self._stopped.is_set() and self._has_lost_memories():
+            outcome = "its state is lost" if self._spec.storage is None else "its next caller restores it from storage"
+            logger.error(
+                "%s of %r was removed, so %s. If systemd removes it at logout, set RemoveIPC=no in logind.conf.",
+                self._folder.path,
+                self._name,
+                outcome,
+            )
         self._stopped.set()
+        self._refusal = None
+        self._finish(self._release_resources)
+
+    def _release_resources(self) -> None:
+        if not self._folder.removed and self._folder.left:
+            note_taken(self._spec.birth)
         end(self._name)
         self._folder.remove()
         drop(self._spec)
-        ray.kill(ray.get_runtime_context().current_actor)
 
     def _end(self) -> None:
-        """End the object, and this actor."""
-        self.stop()
+        """End the actor for good, and then this process."""
+        self._stopped.set()
+        self._finish(self._delete)
+
+    def _finish(self, step: Callable[[], None]) -> None:
+        """Retry the actor's last step until it succeeds, and then end this process."""
+        while True:
+            try:
+                step()
+                return self._exit()
+            except Exception as error:
+                self._report_shutdown(error)
+            time.sleep(RESTART_DELAY_S)
+
+    def _report_shutdown(self, error: Exception) -> Unavailable:
+        background.report(self._spec.origin, "shutdown", error)
+        why = background.describe(error)
+        self._refusal = Unavailable(f"{self._name!r} takes no calls, and will finish stopping when it can: {why}")
+        return self._refusal
+
+    def _exit(self) -> None:
         ray.kill(ray.get_runtime_context().current_actor)
 
-    def stop(self) -> None:
-        """End the object's other actors and its memories, for ever."""
-        self._stopped.set()
-        end(self._name)
-        self._folder.remove()
-        drop(self._spec)
+    def _delete(self) -> None:
+        self._release_resources()
         if self._spec.storage is not None:
             end_epoch(self._spec.storage)
+
+    def stop(self) -> None:
+        """End the actor's other processes, its memories and its storage, for good.
+
+        Raises:
+            Unavailable: the storage does not work. If the actor no longer takes calls, the rest follows once it does.
+        """
+        if self._refusal is not None and self._spec.storage is not None and not self._has_epoch:
+            raise self._refusal
+        self._stopped.set()
+        try:
+            self._delete()
+        except Exception as error:
+            refusal = self._report_shutdown(error)
+            _spawn("shutdown", self._end)
+            raise refusal from None
+
+
+def _spawn(name: str, job: Callable[[], None]) -> None:
+    threading.Thread(target=job, name=name, daemon=True).start()
 
 
 ObjectManagerActor = ray.remote(**TAKES_CALLS)(ObjectManager)

@@ -34,6 +34,10 @@ class NotRestored(EnvironmentProblem):
     """What is stored of an object can not be had, or it has no room, so there is none."""
 
 
+class Unavailable(EnvironmentProblem):
+    """A manager cannot restart or finish stopping yet, and keeps trying. The actor keeps its name meanwhile."""
+
+
 @dataclass(frozen=True)
 class Storage:
     """Where an object is kept, so that another cluster can go on with it.
@@ -173,7 +177,7 @@ class ObjectSpec:
         machine = (AtomicMachine if self.atomic else ObjectMachine)(None, signalled, load, NO_STATE)
         machine.vetted = True
         try:
-            if modules is USERS and self.present.version != self.code.version:
+            if modules is USERS and self.present != self.code:
                 load(ENCODE(self.present))
             else:
                 load(b"")  # which says best what is missing
@@ -230,15 +234,20 @@ class ObjectSpec:
         return self.only_reads(method) and (not self.ttl or method == CLASS_VERSION)
 
 
-def expect_spec(name: str, told: ObjectSpec | NotRestored | str) -> ObjectSpec:
+def expect_spec(name: str, told: ObjectSpec | EnvironmentProblem | str) -> ObjectSpec:
     """That of the object ``name``, as `Gateway.describe` told it.
 
     Raises:
         EnvironmentProblem: it was made by another version of this package.
         NotRestored: it could not go on with what is stored.
+        Unavailable: its manager cannot restart yet.
+        ObjectStopped: its memories are gone, and its name is about to be released.
     """
-    if isinstance(told, NotRestored):
+    if isinstance(told, EnvironmentProblem):
         raise told
     if isinstance(told, str):
-        raise EnvironmentProblem(f"{name!r} is of rayrdma {told}, and this process has {VERSION}; give both the same")
+        raise EnvironmentProblem(
+            f"{name!r} runs on rayrdma {told}, but this process has {VERSION} (format {FORMAT}); install the same "
+            "version for both"
+        )
     return told

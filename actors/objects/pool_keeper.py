@@ -22,8 +22,10 @@ import msgspec
 from ray.exceptions import RayError
 
 from rayrdma.actors.machines import named
+from rayrdma.actors.objects import background
 from rayrdma.actors.objects.elsewhere import elsewhere
 from rayrdma.actors.objects.limits import free_memory
+from rayrdma.actors.objects.log_folder import MajorityLost, ObjectStopped
 from rayrdma.actors.objects.member_info import PoolInfo, pool_of
 from rayrdma.actors.objects.names import SEPARATOR
 from rayrdma.actors.objects.news import News
@@ -32,6 +34,7 @@ from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.actors.objects.stored_object import Description, Snapshot
 from rayrdma.actors.objects.stored_pool import exported, read_export
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
+from rayrdma.replication.epochs import Moved
 from rayrdma.replication.pool import AT_ONCE, CHORES, CLOSE, EXPORT, MOVE, MOVED, STUCK, TIDY, WHERE, Chores
 from rayrdma.replication.roster import NotHere
 
@@ -47,6 +50,9 @@ LOADS = 30.0
 """Seconds that a process apart has to load a member."""
 LACKS = "its pool's processes lack a module that another job has"
 """Why a member is moved by its caller. The keeper leaves that some time."""
+MOVE_JOB = "move out of the pool"
+POOL_ENDED = ObjectStopped, MajorityLost, Moved
+"""What a pool raises that is being stopped or was lost. Its manager handles both."""
 
 SpecOf = Callable[..., ObjectSpec]
 """`rayrdma.actors.objects.finding.spec_of`, which needs this module."""
@@ -76,12 +82,13 @@ class PoolKeeper(threading.Thread):
 
     def run(self) -> None:
         """Work until the pool has ended."""
-        chores = None
+        chores, due = None, 0.0
         while True:
-            with contextlib.suppress(RayError, RayrdmaError):  # processes come and go, or the pool is being stopped
-                if self._news.any() or chores is None or chores.asked or time.time_ns() >= chores.expires:
+            with background.attempt(self._pool.info.spec.origin, "pool maintenance"), contextlib.suppress(*POOL_ENDED):
+                if self._news.any() or chores is None or chores.asked or time.monotonic() >= due:
                     chores = None  # they are asked for until there is an answer
-                    chores = _read_chores(self._pool.ask(CHORES, time.time_ns()))
+                    chores = _read_chores(self._pool.ask(CHORES))
+                    due = time.monotonic() + chores.seconds
                 if self._work(chores):
                     continue
             time.sleep(TICK)
@@ -96,6 +103,8 @@ class PoolKeeper(threading.Thread):
         for origin in chores.asked:
             with contextlib.suppress(NotHere):
                 pool.ask(WHERE, origin)
+        for origin in self._tries.keys() - set(chores.leaving):
+            background.resolve(origin, MOVE_JOB)
         self._tries = {origin: self._tries.get(origin, (now, AGAIN)) for origin in chores.leaving}
         due = [origin for origin, (again, _) in self._tries.items() if again <= now]
         if due and not (self._mover and self._mover.is_alive()):  # one at a time, so that it sees what room is left
@@ -120,8 +129,9 @@ class PoolKeeper(threading.Thread):
             else:
                 move_out(self._spec_of, self._pool, origin, "")
         except Exception as error:  # whatever it is, the member stays in its pool
+            background.report(origin, MOVE_JOB, error)
             why = str(error).strip().rpartition("\n")[2] or type(error).__name__
-            with contextlib.suppress(RayError, RayrdmaError):
+            with contextlib.suppress(RayError, RayrdmaError):  # the next attempt tells the member's callers
                 self._pool.ask(STUCK, origin, f"it needs processes of its own, and has none so far: {why}")
         self._tries[origin] = time.monotonic() + pause, min(2 * pause, LONGEST)
 

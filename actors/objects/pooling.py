@@ -8,6 +8,7 @@ import time
 from typing import NamedTuple
 
 import ray
+from ray.exceptions import RayActorError
 
 from rayrdma.actors.machines import named, this_job
 from rayrdma.actors.objects.finding import open_pool, pooled, spec_of
@@ -131,8 +132,14 @@ def as_found(info: MemberInfo, kind: str, storage: Storage | None, get_if_exists
 def make_alone(name: str, spec: ObjectSpec, get_if_exists: bool, meant_to_end: bool) -> ObjectInfo:
     """As `make`, unless a pool has the name."""
     full = full_name(spec.namespace or "", name)
-    if spec.namespace is None or full in named():
+    if spec.namespace is None:
         return make(name, spec, get_if_exists, meant_to_end)
+    deadline = time.monotonic() + ENDS
+    while full in named():
+        try:
+            return make(name, spec, get_if_exists, meant_to_end)
+        except RayActorError as error:  # the actor that has the name is ending
+            give_up(full, error, deadline)
     with holding(full):
         if (found := _touched(pooled(full, name, spec.storage))) is not None:
             return as_found(found, spec.kind, spec.storage, get_if_exists)

@@ -6,14 +6,17 @@ import contextlib
 import ctypes
 import gc
 import threading
+import time
 from collections.abc import Mapping
 
 import ray
 
 from rayrdma.actors.machines import NAMESPACE, on, this_machine
+from rayrdma.actors.objects import background
 from rayrdma.actors.objects.gateway import CALLS, SHORT_LIFE, TAKES_CALLS, Gateway, method
-from rayrdma.actors.objects.log_folder import LogFolder
-from rayrdma.actors.objects.object_spec import ObjectSpec, expect_spec
+from rayrdma.actors.objects.local_replica import RESTART_DELAY_S, RESTART_JOB
+from rayrdma.actors.objects.log_folder import LogFolder, explaining_no_room
+from rayrdma.actors.objects.object_spec import ObjectSpec, Unavailable, expect_spec
 from rayrdma.version import FORMAT
 
 MMAP_THRESHOLD, THRESHOLD = -3, 1 << 20
@@ -37,30 +40,52 @@ class ReplicaHost(Gateway):
     """
 
     def __init__(self, name: str) -> None:
-        manager = ray.get_actor(name, namespace=NAMESPACE)
-        told, *_ = ray.get(manager.describe.remote(FORMAT, True))  # by then there are memories
-        spec = expect_spec(name, told)
+        spec = _fetch_spec(name)
         folder = LogFolder(spec.folder(name, this_machine()))
         super().__init__(name, spec, folder)
         give_back_memory()
         self._changes = threading.Lock()
-        if self._may_hold():
-            self._hold(folder.claim_id)
-        else:
-            threading.Timer(SHORT_LIFE, self.hold, (True,)).start()
+        self._wanted = True
+        with background.attempt(spec.origin, RESTART_JOB), explaining_no_room():
+            if self._may_hold():
+                self._hold(folder.claim_id)
+        threading.Thread(target=self._keep_replica, name="replica start", daemon=True).start()
+
+    def _keep_replica(self) -> None:
+        """Start the replica whenever it is wanted and missing. Ray never restarts an actor whose constructor raised."""
+        while True:
+            time.sleep(SHORT_LIFE)
+            with self._changes:
+                self._start_if_wanted()
+
+    def _start_if_wanted(self) -> None:
+        if self._replica is None and not self._excluded:
+            with background.attempt(self._spec.origin, RESTART_JOB):
+                if self._wanted and not self._folder.vacated and not self._folder.removed:
+                    self._hold(self._folder.anew().claim_id)
 
     @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
     def hold(self, holds: bool) -> None:
         """Hold a replica from now on, or none. Then this only takes calls."""
         with self._changes:
-            replica = self._replica
+            replica, self._wanted = self._replica, holds
             if replica is not None and not holds:
                 self._replica = None
                 replica.leave()
                 del replica
                 give_back_memory()
-            elif replica is None and holds and not self._excluded and not self._folder.vacated:
-                self._hold(self._folder.anew().claim_id)
+            else:
+                self._start_if_wanted()
+
+
+def _fetch_spec(name: str) -> ObjectSpec:
+    """Get an actor's spec from its manager, which responds once the memories exist."""
+    manager = ray.get_actor(name, namespace=NAMESPACE)
+    while True:
+        told, *_ = ray.get(manager.describe.remote(FORMAT, True))
+        if not isinstance(told, Unavailable):  # the manager reports that itself
+            return expect_spec(name, told)
+        time.sleep(RESTART_DELAY_S)
 
 
 ReplicaActor = ray.remote(**TAKES_CALLS)(ReplicaHost)
