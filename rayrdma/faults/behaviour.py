@@ -10,6 +10,7 @@ from __future__ import annotations
 import random
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable
+from functools import partial
 from typing import Any, ClassVar
 
 from rayrdma.model.operations import Operation
@@ -19,6 +20,8 @@ from rayrdma.model.regions import Record, Value
 from rayrdma.model.signatures import Signatures
 from rayrdma.model.tasks import Completion
 from rayrdma.model.waits import Change, Quorum, Sleep, Watch
+
+from .misfit import can_misfit, raise_if_misfit
 
 
 class Plan:
@@ -73,6 +76,8 @@ class Behaviour(ABC):
         self.plan = plan
         self.rng = process.rng
         self.facades: list[Facade] = []
+        if can_misfit(type(self), protocol):
+            process._on_error = partial(raise_if_misfit, self.name, protocol.name)  # type: ignore[method-assign]
 
     @abstractmethod
     async def run(self, value: Value) -> None:
@@ -162,6 +167,9 @@ class Facade(Process):
 
     def refuse(self, liar: int, why: str) -> None:
         """Nobody cares what a Byzantine process believes."""
+
+    def _on_error(self, error: BaseException) -> None:
+        self.real._on_error(error)
 
     def _make_signatures(self) -> Signatures:
         return self.real.signatures

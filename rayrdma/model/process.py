@@ -15,7 +15,7 @@ from typing import Any
 
 from rayrdma.model.cached import cached_property
 
-from .errors import NoSuchRegister, ProtocolError
+from .errors import NoSuchRegister, ProtocolError, ValueTooLarge
 from .graph import Graph, reach_of
 from .operations import (
     CHANGE_PERMISSION,
@@ -423,7 +423,11 @@ class Process(Waiting):
             if not following.task.fenced:  # what an abandoned attempt had queued is never issued
                 if depth > following.depth:
                     following.depth = depth
-                self._post(following)
+                try:
+                    self._post(following)
+                except ValueTooLarge as error:  # outside the task that wrote the value
+                    self._on_error(error)
+                    raise
                 break
         operation.complete(response, depth)
 

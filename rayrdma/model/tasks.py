@@ -50,6 +50,9 @@ class Scheduler(ABC):
         while ready:
             ready.popleft().step()
 
+    def _on_error(self, error: BaseException) -> None:  # noqa: B027
+        """See an error of this process before it is blamed on the protocol. A behaviour may raise another instead."""
+
     @abstractmethod
     def describe_wait(self, need: int, members: Sequence[Completion[Any]]) -> str:
         """What a wait for ``need`` of ``members`` still lacks, for the reason of a blocked run."""
@@ -180,9 +183,10 @@ class Task(Completion[T]):
         except StopIteration as stop:
             if not self.fenced:
                 self.complete(stop.value, self.depth)
-        except RayrdmaError:
-            raise
         except (Exception, SystemExit) as error:
+            process._on_error(error)
+            if isinstance(error, RayrdmaError):
+                raise
             raise ProtocolError(f"p{process.id}'s protocol raised {describe(error)}") from error
         else:
             if self.fenced:  # by a task that it started itself

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from rayrdma.checks.goals import met
 from rayrdma.checks.observation import Observation, Violation
 from rayrdma.checks.registry import check, has_invariants
+from rayrdma.faults.misfit import BehaviourMisfit
 from rayrdma.faults.plan import Crash, LostCompletion
 from rayrdma.inputs.scenario import Scenario
 from rayrdma.model.errors import ProtocolError, ValueTooLarge
@@ -75,17 +76,19 @@ class Case:
         stepper = kernel_of(_Short if short else Stepper, self.scenario, schedule, trace=trace)
         if isinstance(choose, Watching):
             choose.trace = stepper.trace if stepper.trace is not None else ()
-        observation, goals = None, set[str]()
+        observation, goals, misfit = None, set[str](), None
         try:
             with Watchdog(), closing(stepper):
                 stepper.run_by(choose, self.events)
                 observation = observe(stepper)
                 goals = met(observation)
                 wrong = self._wrong(stepper, observation)
+        except BehaviourMisfit as error:
+            wrong, misfit = [], error
         except (ProtocolError, ValueTooLarge) as error:
             wrong = [Violation(PROTOCOL, str(error))]
         ended = stepper.quiescent or (isinstance(stepper, _Short) and stepper.all_decided)
-        return Course(tuple(stepper.choices), stepper.numbers, observation, tuple(wrong), goals, ended)
+        return Course(tuple(stepper.choices), stepper.numbers, observation, tuple(wrong), goals, ended, misfit)
 
     def _wrong(self, stepper: Stepper, observation: Observation) -> list[Violation]:
         wrong = check(observation, model=self.scenario.seed % MODEL_EVERY == 0)
@@ -133,9 +136,10 @@ class Course:
 
     Attributes:
         numbers: of the events, in their order.
-        observation: what it left; None if it ended by an error of the protocol's.
+        observation: what it left; None if it ended by an error of the protocol's, or by a misfit.
         wrong: what no run may show in which no more fails than the protocol tolerates.
         ended: nothing more can happen; or it was a short run, and every correct process has decided.
+        misfit: why the run was abandoned, if a behaviour of the library does not fit the protocol.
     """
 
     choices: tuple[int, ...]
@@ -144,6 +148,7 @@ class Course:
     wrong: tuple[Violation, ...]
     goals: set[str]
     ended: bool
+    misfit: BehaviourMisfit | None = None
 
     def lines(self) -> list[bytes]:
         """The trace and its violations as lines; a run that goes the same way has the same."""

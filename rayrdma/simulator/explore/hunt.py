@@ -51,6 +51,7 @@ class Tally:
         goals: how many met which.
         findings: by seed, what was wrong; None: it only shows under its own schedule.
         untold: of those, what was wrong.
+        skipped: the behaviours that do not fit the protocol, each with the reason.
     """
 
     schedules: int = 0
@@ -59,6 +60,7 @@ class Tally:
     goals: Counter[str] = field(default_factory=Counter)
     findings: dict[int, Finding | None] = field(default_factory=dict)
     untold: dict[int, tuple[Violation, ...]] = field(default_factory=dict)
+    skipped: dict[str, str] = field(default_factory=dict)
 
     def __iadd__(self, other: Tally) -> Tally:
         self.schedules += other.schedules
@@ -67,6 +69,7 @@ class Tally:
         self.goals += other.goals
         self.findings |= other.findings
         self.untold |= other.untold
+        self.skipped = other.skipped | self.skipped
         return self
 
 
@@ -110,6 +113,8 @@ def hunt(
             tally.events += len(course.numbers)
             tally.ended += course.ended
             tally.goals.update(course.goals)
+            if course.misfit is not None:
+                tally.skipped.setdefault(course.misfit.behaviour, str(course.misfit))
             if course.wrong and (only is None or any(violation.check in only for violation in course.wrong)):
                 finding = tally.findings[seed] = by_choices(drawn, course)
                 if finding is None:

@@ -92,9 +92,12 @@ class Play:
         """Run it.
 
         Raises:
-            UsageError: an event can not happen there.
+            UsageError: an event can not happen there, or a behaviour does not fit the protocol.
         """
-        return self.case.run(_Told(self.lines, self.reigns))
+        course = self.case.run(_Told(self.lines, self.reigns))
+        if course.misfit is not None:
+            raise course.misfit
+        return course
 
 
 def read_play(text: str, protocol: type[Protocol] | None = None) -> Play:

@@ -115,5 +115,6 @@ def explore_all(
         schedules=float(looked.schedules),
         outcomes=looked.outcomes,
         violations=len(looked.findings),
+        skipped=sorted(looked.skipped.values()),
         found=[Wrong.of(finding, storage) for finding in smallest],
     )

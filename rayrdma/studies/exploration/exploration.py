@@ -64,6 +64,7 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
         violations: how many schedules, or outcomes, went wrong.
         found: the smallest run of each kind that goes wrong.
         wrong, smallest_events, smallest: of the first of them ``what``, ``events`` and ``result``.
+        skipped: one line for each Byzantine behaviour of the library that does not fit the protocol.
     """
 
     violations: int
@@ -71,6 +72,7 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
     wrong: list[str] = []
     smallest_events: int | None = None
     smallest: Result | None = None
+    skipped: list[str] = []
 
     def __post_init__(self) -> None:
         for first in self.found[:1]:
@@ -189,6 +191,7 @@ def explore(
         ended=tally.ended,
         seconds=seconds,
         violations=len(tally.findings),
+        skipped=sorted(tally.skipped.values()),
         goals={goal: tally.goals[goal] for goal in goals_of(checked)},
         hint=None if tally.findings else _hint(checked, strategy),
         found=[

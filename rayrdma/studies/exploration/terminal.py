@@ -66,6 +66,8 @@ def show_exhaustion(console: Console, found: Exhaustion) -> None:
 
 
 def _show_wrong(console: Console, found: Exploration | Exhaustion) -> None:
+    for reason in found.skipped:
+        console.print(Text(f"  skipped: {reason}", "yellow"), soft_wrap=True)
     for wrong in found.found:
         for what in wrong.what:
             console.print(Text(f"  {what}", "red"), soft_wrap=True)

@@ -9,6 +9,7 @@ from itertools import pairwise
 
 from rayrdma.checks.observation import Observation
 from rayrdma.faults.byzantine.generic import Silent
+from rayrdma.faults.misfit import BehaviourMisfit
 from rayrdma.faults.plan import Byzantine
 from rayrdma.inputs.scenario import Scenario
 from rayrdma.model.graph import joined
@@ -44,12 +45,14 @@ class Exhausted:
         finished: nothing is left that has not been looked at.
         outcomes: how many different ones there were, each of them run and checked.
         findings: the outcomes that went wrong.
+        skipped: the behaviours that do not fit the protocol, each with the reason.
     """
 
     spaces: list[Space] = field(default_factory=list)
     finished: bool = False
     outcomes: int = 0
     findings: list[Finding] = field(default_factory=list)
+    skipped: dict[str, str] = field(default_factory=dict)
 
     @property
     def states(self) -> int:
@@ -83,22 +86,25 @@ def exhaust(
         progress(found, time.monotonic() - began)
         return time.monotonic() - began >= seconds or found.states >= states
 
+    def search(scenario: Scenario, symmetric: bool) -> Space:
+        system = StateGraph(scenario, bounds, reduce)
+        outcomes, findings = found.outcomes, len(found.findings)
+        try:
+            with Watchdog():
+                return _look(scenario, system, symmetric, found, states - found.states, enough, enough_yet)
+        except Asymmetric:  # the protocol distinguishes between memories, so search again without that reduction
+            del found.spaces[-1], found.findings[findings:]
+            found.outcomes = outcomes
+        return search(scenario, symmetric=False)
+
     for scenario in scenarios:
-        alike = scenario.graph is None and 1 < scenario.memories <= MIRRORED
-        for symmetric in (True, False) if alike else (False,):
-            system = StateGraph(scenario, bounds, reduce)
-            outcomes, findings = found.outcomes, len(found.findings)
-            try:
-                with Watchdog():
-                    space = _look(scenario, system, symmetric, found, states - found.states, enough, enough_yet)
-                break
-            except (
-                Asymmetric
-            ):  # it minds which memory is which: then that makes a difference, and all is looked at anew
-                del found.spaces[-1], found.findings[findings:]
-                found.outcomes = outcomes
-        if not space.finished:
-            return found
+        searched = len(found.spaces)
+        try:
+            if not search(scenario, scenario.graph is None and 1 < scenario.memories <= MIRRORED).finished:
+                return found
+        except BehaviourMisfit as misfit:
+            del found.spaces[searched:]
+            found.skipped.setdefault(misfit.behaviour, str(misfit))
     found.finished = True
     return found
 
