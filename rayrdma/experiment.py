@@ -18,7 +18,7 @@ from rayrdma.clusters.needs import Needs
 from rayrdma.clusters.placement import Placement
 from rayrdma.faults.byzantine import RENAMED
 from rayrdma.faults.plan import Byzantine, Fault, MachineCrash, Partition, on_parties
-from rayrdma.inputs.reference import check_protocol, resolve
+from rayrdma.inputs.reference import LOGS, check_protocol, resolve
 from rayrdma.inputs.scenario import ENGINES, Scenario, check_size, choose
 from rayrdma.model.errors import ProtocolError, UsageError
 from rayrdma.model.graph import Graph, complete
@@ -225,6 +225,7 @@ class Experiment:
         scenario = self.scenario()
         with Recording(scenario, self.config.engine, self.config.storage) as recording, _blaming_liars(scenario):
             if self.config.engine == "ray":
+                _dry_run_byzantine_log(scenario)
                 _run_live(scenario, recording, progress)
             else:
                 _run_simulated(scenario, recording, progress)
@@ -239,8 +240,39 @@ def _blaming_liars(scenario: Scenario) -> Iterator[None]:
     except ProtocolError as error:
         if not scenario.byzantine() or scenario.protocol.byzantine:
             raise
+        refuse_byzantine_log(scenario, str(error))
         name = scenario.protocol.name
         raise ProtocolError(f"{name} promises nothing if processes are Byzantine, and fails here: {error}") from error
+
+
+def _is_byzantine_log(scenario: Scenario) -> bool:
+    """Return whether one of the library's logs has Byzantine processes, and no code of the user's takes part."""
+    return scenario.protocol in LOGS.values() and bool(scenario.byzantine()) and not _own(scenario)
+
+
+def refuse_byzantine_log(scenario: Scenario, failure: str) -> None:
+    """Raise UsageError if a protocol that has failed is one of the library's logs, with Byzantine processes.
+
+    The logs tolerate only crashes. Whether they survive a behaviour depends on the process and the schedule, so a list
+    of behaviours would also refuse runs that work.
+    """
+    if _is_byzantine_log(scenario):
+        liars = ",".join(f"p{process}:{behaviour.name}" for process, behaviour in scenario.byzantine().items())
+        raise UsageError(
+            f"{scenario.protocol.name} tolerates only crashes and cannot run with {liars}, so use --crash or the "
+            f"behaviour silent: {failure}"
+        )
+
+
+def _dry_run_byzantine_log(scenario: Scenario) -> None:
+    """Simulate a log with its Byzantine processes briefly, so that a refusal comes before Ray is started."""
+    if _is_byzantine_log(scenario):
+        from rayrdma.simulator.explore.case import Case  # few runs need the explorer
+
+        liars = tuple(fault for fault in scenario.faults if isinstance(fault, Byzantine))
+        course = Case(Scenario(scenario.protocol, scenario.inputs, scenario.memories, liars, scenario.seed)).run()
+        if course.observation is None:
+            refuse_byzantine_log(scenario, course.wrong[0].what)
 
 
 def _names_machine(fault: Fault | MachineCrash) -> bool:

@@ -138,6 +138,8 @@ def play(
     """Run a schedule that is told line by line, and tell what happens."""
     told = read_play(read_text(file, "a play tells a schedule, a line an event"))
     course = told.run()
+    if course.observation is None:
+        experiment.refuse_byzantine_log(told.case.scenario, course.wrong[0].what)
     if not as_json:
         print(*tell_course(course), "", sep="\n")
     finding = Finding.of(told.case, course)

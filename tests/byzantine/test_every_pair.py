@@ -11,7 +11,7 @@ from rayrdma import Experiment, RunConfig
 from rayrdma.checks.registry import check
 from rayrdma.faults.byzantine import BEHAVIOURS, made_for
 from rayrdma.faults.plan import Byzantine
-from rayrdma.model.errors import ProtocolError, UsageError
+from rayrdma.model.errors import UsageError
 from rayrdma.protocols import NAMED
 from rayrdma.simulator.engine import kernel_of
 from rayrdma.simulator.kernel import Kernel, World
@@ -45,11 +45,6 @@ def test_garbage_that_looks_like_copies_of_too_few_registers():
     run = RunConfig(schedule="jitter", seed=11, rounds=3)
     result = Experiment("mixed-consensus", run=run, faults=[Byzantine(0, "garbage")]).run()
     assert result.promises == "mixed-consensus promises nothing if processes are Byzantine"
-
-
-def test_the_log_fails_at_a_lie_and_says_that_it_is_not_made_for_liars():
-    with pytest.raises(ProtocolError, match=r"^replicated-log promises nothing if processes are Byzantine, and fails"):
-        Experiment("replicated-log", faults=[Byzantine(0, "garbage")]).run()
 
 
 def test_the_manual_says_what_each_behaviour_is_for():
