@@ -28,8 +28,8 @@ RAN = Counter()
 class Refused(Exception):
     """It can be pickled, but not loaded."""
 
-    def __init__(self, what, why):
-        super().__init__(what)
+    def __reduce__(self):
+        return int, ("not a number",)
 
 
 class Account:
