@@ -27,8 +27,10 @@ from typing import Any
 import cloudpickle
 import msgspec
 
+from rayrdma.actors.objects.shipped_values import captured_digest, with_own_identity
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
+from rayrdma.replication import pickling
 from rayrdma.replication.conversion import has_module
 from rayrdma.replication.copies import PLAIN
 from rayrdma.replication.digest import digest
@@ -36,6 +38,8 @@ from rayrdma.replication.machine import OtherCode
 
 INSTALLED = ("site-packages", "dist-packages")
 """Folders of packages. What they hold travels with the object only if its class comes from the same package."""
+LARGE_PICKLE_BYTES = 1 << 14
+"""From this size on, searching a pickle for a module's name takes longer than checking whose module it is."""
 
 
 class ModuleSource(Record, frozen=True):
@@ -60,12 +64,19 @@ class ClassCode(Record, frozen=True):
         kind: the class, by cloudpickle: a reference to one of the modules, or all of it if no module has it.
         methods: its public methods, and whether they only read.
         packed: the modules.
+        captured: a digest of the code and values in ``kind``; empty if that is a reference, or of format 3. Unlike
+            ``version`` it may differ between runs of one program, so only an upgrade compares it.
+        migration: a digest of the class's ``migrate``; None in format 3.
+        migrates: whether the upgrade to this version calls ``migrate``.
     """
 
     version: str
     kind: bytes
     methods: dict[str, bool]
     packed: bytes
+    captured: str = ""
+    migration: bytes | None = None
+    migrates: bool = True
 
     @property
     def modules(self) -> dict[str, ModuleSource]:
@@ -96,15 +107,44 @@ def code_of(kind: type, methods: Mapping[str, bool], value: Any = None, others: 
             cloudpickle.register_pickle_by_value(sys.modules[name])
     modules: dict[str, ModuleSource] = {}
     packed = cloudpickle.dumps(kind)
-    _gather([*_named_in(packed), kind.__module__, *written.imports], own, modules)
+    _gather([*_named_in(packed, own), kind.__module__, *written.imports], own, modules)
     meaning = {name: _meaning(_tree(source.text)) for name, source in sorted(modules.items())}
-    _gather([*_named_in(cloudpickle.dumps(value)), *others], own, modules)
-    return ClassCode(
-        blake2b(ENCODE((kind.__qualname__, meaning, written.meaning)), digest_size=8).hexdigest(),
-        packed,
-        dict(methods),
-        zlib.compress(ENCODE(modules)),
-    )
+    _gather([*_named_in(pickling.dumps(value), own), *others], own, modules)
+    version = blake2b(ENCODE((kind.__qualname__, meaning, written.meaning)), digest_size=8).hexdigest()
+    sources, captured = zlib.compress(ENCODE(modules)), captured_digest(kind, packed)
+    if value is None:  # else the first state has a copy of the class, which must load as the same one
+        packed = with_own_identity(kind, packed, sources)
+    return ClassCode(version, packed, dict(methods), sources, captured, _migration(kind))
+
+
+def upgraded_code(kind: type, methods: Mapping[str, bool], before: ClassCode) -> ClassCode | None:
+    """Return what to upgrade an actor to that runs ``before``, or None if it already runs this code with these values.
+
+    If the class is written as before, its ``migrate`` has already run on the state, and is not called again.
+
+    Raises:
+        EnvironmentProblem: as `code_of` does.
+    """
+    old = before.modules
+    code = code_of(kind, methods, others=old)
+    if code.version != before.version or before.migration not in (None, code.migration):
+        return code
+    texts = [(old[name].text, source.text) for name, source in code.modules.items() if name in old]
+    if code.captured == before.captured and all(_meaning(_tree(a)) == _meaning(_tree(b)) for a, b in texts):
+        return None
+    return msgspec.structs.replace(code, migrates=False)
+
+
+def _migration(kind: type) -> bytes:
+    """Return a digest of the source of a class's ``migrate``; empty if it has none, or no source."""
+    migrate = getattr_static(kind, "migrate", None)
+    if not isinstance(migrate, classmethod) or not isinstance(function := unwrap(migrate.__func__), FunctionType):
+        return b""
+    code = function.__code__
+    for part in ast.walk(_tree("".join(linecache.getlines(code.co_filename, function.__globals__)))):
+        if isinstance(part, ast.FunctionDef) and [*part.decorator_list, part][0].lineno == code.co_firstlineno:
+            return _meaning(part)
+    return b""
 
 
 def modules_in(pickled: bytes, kind: type) -> tuple[str, ...]:
@@ -134,9 +174,11 @@ def expect_same(code: ClassCode) -> None:
             )
 
 
-def _named_in(pickled: bytes) -> Iterator[str]:
-    """The modules that it takes to load something, and perhaps others."""
-    return (name for name in sorted(sys.modules) if name.encode() in pickled)
+def _named_in(pickled: bytes, own: str) -> Iterator[str]:
+    """Yield the modules that a pickle may need, and perhaps others. A large one is searched for the user's only."""
+    if len(pickled) < LARGE_PICKLE_BYTES:
+        return (name for name in sorted(sys.modules) if name.encode() in pickled)
+    return (name for name in sorted(sys.modules) if _travels(name, own) and name.encode() in pickled)
 
 
 def _gather(names: list[str], own: str, modules: dict[str, ModuleSource]) -> None:

@@ -16,6 +16,7 @@ from types import CodeType, ModuleType
 import cloudpickle
 
 from rayrdma.actors.objects.class_code import ClassCode, ModuleSource, expect_same, read_code
+from rayrdma.replication.conversion import set_migrates
 from rayrdma.replication.members import Load
 
 CLASSES = 1_024
@@ -118,7 +119,9 @@ def loading(modules: Modules, first: ClassCode) -> Callable[[bytes], type]:
     def load(version: bytes) -> type:
         code = read_code(version) if version else first
         modules.use(code)
-        return cloudpickle.loads(code.kind)  # type: ignore[no-any-return]
+        kind: type = cloudpickle.loads(code.kind)
+        set_migrates(kind, code.migrates)
+        return kind
 
     return load
 
@@ -130,6 +133,9 @@ def pool_loading(modules: ObjectModules) -> Load:
 
     def load(code: bytes, alone: bool) -> type:
         modules.use(code_of(code), alone)
-        return kind_of(code)  # type: ignore[no-any-return]
+        kind: type = kind_of(code)
+        if alone:  # as during an upgrade
+            set_migrates(kind, code_of(code).migrates)
+        return kind
 
     return load

@@ -14,10 +14,11 @@ from dataclasses import fields, is_dataclass
 from inspect import getattr_static, getclosurevars
 from types import FunctionType, SimpleNamespace
 from typing import Any
-
-import cloudpickle
+from weakref import WeakSet
 
 from rayrdma.model.errors import UsageError
+
+from .pickling import CloudPickler
 
 
 class TakenApart:
@@ -30,7 +31,8 @@ class TakenApart:
 
     def __init__(self, value: Any, kind: type) -> None:
         self._kind = kind
-        self._migrates = isinstance(getattr_static(kind, "migrate", None), classmethod)
+        has_migrate = isinstance(getattr_static(kind, "migrate", None), classmethod)
+        self._migrates = has_migrate and kind not in _ALREADY_MIGRATED
         if self._migrates and isinstance(value, dict | list | set):
             raise UsageError(f"{kind.__name__} has more than attributes: give it __setstate__ instead of migrate")
         writer = _Writer(type(value))
@@ -39,13 +41,7 @@ class TakenApart:
 
     def made_anew(self) -> Any:
         """The object, as soon as the other version is loaded."""
-        _, *others = self._classes
-        named = dict(_named(self._kind))
-        before = _CLASSES.set([self._kind, *(_counterpart(named, each) for each in others)])
-        try:
-            value = pickle.loads(b"".join(self._parts))
-        finally:
-            _CLASSES.reset(before)
+        value = _read(self._parts, self._kind, self._classes[1:])
         if self._migrates:
             value = self._kind.migrate(value)  # type: ignore[attr-defined]
         if type(value) is not self._kind:
@@ -53,10 +49,33 @@ class TakenApart:
         return value
 
 
+def with_classes_of(kind: type, value: Any) -> Any:
+    """Return a copy of a value in which each class that no module has is the one of that name that ``kind`` uses."""
+    writer = _Writer(kind)
+    writer.dump(value)
+    return _read(writer.parts, kind, writer.classes[1:])
+
+
+def _read(parts: list[bytes], kind: type, others: list[type]) -> Any:
+    """Load what a `_Writer` wrote, with ``kind`` as its first class and the counterparts of the others."""
+    named = dict(_named(kind))
+    before = _CLASSES.set([kind, *(_counterpart(named, each) for each in others)])
+    try:
+        return pickle.loads(b"".join(parts))
+    finally:
+        _CLASSES.reset(before)
+
+
+def set_migrates(kind: type, migrates: bool) -> None:
+    """Record whether an upgrade to a class that was just loaded calls its ``migrate``."""
+    (_ALREADY_MIGRATED.discard if migrates else _ALREADY_MIGRATED.add)(kind)
+
+
+_ALREADY_MIGRATED: WeakSet[type] = WeakSet()
 _CLASSES: ContextVar[list[type]] = ContextVar("classes that no module has, in the version that is made")
 
 
-class _Writer(cloudpickle.Pickler):  # type: ignore[misc]
+class _Writer(CloudPickler):
     """Writes classes that no module has by their place in a list. The first is that of the object."""
 
     def __init__(self, kind: type) -> None:
@@ -110,7 +129,7 @@ def lacking_field(value: Any) -> str:
     return search.found
 
 
-class _LackingFields(cloudpickle.Pickler):  # type: ignore[misc]
+class _LackingFields(CloudPickler):
     """Looks in an object for dataclasses without one of their fields, as pickle makes them from an older version's."""
 
     found = ""

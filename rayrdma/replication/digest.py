@@ -12,6 +12,7 @@ its colour comes from those of the parts in it, again and again, until that tell
 from __future__ import annotations
 
 import sys
+from collections.abc import Callable
 from copyreg import dispatch_table
 from functools import cache, cached_property
 from hashlib import blake2b
@@ -29,17 +30,20 @@ FORMAT = 2
 """Of marshal: the last one that does not write whether two parts are one object."""
 
 
-def digest(value: Any) -> int:
+def digest(value: Any, opener: Callable[[Any], tuple[str, Any]] | None = None) -> int:
     """64 bits, equal for equal values, whatever PYTHONHASHSEED is.
 
+    Args:
+        opener: replaces `open_part`.
     Raises:
         TypeError: a part can not be pickled.
     """
+    opener = opener or open_part
     found: list[Any] = [[value]]  # the parts that are not plain; those that pickle makes up for its view are kept alive
     places = {id(found[0]): 0}
     parts: list[tuple[int, list[int], bool]] = []
     for part in found:  # which grows on the way
-        kind, content = _open(part)
+        kind, content = opener(part)
         inner: list[Any] = []
         if not PLAIN.issuperset(map(type, content)):
             inner = [each for each in content if type(each) not in PLAIN]
@@ -71,8 +75,8 @@ def cached_names(kind: type) -> frozenset[str]:
     return frozenset(str(member.attrname) for member in members if isinstance(member, cached_property))
 
 
-def _open(part: Any) -> tuple[str, Any]:
-    """What kind of thing a part is, and what is in it."""
+def open_part(part: Any) -> tuple[str, Any]:
+    """Return what kind of thing a part is, and what is in it."""
     kind: type = type(part)
     if kind is dict:
         return "dict", [*part, *part.values()]
