@@ -3,29 +3,18 @@
 from __future__ import annotations
 
 import math
+import secrets
 import threading
 import time
 from collections import deque
 from collections.abc import Callable, Sequence
-from functools import lru_cache, partial
+from functools import partial
 from typing import Any, NamedTuple
 
-import cloudpickle
 import msgspec
-import ray
-from ray.exceptions import (
-    ActorDiedError,
-    LocalRayletDiedError,
-    NodeDiedError,
-    ObjectLostError,
-    OutOfMemoryError,
-    RayActorError,
-    RayError,
-    RaySystemError,
-    RayTaskError,
-    WorkerCrashedError,
-)
+from ray.exceptions import GetTimeoutError
 
+from rayrdma.actors.objects import background
 from rayrdma.actors.objects.callers import Callers
 from rayrdma.actors.objects.lasting import expect_lasting
 from rayrdma.actors.objects.local_replica import LocalReplica
@@ -34,18 +23,21 @@ from rayrdma.actors.objects.log_folder import LogFolder, ObjectStopped
 from rayrdma.actors.objects.member_info import remote_calls_of
 from rayrdma.actors.objects.object_info import ObjectInfo
 from rayrdma.actors.objects.object_spec import ObjectSpec
+from rayrdma.actors.objects.ray_messages import Undelivered, call_ray
 from rayrdma.actors.objects.remote_calls import answer_of
-from rayrdma.actors.ray_private import actor_entry
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.copies import dump, load
-from rayrdma.replication.machine import REFUSE, StateTooLarge
+from rayrdma.replication.copies import load
+from rayrdma.replication.machine import CLASS_VERSION, REFUSE, StateTooLarge
 from rayrdma.replication.mail import (
     ITSELF,
     MAIL,
+    Collect,
     FallDue,
+    Forget,
     MailCommand,
     Message,
+    Outcome,
     Receipt,
     Receive,
     Receiver,
@@ -53,6 +45,7 @@ from rayrdma.replication.mail import (
     failure,
 )
 from rayrdma.replication.packing import LACKING, may_import, pack, raised
+from rayrdma.replication.roster import NotHere
 
 THREADS = 32
 """So many receivers are served at a time."""
@@ -66,8 +59,9 @@ QUICK = 0.02
 """If a receiver takes fewer seconds for some messages, it gets twice as many next. Its callers wait meanwhile."""
 HELD = 60.0
 """Seconds that a restored object has to be upgraded in, before it gets a message that may have ended its last epoch."""
-DEATHS = RayActorError, WorkerCrashedError, NodeDiedError, LocalRayletDiedError, ObjectLostError, OutOfMemoryError
-"""After these a function or an actor is called again."""
+PROBE_VALID_SECONDS = 0.1
+"""Time for which a receiver that has responded to a probe is assumed to be available."""
+TIMERS_JOB = "firing timers"
 LOOK = 1.0
 """Seconds after which a courier sees at the latest that its replica has left, or that the clock was set."""
 LOOKS, RINGS = 4, 200
@@ -77,9 +71,11 @@ FOUND = 100_000
 Route = tuple[str, Receiver]
 """A sender, as `LocalReplica.mail_due` names it, and a receiver."""
 
-_read_messages = msgspec.msgpack.Decoder(list[Message]).decode
+Ask = Callable[..., Any]
+"""Sends a `MailCommand`, with the name of the method that it calls, to one actor and returns the result."""
+
+_read_messages = msgspec.msgpack.Decoder(list[Message] | None).decode
 _read_receipts = msgspec.msgpack.Decoder(list[Receipt]).decode
-_load_callee = lru_cache(maxsize=256)(cloudpickle.loads)  # else Ray would take each copy for another function
 
 
 class Trouble(NamedTuple):
@@ -107,7 +103,9 @@ class Courier(threading.Thread):
         super().__init__(name="courier", daemon=True)
         self._find, self._replica, self._spec = find, replica, spec
         self._home = Callers(spec.kind, folder, replica)
-        self._found: dict[tuple[Receiver, str | None], ObjectInfo] = {}  # as the senders of a namespace mean them
+        # Receivers as the senders of a namespace mean them, each with the time of its last probe.
+        self._found: dict[tuple[Receiver, str | None], tuple[ObjectInfo, float]] = {}
+        self._failing: dict[Route, str] = {}  # the background job that is reported for each
         self._troubles: dict[Route, Trouble] = {}
         self._served: dict[Route, float] = {}  # since when each has the messages that it has not answered
         self._queue: deque[Route] = deque()  # of those that wait for a thread
@@ -133,26 +131,52 @@ class Courier(threading.Thread):
         while not self._replica.left:
             self._woken.clear()
             began = time.thread_time()
-            seconds = self._look() if self._replica.leads else LOOK
+            seconds = LOOK
+            with background.attempt(self._spec.origin, "message dispatch"):
+                if self._replica.leads:
+                    seconds = self._look()
+                else:
+                    self._clear_failures()
             if self._spec.is_pool:  # a look goes through all senders, and callers wait meanwhile
                 time.sleep(rest := min(LOOKS * (time.thread_time() - began), LOOK / 4))
                 seconds -= rest
             self._woken.wait(seconds)
+        self._clear_failures()
         self._home.close()
+
+    def _clear_failures(self) -> None:
+        """Withdraw what this dispatcher has reported, because another replica leads now."""
+        background.resolve(self._spec.origin, TIMERS_JOB)
+        for route in self._failing.copy():
+            self._resolve(route)
+
+    def _resolve(self, route: Route) -> None:
+        if (job := self._failing.pop(route, None)) is not None:
+            background.resolve(route[0] or self._spec.origin, job)
+
+    def _is_serving(self, sender: str) -> bool:
+        """Return whether this dispatcher is still responsible for a sender. If not, failures are expected."""
+        return self._replica.leads and not self._replica.left and self._replica.mail_of(sender) is not None
 
     def _look(self) -> float:
         """Begin what is due, and return in how many seconds more will be."""
         routes, ringing, seconds = self._replica.mail_due()
+        failed = False
         for sender in ringing[:RINGS]:
             try:
                 self._ask_home(sender, FallDue())
                 seconds = 0.0
-            except Exception:  # the object is stopped, or waits for its storage, as its status says
+            except Exception as error:
                 seconds = min(seconds, PAUSE)
+                if self._is_serving(sender) and not isinstance(error, ObjectStopped):
+                    failed = True
+                    background.report(self._spec.origin, TIMERS_JOB, error)
+        if not failed:
+            background.resolve(self._spec.origin, TIMERS_JOB)
         now, troubles = time.monotonic(), self._troubles.copy()
-        for route in troubles.keys() - {*routes}:  # its sender has ended, or left the pool
-            if route[0]:
-                self._troubles.pop(route, None)
+        for route in (troubles.keys() | self._failing.copy()) - {*routes}:  # no message waits any more
+            self._troubles.pop(route, None)
+            self._resolve(route)
         turns = {route: troubles.get(route, Trouble()).again for route in routes}
         later = min((again for again in turns.values() if again > now), default=math.inf)
         self._queue = deque(route for route in sorted(turns, key=turns.__getitem__) if turns[route] <= now)
@@ -184,57 +208,124 @@ class Courier(threading.Thread):
             route = self._take() if self._replica.leads else None
 
     def _serve(self, route: Route) -> None:
-        """Carry a sender's messages for one receiver until there are none, or something goes wrong."""
+        """Make one attempt to deliver a sender's messages for one receiver, and schedule a retry if it fails."""
         sender, receiver = route
         try:
             spec = self._replica.spec_of(sender)
-            # A backup that is restored under another name has the same origin, and is another sender.
-            steps = carry(f"{spec.origin} {spec.storage.name if spec.storage else ''}", receiver)
-            began = time.monotonic()
-            command = steps.send(_read_messages(self._ask_home(sender, next(steps))))
-            bare = time.monotonic() - began  # a command without any method, which may wait for a bucket
-            until, together = time.monotonic() + TURN, dict[str, int]()
-            while self._replica.leads and (began := time.monotonic()) < until:
-                assert isinstance(command, Receive)
-                self._served[route], method = began, command.messages[0].method
-                messages = command.messages[: together.get(method, 1)]
-                receipts = self._deliver(route, spec, Receive(command.sender, messages))
-                quick = time.monotonic() < began + max(QUICK, 2 * bare)
-                together[method] = 2 * len(messages) if quick else max(1, len(messages) // 2)
-                collect = steps.send(list(map(self._readable, messages, receipts)))
-                self._troubles[route] = Trouble(again=time.monotonic())
-                command = steps.send(_read_messages(self._ask_home(sender, collect)))
-        except StopIteration:
-            self._troubles.pop(route, None)
+            self._attempt(route, spec, self._connect(route, spec))
+            self._resolve(route)
         except Exception as error:  # whatever it is, the messages stay with their sender
             tries = self._troubles.get(route, Trouble()).tries
             again = time.monotonic() + min(PAUSE * 2 ** min(tries, 10), LONGEST_PAUSE)
             self._troubles[route] = Trouble(str(error).partition("\n")[0] or type(error).__name__, tries + 1, again)
+            # A receiver that was stopped or has left its pool is looked up again by the first retry.
+            is_expected = not tries and isinstance(error.__cause__ or error, ObjectStopped | NotHere)
+            if self._is_serving(sender) and not is_expected:
+                job = self._failing[route] = f"message delivery to {receiver.name or 'self'}"
+                background.report(sender or self._spec.origin, job, error)
 
-    def _deliver(self, route: Route, spec: ObjectSpec, command: Receive) -> Sequence[Receipt]:
-        """The receipts of these messages, whose sender is made of ``spec``."""
+    def _attempt(self, route: Route, spec: ObjectSpec, ask: Ask | Exception) -> None:
+        """Run `carry` until no message waits, the route has had its turn, or a delivery fails.
+
+        Args:
+            spec: of the sender.
+            ask: as `_connect` returned it.
+        """
         sender, receiver = route
-        if receiver.plain:
-            return [_call_ray(command.messages[0])]
-        if receiver == ITSELF:
-            return _receipts(partial(self._ask_home, sender), receiver, command)
+        limits: dict[str, int] = {}
+        # A backup that is restored under another name has the same origin, and is another sender.
+        name = f"{spec.origin} {spec.storage.name if spec.storage else ''}"
+        steps = carry(name, receiver, 1 + secrets.randbits(62), limits, spec.storage is not None)
+        until, bare = time.monotonic() + TURN, math.inf
+        answer: Any = None
+        undelivered = None
+        while True:
+            try:
+                command = steps.send(answer)
+            except StopIteration:
+                break
+            began = self._served[route] = time.monotonic()
+            if isinstance(command, Collect):
+                answer = _read_messages(self._ask_home(sender, command))
+                bare = min(bare, time.monotonic() - began)  # a command without any method, which may wait for a bucket
+            elif isinstance(command, Forget):
+                answer = None if isinstance(ask, Exception) else ask(command)
+            else:
+                messages = command.messages
+                try:
+                    receipts = self._deliver(route, ask, command)
+                except Undelivered as error:
+                    answer, undelivered = Outcome((), last=True), error  # so the messages can be cancelled again
+                    continue
+                now = time.monotonic()
+                quick = now < began + max(QUICK, 2 * bare)
+                limits[messages[0].method] = 2 * len(messages) if quick else max(1, len(messages) // 2)
+                answer = Outcome([*map(self._readable, messages, receipts)], now > until or not self._replica.leads)
+                self._troubles[route] = Trouble(again=now)
+        if undelivered is not None:
+            raise undelivered
+
+    def _connect(self, route: Route, spec: ObjectSpec) -> Ask | Exception:
+        """Return how to reach a replicated receiver, or the error that is the result of all its messages.
+
+        This runs before any message is collected, so those for a receiver that is missing or down can be cancelled.
+        """
+        sender, receiver = route
+        if receiver == ITSELF or receiver.plain:
+            return partial(self._ask_home, sender)
         if receiver.origin and self._replica.has_member(receiver.origin):
-            return _receipts(partial(self._ask_home, receiver.origin), receiver, command)
+            return partial(self._ask_home, receiver.origin)
         known = receiver, None if receiver.origin else spec.namespace
-        info = self._found.get(known) or self._find(receiver, spec)
+        info, probed = self._found.pop(known, (None, 0.0))
+        if info is not None and time.monotonic() > probed + PROBE_VALID_SECONDS:
+            try:
+                probed = _probe(info)
+            except GetTimeoutError:
+                raise
+            except Exception:  # it was stopped, moved or restored: the lookup finds out which
+                info = None
         if info is None:
-            return [failure(message, ObjectStopped()) for message in command.messages]
-        if not receiver.origin and info.spec.kind.endswith(")"):  # its state has other methods than its users know
-            why = UsageError(f"a {info.spec.kind} gets no messages by its name; give the sender the object itself")
-            return [failure(message, why) for message in command.messages]
+            try:
+                info = self._find(receiver, spec)
+            except ValueError as missing:
+                raise EnvironmentProblem(str(missing)) from None
+            if info is None:
+                return ObjectStopped()
+            if not receiver.origin and info.spec.kind.endswith(")"):  # its state has other methods than its users know
+                return UsageError(f"a {info.spec.kind} gets no messages by its name; give the sender the object itself")
+            probed = _probe(info)
         if len(self._found) > FOUND:
             self._found = {}
-        self._found[known] = info
+        self._found[known] = info, probed
+        return partial(self._ask_found, known, info)
+
+    def _ask_found(
+        self, known: tuple[Receiver, str | None], info: ObjectInfo, command: MailCommand, method: str = ""
+    ) -> Any:
+        """Return a receiver's result of a command. After a failure the receiver is looked up again."""
         try:
-            return _receipts(partial(_ask, info), receiver, command)
+            return _call(info, MAIL + method, ENCODE(command))
         except Exception:
             self._found.pop(known, None)
             raise
+
+    def _deliver(self, route: Route, ask: Ask | Exception, command: Receive) -> Sequence[Receipt]:
+        """Return the receipts of these messages.
+
+        Raises:
+            Undelivered: none was completed. After any other exception that is unknown.
+        """
+        _, receiver = route
+        if isinstance(ask, Exception):
+            return [failure(message, ask) for message in command.messages]
+        if receiver.plain:
+            (message,) = command.messages
+            return [call_ray(message, partial(self._is_cancelled, route, message.number))]
+        return _receipts(ask, receiver, command)
+
+    def _is_cancelled(self, route: Route, number: int) -> bool:
+        mail = self._replica.mail_of(route[0])
+        return mail is not None and mail.is_cancelled(route[1], number)
 
     def _readable(self, message: Message, receipt: Receipt) -> Receipt:
         """A receipt, or in its place the reason why the sender can not keep its answer."""
@@ -251,46 +342,31 @@ class Courier(threading.Thread):
         return result(self._home.call(MAIL + method + address, pack((ENCODE(command),)), False, PATIENCE))
 
 
-def _ask(receiver: ObjectInfo, command: MailCommand, method: str = "") -> Any:
-    """The same of a receiver."""
+def _call(receiver: ObjectInfo, method: str, command: bytes | None = None) -> Any:
+    """Return the result of a command of another actor, or of a read if there is no command."""
+    args = () if command is None else (command,)
     if (callers := receiver.callers) is None:
-        return answer_of(remote_calls_of(receiver).call(MAIL + method, (ENCODE(command),), {}), PATIENCE)
-    return result(callers.call(MAIL + method + receiver.address, pack((ENCODE(command),)), False, PATIENCE))
+        return answer_of(remote_calls_of(receiver).call(method, args, {}), PATIENCE)
+    return result(callers.call(method + receiver.address, pack(args), command is None, PATIENCE))
 
 
-def _receipts(ask: Callable[..., Any], receiver: Receiver, command: Receive) -> Sequence[Receipt]:
-    """What an object says to some messages."""
+def _probe(receiver: ObjectInfo) -> float:
+    """Check that an actor responds, and return the time. If a delivery failed instead, its outcome would be unknown."""
+    _call(receiver, CLASS_VERSION)
+    return time.monotonic()
+
+
+def _receipts(ask: Ask, receiver: Receiver, command: Receive) -> Sequence[Receipt]:
+    """Deliver messages to a replicated actor. Raises as `Courier._deliver` does."""
     first, *others = command.messages
     try:
         return _read_receipts(ask(command, first.method))
+    except NotHere as moved:
+        raise Undelivered(str(moved)) from moved
     except (UsageError, *LACKING) as refusal:
         if others or (isinstance(refusal, StateTooLarge) and receiver != ITSELF):
-            raise  # the next try begins with one alone, and another object may be emptied
-        # The refusal takes the message's number at the receiver, so that no other courier has it carried out.
-        instead = Message(REFUSE, pack((raised(refusal),)), first.then, number=first.number)
+            # The next attempt starts with a single message, and a full receiver may have room by then.
+            raise Undelivered(str(refusal)) from refusal
+        # The refusal takes the message's number at the receiver, so that no other dispatcher has it executed.
+        instead = Message(REFUSE, pack((raised(refusal),)), first.then, number=first.number, in_doubt=first.in_doubt)
     return _read_receipts(ask(Receive(command.sender, [instead])))
-
-
-def _call_ray(message: Message) -> Receipt:
-    """Call a function or an actor of Ray. What it raises is an answer; the death of its process is raised."""
-    callee = _load_callee(message.callee)
-    try:
-        args, kwargs = load(message.arguments)
-        call = (getattr(callee, message.method) if message.method else callee).remote
-        answer = call(*args, **kwargs, number=message.number)
-    except (TypeError, AttributeError, ImportError) as error:  # the arguments do not fit
-        return failure(message, error)
-    try:
-        value = ray.get(answer)
-        return Receipt(message.number, dump(value, "the answer") if message.then else b"")
-    except RayTaskError as error:
-        if isinstance(error.cause, RaySystemError) or "failed to import on the worker" in str(error.cause):
-            why = str(error.cause).strip().splitlines()[-1]  # it has not begun, and may where its modules are
-            raise EnvironmentProblem(f"Ray's workers can not load the call: {why}") from error
-        return failure(message, error.cause)
-    except DEATHS:
-        if not message.method or actor_entry(callee).get("State") != "DEAD":
-            raise
-        return failure(message, ActorDiedError())
-    except (RayError, UsageError) as error:  # as for an exception that Ray can not bring here
-        return failure(message, error)

@@ -46,7 +46,8 @@ def send(
     """Inside a replicated method: have a call made when this one has ended, as ``send(self.account.charge, 10)``.
 
     A replicated object carries it out exactly once. A function or an actor of Ray does so at least once, and gets the
-    argument ``number``, which is the same each time.
+    argument ``number``, which is the same each time. A function whose worker dies is retried until the message is
+    cancelled, unless it sets ``max_retries``.
 
     Args:
         method: of this object, of a handle or of an actor of Ray; or a function with ``@ray.remote``.
@@ -71,16 +72,30 @@ def send(
     return name
 
 
-def cancel(name: str) -> None:
-    """Inside a replicated method: do not let a message of this object fall due any more. One that is due still comes.
+def cancel(name: str) -> bool:
+    """Inside a replicated method: remove a message or timer of this actor, and return whether that has worked.
+
+    True means that no receiver has completed the message or ever will, and that its ``then`` is not called. A repeating
+    timer does not fire again. If the calling method is rolled back, so is the cancellation.
+
+    False means that the name is unknown or was cancelled before, or that it is too late: the message was delivered, or
+    a delivery to another actor or a task has started and its outcome is not known. Then ``then`` is called as usual.
+    A replicated actor executes such a message exactly once. A Ray task or actor is not retried: unless the running
+    call ends within 5 seconds, it is cancelled and the result is ``ray.exceptions.TaskCancelledError``. A repeating
+    timer stops after that last delivery.
 
     Args:
         name: as `send` returned it.
+    Raises:
+        UsageError: the caller is not a replicated method that may change its actor.
     """
     machine = _sender("cancel()")
     if not isinstance(name, str):
         raise UsageError(f"cancel takes what send has returned, not {name!r}")
-    machine.outgoing.append(name)
+    if machine.moment.legacy:  # replay must repeat what format 3 did: remove only a timer, and return nothing
+        machine.outgoing.append(name)
+        return None  # type: ignore[return-value]
+    return machine.mail.cancel(name, machine.outgoing)
 
 
 def _sender(what: str) -> ObjectMachine:

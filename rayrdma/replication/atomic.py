@@ -10,6 +10,7 @@ from typing import Any
 
 from .copies import load
 from .machine import NEVER, Moment, ObjectMachine
+from .mail import removed_positions
 
 KEPT = 64
 """Commands between two copies. More make each command cheaper, and each exception dearer."""
@@ -21,7 +22,8 @@ class AtomicMachine(ObjectMachine):
     def _become(self, value: Any, version: bytes) -> None:
         super()._become(value, version)
         self._copy = b""
-        self._since: list[tuple[str, bytes, Moment, int]] = []  # commands since then, and how many messages waited
+        # The commands since then, each with how many messages waited and with its `removed_positions`.
+        self._since: list[tuple[str, bytes, Moment, int, tuple[int, ...]]] = []
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Call a method of the object, as `ObjectMachine.call`."""
@@ -40,13 +42,18 @@ class AtomicMachine(ObjectMachine):
         except BaseException:
             self._go_back()
             raise
-        self._since.append((method, arguments, self.moment, self.waiting))
+        removed = removed_positions(self.outgoing) if self.outgoing else ()
+        self._since.append((method, arguments, self.moment, self.waiting, removed))
         return answer
 
     def _go_back(self) -> None:
         copy, since, present = self._copy, self._since, self.moment
         self._become(load(copy), self.version)
-        for method, arguments, self.moment, self.waiting in since:
-            super().carry_out(method, arguments)
-            self.outgoing = []  # the mail has these already
+        try:
+            for method, arguments, self.moment, self.waiting, removed in since:
+                self.mail.repeating = {*removed}
+                super().carry_out(method, arguments)
+                self.outgoing = []  # the mail has these already
+        finally:
+            self.mail.repeating = None
         self._copy, self._since, self.moment = copy, since, present

@@ -29,19 +29,20 @@ from time import time
 from types import SimpleNamespace
 from typing import Any, Protocol, TypeAlias
 
-import cloudpickle
 import msgspec
 
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
 from rayrdma.model.regions import ENCODE, Pieces, Record
 
+from . import pickling
 from .class_state import expect_same, of_class
 from .conversion import TakenApart
-from .copies import dump, expect_copies, load, parts
+from .copies import check_loads, dump, expect_copies, load, load_snapshot, parts
 from .digest import cached_names, digest
-from .mail import MAIL, TOGETHER, Collect, Mail, Message, Receipt, Receive, Timer, read_command
+from .mail import MAIL, TOGETHER, Collect, Forget, Mail, Message, Outgoing, Receipt, Receive, read_command
 from .outages import Outages, downtime_ns
 from .packing import LACKING, Raised, error_in, may_import, pack, raised, unpack, unreadable, with_answer
+from .waiting_messages import check_waiting, for_current_version
 
 
 class Moment(Record, frozen=True):
@@ -272,7 +273,7 @@ class ObjectMachine:
         self._note_cached()
         self._methods: dict[str, Callable[..., Any]] = {}
         self.moment = Moment(0, 0)
-        self.outgoing: list[Timer | str] = []
+        self.outgoing: list[Outgoing] = []
         self.drawn_at: Moment | None = None
         self.generator: Random | None = None
 
@@ -337,19 +338,24 @@ class ObjectMachine:
     def _call_mail(self, arguments: bytes, moment: Moment) -> bytes:
         """Carry out a courier's command."""
         command = read_command(load(arguments)[0][0])
-        answer: Sequence[Message | Receipt] = ()
+        answer: Sequence[Message | Receipt] | None = ()
         if isinstance(command, Receive):
             # Each message has a moment of its own, which no command has.
             first = (1 << 72) + moment.seed * TOGETHER
             moments = (msgspec.structs.replace(moment, seed=first + place) for place in range(TOGETHER))
-            answer = self.mail.receive(command, lambda message: self._receive(message, next(moments)))
+            is_own = not command.sender
+            answer = self.mail.receive(command, lambda message: self._receive(message, next(moments), is_own))
         elif isinstance(command, Collect):
             answer = self.mail.collect(command, moment.time_ns)
+        elif isinstance(command, Forget):
+            self.mail.forget(command)
         else:
             self.mail.fall_due(moment.time_ns)
         return dump(ENCODE(answer), "the answer")
 
-    def _receive(self, message: Message, moment: Moment) -> Receipt:
+    def _receive(self, message: Message, moment: Moment, is_own: bool) -> Receipt:
+        if is_own and not moment.legacy:
+            message = for_current_version(message, type(self.value))
         arguments = message.arguments
         try:
             if message.answer:
@@ -472,7 +478,7 @@ class ObjectMachine:
         before = _MACHINE.set(self)
         try:
             (version,), _ = load(arguments)
-            value = self._converted(version)
+            value = self._converted(version, trial=True)
             self._tried = version, value
             return digest(value) ^ self.mail.digest()
         except OtherCode:  # another process may have it
@@ -492,19 +498,21 @@ class ObjectMachine:
         self._load(version)
         self._become(value, version)
 
-    def _converted(self, version: bytes) -> Any:
-        """The object as another version of its class has it. That is loaded for the time being."""
+    def _converted(self, version: bytes, trial: bool = False) -> Any:
+        """Return the object as another version of its class has it. That version is loaded only meanwhile.
+
+        Args:
+            trial: whether to check the waiting messages, too. Only a dry run may: a logged upgrade must never fail.
+        """
         try:
             kind = self._load(version)
-            if lacking := sorted(self.mail.own_methods() - {*dir(kind)}):
-                raise UsageError(
-                    f"messages still wait for {kind.__name__}.{lacking[0]}; keep that method in this version"
-                )
             self._load(self.version)
             taken = TakenApart(self.value, kind)
             self._load(version)
             value = taken.made_anew()
             expect_copies(value)
+            if trial:
+                check_waiting(self.mail, value, lambda: self._load(version), lambda: self._load(self.version))
             if self.outgoing:
                 raise UsageError("an upgrade can not send or cancel messages; call a method after it that does")
             return value
@@ -531,14 +539,16 @@ class ObjectMachine:
     def pieces(self) -> Sequence[bytes]:
         """The snapshot in pieces, of which the long ones are those that the object itself has: so they take no room."""
         self._forget_reads()
-        for pickler in pickle.Pickler, cloudpickle.CloudPickler:  # as `dump` does
+        for pickler in pickling.Pickler, pickling.CloudPickler:  # as `dump` does
             pieces: list[bytes] = []
             file = SimpleNamespace(write=lambda piece, add=pieces.append: add(bytes(piece)))  # copies what can change
             try:
                 pickler(file, pickle.HIGHEST_PROTOCOL).dump(self.value)
             except Exception:
                 continue
-            if pickler is cloudpickle.CloudPickler or all(piece.find(b"__main__") < 0 for piece in pieces):
+            if pickler is pickling.CloudPickler or all(piece.find(b"__main__") < 0 for piece in pieces):
+                if sum(map(len, pieces)) < HUGE:  # a larger state is checked when it is stored
+                    check_loads(self.value, b"".join(pieces))
                 if mail := self.mail.snapshot():
                     return WITH_MAIL, ENCODE(self.version), *Pieces(pieces).encoded, ENCODE(mail)
                 return (VERSIONED, ENCODE(self.version), *Pieces(pieces).encoded) if self.version else pieces
@@ -566,7 +576,7 @@ class ObjectMachine:
                 name = self._load(version).__name__
             if len(data) > HUGE:
                 self._become(None, version)
-            value = load(data)
+            value = load_snapshot(data)
         except Exception as error:
             raise UsageError(
                 f"the snapshot of {name} can not be read: {error}; use the code that wrote it, or restore another one"

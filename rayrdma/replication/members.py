@@ -14,15 +14,16 @@ from contextvars import ContextVar
 from types import SimpleNamespace
 from typing import Any, TypeAlias
 
-import cloudpickle
+from msgspec.structs import replace
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 
+from . import pickling
 from .conversion import has_module, lacking_field
 from .copies import dump, expect_copies, load
 from .digest import digest
 from .machine import NEVER, Moment, ObjectMachine, OtherCode
-from .mail import Mail, Timer
+from .mail import Mail, Outgoing, removed_positions
 from .member_record import MemberRecord, PooledClass, key_of, read_class
 from .packing import may_import
 
@@ -31,6 +32,8 @@ CALL_BYTES, KEPT_BYTES = 64, 1 << 14
 HANDLES = b"actors.objects.member_info"
 """Pickles have this in them if there is a handle of a member."""
 
+PastCall: TypeAlias = tuple[str, bytes, Moment, *tuple[int, ...]]
+"""A method, its arguments and its moment, followed by its `removed_positions`."""
 Load: TypeAlias = Callable[[bytes, bool], type]
 """Gives the class of some code, and has this process import its modules from now on; with True no other class's."""
 
@@ -84,7 +87,7 @@ class Member(ObjectMachine):
     def __init__(self, home: Members, record: MemberRecord, pooled: PooledClass, mail: Mail) -> None:
         super().__init__(None, home.signalled)
         self.home, self.record, self.pooled, self.mail, self.vetted = home, record, pooled, mail, True
-        self.since: list[tuple[str, bytes, Moment]] = pickle.loads(record.since) if record.since else []
+        self.since: list[PastCall] = pickle.loads(record.since) if record.since else []
         self.weight, self.running, self._repeats = 0, False, False
         self.go_back()
 
@@ -103,13 +106,21 @@ class Member(ObjectMachine):
         except Exception as error:
             raise OtherCode(f"{self.record.name!r} can not be loaded in its pool: {error}") from error
         self._repeats = True
-        for call in self.since:
-            with suppress(Exception, SystemExit):  # it has raised that before, and what it did until then has stayed
-                self.run(*call)
-            self.outgoing = []  # the mail has these already
-        self._repeats = False
+        try:
+            for method, arguments, moment, *removed in self.since:
+                self.mail.repeating = {*removed}
+                with suppress(Exception, SystemExit):  # it raised that before, and what it did until then has stayed
+                    self.run(method, arguments, moment)
+                self.outgoing = []  # the mail has these already
+        finally:
+            self._repeats, self.mail.repeating = False, None
 
-    def become(self, state: bytes, outgoing: list[Timer | str]) -> None:
+    def _remember(self, method: str, arguments: bytes, moment: Moment) -> None:
+        """Add the call that has just run to those that `go_back` repeats."""
+        call = method, arguments, moment
+        self.since.append((*call, *removed_positions(self.outgoing)) if self.outgoing else call)
+
+    def become(self, state: bytes, outgoing: list[Outgoing]) -> None:
         """Go on with a value that was `pickled` within the present step, and with what it had sent by then."""
         self._become(load_state(state, self.use_modules()), b"")
         self.outgoing = outgoing
@@ -165,14 +176,14 @@ class Member(ObjectMachine):
                 self.go_back()
                 self.weight += KEPT_BYTES  # so the next exception has no calls to repeat
             elif moment is not NEVER and not isinstance(error, OtherCode):
-                self.since.append((method, arguments, moment))
+                self._remember(method, arguments, moment)
             raise
         finally:
             self.running = False
         if home.step:
             home.commit(moment)
         elif moment is not NEVER:
-            self.since.append((method, arguments, moment))
+            self._remember(method, arguments, moment)
         return answer
 
     def run(self, method: str, arguments: bytes, moment: Moment) -> bytes:
@@ -252,7 +263,7 @@ class Members(ABC):
                 )
             if moment is not NEVER:
                 self.step.setdefault(origin, member)
-                moment = Moment(moment.time_ns, moment.seed + (1 + [*self.step].index(origin) << 80))
+                moment = replace(moment, seed=moment.seed + (1 + [*self.step].index(origin) << 80))
             elif not member.pooled.methods.get(method):
                 raise UsageError(f"a method with @rayrdma.read can not call {method}, which may change {name!r}")
             elif member.record.ttl:
@@ -347,14 +358,14 @@ class _WithoutClass:
     def reducer_override(self, part: Any) -> Any:
         if part is self.kind:
             return own_class, ()
-        return super().reducer_override(part) if isinstance(self, _CloudPickler) else NotImplemented  # type: ignore[misc]
+        return super().reducer_override(part)  # type: ignore[misc]
 
 
-class _Pickler(_WithoutClass, pickle.Pickler):
+class _Pickler(_WithoutClass, pickling.Pickler):
     pass
 
 
-class _CloudPickler(_WithoutClass, cloudpickle.CloudPickler):  # type: ignore[misc]
+class _CloudPickler(_WithoutClass, pickling.CloudPickler):
     pass
 
 

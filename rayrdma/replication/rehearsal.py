@@ -10,10 +10,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
+from typing import Any
 
 import msgspec
 
-from rayrdma.model.errors import UsageError
+from rayrdma.model.errors import EnvironmentProblem, UsageError
 
 from .class_state import expect_same, of_class
 from .copies import load
@@ -21,6 +22,7 @@ from .machine import REFUSE, UPGRADE, Moment, OtherCode, StateTooLarge
 from .mail import MAIL, Mail
 from .member_record import MemberRecord, PooledClass, read_class, read_record
 from .members import CALL_BYTES, KEPT_BYTES, Member, Members, apart
+from .outcomes import ReplayDiffers
 from .packing import error_in, largest_number, pack, raised
 from .pool import MAKE, MOVE, TOGETHER, Pool
 from .roster import IMPORT, QUICK
@@ -52,6 +54,9 @@ class Twin(Member):
     """
 
     slot, slow, cost = 0, 0, SHORT
+
+    def _converted(self, version: bytes, trial: bool = True) -> Any:
+        return super()._converted(version, trial)
 
     def is_slow(self, method: str, took: int) -> str:
         """Why it has to move, after a call of so many nanoseconds; empty: it need not."""
@@ -141,6 +146,8 @@ class Twins(Members):
                 instead = self._together(load(arguments)[0][0], moment, full)
             else:
                 instead = self._make(full, *load(arguments)[0]) if method == MAKE else None
+        except ReplayDiffers as error:  # moving the actor to processes of its own would not help
+            instead = _refusal(EnvironmentProblem(str(error)))
         except OtherCode as error:
             instead = _lacking(ImportError(f"the call was not carried out, for {error}"))
         except UsageError as error:

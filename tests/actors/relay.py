@@ -12,7 +12,10 @@ class Relay:
     def tell(self, to, method, *args, **options):
         """``to`` is a name, the place of something that is kept, or that itself."""
         to = rayrdma.get_actor(to) if isinstance(to, str) else self.kept[to] if isinstance(to, int) else to
-        rayrdma.send(getattr(to, method) if method else to, *args, then=self.note, **options)
+        return rayrdma.send(getattr(to, method) if method else to, *args, then=self.note, **options)
+
+    def cancel(self, name):
+        return rayrdma.cancel(name)
 
     def note(self, word):
         self.notes.append(type(word).__name__ if isinstance(word, Exception) else word)

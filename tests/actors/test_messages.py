@@ -4,11 +4,14 @@ import importlib
 import os
 import random
 import signal
+import time
 
 import pytest
 import ray
 
 import rayrdma
+from rayrdma.actors.objects.courier import PROBE_VALID_SECONDS
+from rayrdma.actors.objects.gateway import gateways_of
 from rayrdma.cli import main
 from tests.actors.leftovers import wait_for
 from tests.actors.message_kills import MessageKills
@@ -83,7 +86,7 @@ def test_a_ready_made_object_gets_messages_from_a_process_that_has_joined(relay)
 
 @pytest.mark.versions
 def test_ray_gets_a_message_again_with_the_same_number(relay, tmp_path):
-    @ray.remote(num_cpus=0, max_retries=0)
+    @ray.remote(num_cpus=0)
     def die_once(folder, number):
         if not (folder / str(number)).exists():
             (folder / str(number)).touch()
@@ -108,6 +111,79 @@ def test_ray_gets_a_message_again_with_the_same_number(relay, tmp_path):
         Single.options(name="stored", storage_path=tmp_path).remote(actor)
     with pytest.raises(rayrdma.UsageError, match="a message has the handle of an actor"):
         relay.tell("stored", "note", actor)
+
+
+def crashing(**options):
+    @ray.remote(num_cpus=0, **options)
+    def crash(folder, number):
+        (folder / str(os.getpid())).touch()
+        os._exit(1)
+
+    return crash
+
+
+def test_an_explicit_max_retries_makes_a_crash_the_result(relay, tmp_path):
+    relay.tell(crashing(max_retries=1), "", tmp_path)
+    assert (heard(relay, 1), len([*tmp_path.iterdir()])) == (["WorkerCrashedError"], 2)
+
+
+def test_a_message_that_kills_its_worker_can_be_cancelled(relay, tmp_path):
+    name = relay.tell(crashing(), "", tmp_path)
+    assert "worker died" in trouble(relay)
+    wait_for(lambda: "message delivery to" in repr(relay.status().failures), "the failure to be reported")
+    expected = [] if relay.cancel(name) else ["TaskCancelledError"]  # False: a retry was running
+    wait_for(lambda: not (status := relay.status()).messages.due and not status.failures, "the message to go")
+    assert relay.heard() == expected
+
+
+def test_a_task_that_never_ends_is_stopped_when_its_message_is_cancelled(relay, tmp_path):
+    @ray.remote(num_cpus=0, max_retries=-1)
+    def work(folder, seconds, number):
+        (folder / str(seconds)).touch()
+        time.sleep(seconds)
+        return seconds
+
+    endless, queued, _ = [relay.tell(work, "", tmp_path, seconds) for seconds in (3600, 1, 0)]
+    wait_for((tmp_path / "3600").exists, "the task to start")
+    assert (relay.cancel(endless), relay.cancel(queued)) == (False, True)
+    assert (heard(relay, 2), (tmp_path / "1").exists()) == (["TaskCancelledError", 0], False)
+
+
+def test_a_message_for_a_receiver_that_is_missing_or_down_can_be_cancelled(relay):
+    name = relay.tell("absent", "note", "never")
+    trouble(relay)
+    assert relay.cancel(name)
+    receiver = Single.options(name="absent").remote()
+    relay.tell("absent", "note", "first")
+    heard(relay, 1)
+    pid = receiver.status().leader.pid
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        name = relay.tell("absent", "note", "while it is down", after=2 * PROBE_VALID_SECONDS)
+        wait_for(lambda: relay.status().messages.due, "the message to fall due")
+        assert relay.cancel(name)
+    finally:
+        os.kill(pid, signal.SIGCONT)
+    relay.tell("absent", "note", "last")
+    assert (heard(relay, 2), receiver.heard()) == ([1, 2], ["first", "last"])
+    receiver.stop()
+
+
+def test_cancel_says_which_messages_arrive_and_the_receiver_forgets_stopped_senders(relay):
+    pooled, delivered = rayrdma.replicated(shares="senders")(Relay), []
+    kept = pooled.remote()
+    for round in range(30):
+        sender = pooled.remote()
+        names = {word: sender.tell(relay, "note", word) for word in range(10 * round, 10 * round + 10)}
+        late = [word for word in reversed(names) if not sender.cancel(names[word])]
+        wait_for(lambda sender=sender, late=late: sender.heard(len(late)) is not None, "the results")
+        delivered += sorted(late)
+        sender.stop()
+    assert relay.heard() == delivered
+    relay.clear()
+    gateway = next(iter(gateways_of("relay").values()))
+    wait_for(lambda: len(ray.get(gateway.snapshot.remote())) < 1_000, "the receiver to forget its senders")
+    kept.stop()
 
 
 def test_an_exception_that_ray_can_not_bring_back_is_an_answer(relay):

@@ -37,7 +37,7 @@ class Post:
         self.time, self.seeds = 1, count()
 
     def call(self, method, *args):
-        return unpack(self.machine.call(method, pack(args), Moment(self.time * 10**9, next(self.seeds))))
+        return unpack(self.machine.call(method, pack(args), Moment(self.time * 10**9, next(self.seeds), legacy=False)))
 
     def ask(self, command, answer=Message):
         return msgspec.msgpack.decode(self.call(MAIL, ENCODE(command)), type=list[answer])
@@ -70,7 +70,8 @@ def test_what_repeats_does_not_make_up_for_missed_times():
     for _ in range(5):  # while its receiver is away
         post.time += 10
         post.ask(FallDue())
-    post.call("do", lambda self: rayrdma.cancel(name))
+    assert len(post.after(0)) == 4
+    assert post.call("do", lambda self: rayrdma.cancel(name))
     assert len(post.after(100)) == 4
 
 
@@ -162,12 +163,3 @@ def test_the_text_of_an_exception_need_not_be_utf_8():
 
     (post := Post()).call("do", lambda self: rayrdma.send(self.do, fail))
     assert (post.after(0), post.machine.mail.failures) == ([], [r"self.do: ValueError: caf\udce9"])
-
-
-def test_an_upgrade_keeps_the_methods_that_messages_wait_for():
-    post = Post(upgraded=type("Diary", (), {"do": Diary.do}))
-    post.call("do", lambda self: rayrdma.send(self.do, bool, then=self.note, after=1))
-    with pytest.raises(UsageError, match=r"messages still wait for Diary\.note"):
-        post.call(UPGRADE, b"2")
-    assert post.after(1) == [True]
-    post.call(UPGRADE, b"2")

@@ -1,0 +1,63 @@
+"""An actor without processes, stand-alone or in a pool. The test is its dispatcher and its clock."""
+
+from msgspec.msgpack import decode
+
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.atomic import AtomicMachine
+from rayrdma.replication.entries import MemorySet, Open
+from rayrdma.replication.machine import ObjectMachine
+from rayrdma.replication.mail import ITSELF, MAIL, Collect, FallDue, Message, Receipt, Receive
+from rayrdma.replication.sessions import Sessions
+from tests.replication.pools import ROOMY, SECOND, Led
+
+
+class Alone(Led):
+    """The leader of a stand-alone actor."""
+
+    def __init__(self, machine):
+        self.sessions = Sessions(machine, 9, MemorySet(0, (0,)), room=1 << 20, tidy=1 << 20)
+        self.log, self.time, self.most, self.number = [], SECOND, ROOMY, 0
+        self.session = self.decide(Open("caller"))[0].session
+
+    def call(self, origin, method, *args):
+        return self.ask(method, *args)
+
+
+class Outbox:
+    """A sender.
+
+    Args:
+        load: as the state machine takes it.
+    """
+
+    def __init__(self, value, pooled, atomic=False, **load):
+        if pooled:
+            self.led = Led(**load)
+            self.origin = self.led.make(value, atomic=atomic)
+        else:
+            self.led, self.origin = Alone((AtomicMachine if atomic else ObjectMachine)(value, **load)), ""
+
+    def call(self, method, *args):
+        return self.led.call(self.origin, method, *args)
+
+    def wait(self, seconds):
+        self.led.time += int(seconds * SECOND)
+        self.call(MAIL, ENCODE(FallDue()))
+
+    def collect(self, receiver=ITSELF, receipts=(), attempt=1, last=False):
+        command = Collect(receiver, receipts, attempt, last=last)
+        return decode(self.call(MAIL, ENCODE(command)), type=list[Message] | None)
+
+    def receive(self, messages):
+        return decode(self.call(MAIL + messages[0].method, ENCODE(Receive("", messages))), type=list[Receipt])
+
+    def deliver(self, seconds=0):
+        """Let time pass, and deliver all messages to the actor itself."""
+        self.wait(seconds)
+        receipts = ()
+        while messages := self.collect(receipts=receipts):
+            receipts = self.receive(messages)
+
+    def fail_over(self):
+        """Continue from a snapshot."""
+        self.led.sessions.restore(self.led.sessions.snapshot())
