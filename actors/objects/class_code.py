@@ -142,7 +142,7 @@ def _migration(kind: type) -> bytes:
         return b""
     code = function.__code__
     for part in ast.walk(_tree("".join(linecache.getlines(code.co_filename, function.__globals__)))):
-        if isinstance(part, ast.FunctionDef) and [*part.decorator_list, part][0].lineno == code.co_firstlineno:
+        if isinstance(part, ast.FunctionDef) and (part.decorator_list or [part])[0].lineno == code.co_firstlineno:
             return _meaning(part)
     return b""
 

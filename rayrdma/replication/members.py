@@ -117,8 +117,8 @@ class Member(ObjectMachine):
 
     def _remember(self, method: str, arguments: bytes, moment: Moment) -> None:
         """Add the call that has just run to those that `go_back` repeats."""
-        call = method, arguments, moment
-        self.since.append((*call, *removed_positions(self.outgoing)) if self.outgoing else call)
+        removed = removed_positions(self.outgoing) if self.outgoing else ()
+        self.since.append((method, arguments, moment, *removed))
 
     def become(self, state: bytes, outgoing: list[Outgoing]) -> None:
         """Go on with a value that was `pickled` within the present step, and with what it had sent by then."""
