@@ -64,6 +64,7 @@ from rayrdma.actors.objects.stored_object import Settings
 from rayrdma.actors.objects.stored_pool import USUAL
 from rayrdma.model.errors import UsageError, whole
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication import pickling
 from rayrdma.replication.copies import expect_copies
 from rayrdma.replication.machine import (
     READS,
@@ -294,7 +295,7 @@ class ReplicatedClass:
             return handle
         expect_copies(value)
         name = name or f"{self._kind.__name__}-{uuid.uuid4().hex[:8]}"
-        first = self._checked(value, cloudpickle.dumps(value), storage)
+        first = self._checked(value, pickling.dumps(value), storage)
         code = code_of(self._kind, self._reads, value)
         spec = spec_of(self.label, first, code, self._settings, storage, space)
         return self._handle(inside(make_alone, name, spec, self._get_if_exists, self._storage_path == ""), code.version)
