@@ -96,8 +96,8 @@ class LogClock:
 
     def hear(self, time: int) -> None:
         """Record that a batch or a snapshot of another leader has been applied."""
-        self._sample(self.elapsed())
-        now = self._sampled_at
+        if (now := self.elapsed()) >= self._next_sample:
+            self._sample(now)
         self._waiting_since, self._service, self._is_steady = None, 0, False
         offset = time - now  # too low by the time that the batch took to get here
         self._offset = max(self._offset, offset)

@@ -102,7 +102,6 @@ class Chores(Record, frozen=True):
         asked: the origins of those that need a command: it moves a suspect, and counts a neighbour's read as a call.
         leaving: the origins of those that wait for processes of their own.
         moved: the names of those that have them, by their origins.
-        expires: no ttl is over before this time, in nanoseconds.
         seconds: no ttl is over within this many seconds.
     """
 
@@ -111,7 +110,6 @@ class Chores(Record, frozen=True):
     asked: list[str]
     leaving: list[str]
     moved: dict[str, str]
-    expires: float
     seconds: float
 
 
@@ -303,7 +301,7 @@ class Pool(Roster):
         leaving = [origin for origin in self._tickets if origin in self.records]
         moved = {origin: departure.name for origin, departure in self.moved.items()}
         asked, seconds = sorted({*asked} - {*leaving}), (self._expires - time) / 1e9
-        return ENCODE(Chores(len(self.records), expired, asked, leaving, moved, self._expires, seconds))
+        return ENCODE(Chores(len(self.records), expired, asked, leaving, moved, seconds))
 
     def _next_end(self, moment: Moment) -> float:
         """Return the log time at which the next ttl is over, unless there is another outage."""

@@ -14,6 +14,7 @@ from rayrdma.actors.objects.leases import Leases
 from rayrdma.model.errors import UsageError
 from rayrdma.replication import members
 from rayrdma.replication import pool as pools
+from rayrdma.replication.entries import Batch
 from rayrdma.replication.machine import UPGRADE, OtherCode, StateTooLarge, call_inside
 from rayrdma.replication.members import HANDLES, Notes
 from rayrdma.replication.packing import pack, unpack
@@ -174,7 +175,7 @@ def test_an_atomic_neighbour_changes_nothing_if_its_exception_is_caught(led):
 
 def test_a_state_that_can_not_be_loaded_is_refused_and_no_step_is_left_half_done(led):
     a, b = led.make(Account(5)), led.make(Account(5))
-    with pytest.raises(UsageError, match=r"^Account\.keep_error was not carried out, for Account\.things can not"):
+    with pytest.raises(UsageError, match=r"^Account\.keep_error was not carried out, for Account\.things\[0\] can"):
         led.call(a, "keep_error")
     led.sessions.proposal = lambda slot, time, requests, most, more: requests  # as if no twin had shown it
     led.call(a, "keep_error")
@@ -335,12 +336,26 @@ def test_ttl_counts_from_the_last_call_and_waits_for_messages_and_leases(led):
     assert [*led.follower().machine.records] == [sender]
 
 
+def test_an_outage_counts_neither_against_a_ttl_nor_against_the_leases_that_extend_it(led):
+    idle, lock = led.make(Account(5), ttl=10.0), led.make(Leases(1), ready_made=True, ttl=10.0)
+    led.call(lock, "acquire", "me", 20.0, None)
+    led.time += 104 * SECOND
+    led.log.append(Batch(led.time, 0, (), outage_ns=100 * SECOND))
+    led.sessions.apply(len(led.log), led.log[-1])
+    assert decode(chores(led), type=Chores) == Chores(2, [], [], [], {}, seconds=6.0)
+    assert led.ask(TIDY, [idle], []) == 0
+    led.time += 6 * SECOND
+    assert decode(chores(led), type=Chores).expired == [idle]
+    led.time += 10 * SECOND
+    assert decode(chores(led), type=Chores).expired == [idle, lock]
+
+
 def test_a_neighbours_read_counts_as_a_call(led):
     reader, read = led.make(Account()), led.make(Account(5), ttl=10.0)
     led.time += 9 * SECOND
     assert led.read(reader, "get", read) == 5
     led.time += 2 * SECOND
-    expected = Chores(2, [], [read], [], {}, 11 * SECOND, seconds=-1.0)  # the log does not know of the read yet
+    expected = Chores(2, [], [read], [], {}, seconds=-1.0)  # the log does not know of the read yet
     assert (decode(chores(led), type=Chores), led.ask(WHERE, read)) == (expected, True)
     led.time += 10 * SECOND
     assert decode(chores(led), type=Chores).expired == [read]
