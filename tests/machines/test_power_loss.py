@@ -1,0 +1,73 @@
+"""The journal on ext4. A copy of the loop device's image has what a power loss would leave: no page cache."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from unittest.mock import patch
+
+import pytest
+
+from rayrdma.replication.epochs import Journal, claim, keep
+from rayrdma.transports.storage_files import files_in, run
+
+pytestmark = pytest.mark.machines
+IMAGE_BYTES = 16 << 20
+BATCH = b"b" * 10_000  # several blocks
+
+
+class Killed(BaseException):
+    """Ends a leader without running its error handling."""
+
+
+@contextmanager
+def mounted(image: Path) -> Iterator[Path]:
+    directory = image.with_suffix(".mount")
+    directory.mkdir()
+    subprocess.run(["mount", "-o", "loop,commit=600", image, directory], check=True, capture_output=True)
+    try:
+        yield directory
+    finally:
+        subprocess.run(["umount", "--lazy", directory], check=True)  # this frees the loop device too
+
+
+@pytest.fixture
+def disk(tmp_path: Path) -> Iterator[Path]:
+    image = tmp_path / "disk.image"
+    image.touch()
+    os.truncate(image, IMAGE_BYTES)
+    with ExitStack() as stack:
+        try:
+            subprocess.run(["mkfs.ext4", "-q", "-b", "4096", image], check=True, capture_output=True)
+            directory = stack.enter_context(mounted(image))
+        except (OSError, subprocess.CalledProcessError):
+            pytest.skip("no ext4 can be mounted here: that takes root, mkfs.ext4 and a loop device")
+        yield directory
+
+
+@pytest.mark.parametrize("scheme", ["", "file://"])
+def test_acknowledged_calls_survive_the_death_of_a_leader_and_a_power_loss(disk: Path, scheme: str) -> None:
+    place = f"{scheme}{disk}/storage/actor"
+    first, second = files_in(place), files_in(place)
+    run(first, claim("cluster"))
+    run(first, keep(1, 0, b"state"))
+    leader, successor = Journal(1, "leader"), Journal(1, "successor")
+    run(first, leader.begin(0))
+    run(first, leader.store([BATCH]))
+    with patch("os.fdatasync", side_effect=Killed), pytest.raises(Killed):
+        run(first, leader.store([BATCH]))
+    with patch("os.ftruncate"):  # a dead process does not trim its stream
+        try:
+            run(second, successor.begin(2))
+            run(second, successor.store([BATCH] * (3 - successor.stored)))
+            image = Path(shutil.copy(disk.with_suffix(".image"), disk.with_name("rebooted.image")))
+        finally:
+            first.close()
+            second.close()
+    with mounted(image) as rebooted:
+        _, stored = run(files_in(f"{scheme}{rebooted}/storage/actor"), claim("next"))
+    assert (stored.state, stored.batches) == (b"state", (BATCH,) * 3)

@@ -1,0 +1,89 @@
+"""The credentials of a URI open the bucket, and appear nowhere else."""
+
+from __future__ import annotations
+
+import traceback
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from rayrdma.model.errors import RayrdmaError
+from rayrdma.replication.epochs import Epochs
+from rayrdma.transports import storage_bucket
+from rayrdma.transports.storage import SnapshotFolder
+from rayrdma.transports.storage_credentials import Credentials, keyring, split_credentials
+from rayrdma.transports.storage_files import StorageProblem, files_in
+from rayrdma.transports.storage_places import absolute, place_of, places_in, without_keys
+from tests.transports.test_bucket_requests import SlowBucket
+
+SECRET = "hunter2"
+
+
+@pytest.fixture(autouse=True)
+def empty_keyring(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
+    monkeypatch.setattr(keyring, "_known", {})
+    monkeypatch.setattr(keyring, "fetch", lambda key: ())
+
+
+@pytest.mark.parametrize(
+    ("uri", "public", "opened"),
+    [
+        ("s3://key:hunter2@bucket/a?region=r", "s3://bucket/a?region=r", None),
+        ("s3://key:hunter2%2F+@bucket/a@b", "s3://bucket/a@b", None),
+        ("s3://key:a/hunter2@bucket/a", "s3://bucket/a", "s3://key:a%2Fhunter2@bucket/a"),
+        ("s3://key:a@hunter2@bucket/a", "s3://bucket/a", "s3://key:a%40hunter2@bucket/a"),
+        ("s3://bucket/a?region=r&secret_key=hunter2", "s3://bucket/a?region=r", None),
+        ("abfs://box:hunter2@account/a", "abfs://box@account/a", None),
+        ("abfs://box@account/a?enable_tls=true&se=2030&sig=hunter2", "abfs://box@account/a?enable_tls=true", None),
+        ("gs://anonymous@bucket/a?scheme=http", "gs://anonymous@bucket/a?scheme=http", None),
+        ("hdfs://host:8020/a@b", "hdfs://host:8020/a@b", None),
+    ],
+)
+def test_credentials_are_split_off_and_added_again(uri: str, public: str, opened: str | None) -> None:
+    assert absolute(uri) == public
+    assert keyring.preferred(public).add_to(public) == (opened or uri)
+    assert SECRET not in place_of(uri, "shop") + without_keys(uri) + repr(split_credentials(uri))
+
+
+@pytest.mark.parametrize("use", [places_in, files_in, lambda path: SnapshotFolder(path, "log")])
+@pytest.mark.parametrize("uri", ["nope://key:{}@bucket/a", "nope://key:a/{}@bucket/a", "nope://key:{}@a b/?token={}"])
+def test_an_invalid_uri_is_refused_without_its_secret(use: Callable[[str], Any], uri: str) -> None:
+    with pytest.raises(RayrdmaError, match="is no place for the state of objects") as raised:
+        use(uri.format(SECRET, SECRET))
+    assert SECRET not in "".join(traceback.format_exception(raised.value))
+
+
+def test_a_uri_that_went_through_path_is_refused_without_its_secret() -> None:
+    with pytest.raises(RayrdmaError, match=r"^s3:/bucket/a lacks a slash"):
+        absolute(Path(f"s3://key:{SECRET}@bucket/a"))
+
+
+def test_a_rotated_key_replaces_one_that_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    valid, shared = {f"old:{SECRET}"}, []
+
+    class Guarded(SlowBucket):
+        def __init__(self, uri: str) -> None:
+            super().__init__()
+            self._user = split_credentials(uri)[1].user_info
+
+        def get_file_info(self, selector: Any) -> list[Any]:
+            if self._user not in valid:
+                raise OSError(f"access denied for {self._user}")
+            return super().get_file_info(selector)
+
+    monkeypatch.setattr(storage_bucket, "open_file_system", lambda uri: (Guarded(uri), "bucket/a"))
+    monkeypatch.setattr(keyring, "fetch", lambda key: shared if key == "s3://bucket/a" else ())
+    files = files_in(place_of(f"s3://old:{SECRET}@bucket/a", "shop"))
+    assert files.carry_out(Epochs()) == []
+    valid = {"new:secret"}
+    with pytest.raises(
+        StorageProblem, match=r"^the storage bucket/a does not work: access denied for \*\*\*$"
+    ) as raised:
+        files.carry_out(Epochs())
+    assert SECRET not in "".join(traceback.format_exception(raised.value))
+    shared += Credentials("mistyped:key"), Credentials("new:secret")
+    assert files.carry_out(Epochs()) == []
+    assert keyring.preferred(place_of("s3://bucket/a", "shop")) == Credentials("new:secret")
