@@ -142,8 +142,10 @@ def _migration(kind: type) -> bytes:
         return b""
     code = function.__code__
     for part in ast.walk(_tree("".join(linecache.getlines(code.co_filename, function.__globals__)))):
-        if isinstance(part, ast.FunctionDef) and (part.decorator_list or [part])[0].lineno == code.co_firstlineno:
-            return _meaning(part)
+        if isinstance(part, ast.FunctionDef):
+            first_line = part.decorator_list[0].lineno if part.decorator_list else part.lineno
+            if first_line == code.co_firstlineno:
+                return _meaning(part)
     return b""
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any
@@ -30,6 +31,8 @@ from rayrdma.replication.mail import Message, Receipt, failure
 CANCEL_POLL_SECONDS = 0.5
 CANCEL_GRACE_SECONDS = 5.0
 """Time that a running call has to finish after its message was cancelled."""
+DEATH_NOTICE_SECONDS, DEATH_POLL_SECONDS = 2.0, 0.05
+"""How long and how often to ask Ray, after a call has lost its connection, whether the actor has died."""
 
 _load_callee = lru_cache(maxsize=256)(cloudpickle.loads)  # else Ray would take each copy for another function
 
@@ -48,6 +51,9 @@ def call_ray(message: Message, is_cancelled: Callable[[], bool]) -> Receipt:
     if message.cancelled:
         return failure(message, TaskCancelledError())
     callee = _load_callee(message.callee)
+    before = actor_entry(callee) if message.method else {}
+    if before.get("State") == "RESTARTING":
+        raise Undelivered("the actor is restarting")
     try:
         args, kwargs = load(message.arguments)
         target, is_limited = _with_retries(callee, message.method)
@@ -65,17 +71,29 @@ def call_ray(message: Message, is_cancelled: Callable[[], bool]) -> Receipt:
             raise Undelivered(f"Ray's workers can not load the call: {why}") from error
         return failure(message, error.cause)
     except (RayActorError, WorkerCrashedError, NodeDiedError, OutOfMemoryError) as error:
-        if message.method and actor_entry(callee).get("State") == "DEAD":
+        after = _entry_after_death(callee, before) if message.method else None
+        if after is not None and after["State"] == "DEAD":
             return failure(message, ActorDiedError())
         if is_limited:
             return failure(message, error)
-        if isinstance(error, WorkerCrashedError | OutOfMemoryError):
+        if after is not None or isinstance(error, WorkerCrashedError | OutOfMemoryError):
             raise Undelivered(str(error)) from error
         raise
     except (LocalRayletDiedError, ObjectLostError):
         raise
     except (RayError, UsageError) as error:  # such as an exception that Ray cannot deserialize here
         return failure(message, error)
+
+
+def _entry_after_death(actor: Any, before: dict[str, Any]) -> dict[str, Any] | None:
+    """Return an actor's entry once it shows a death since ``before``; None if the process may still be running."""
+    until = time.monotonic() + DEATH_NOTICE_SECONDS
+    while time.monotonic() < until:
+        entry = actor_entry(actor)
+        if entry.get("State") == "DEAD" or entry.get("NumRestarts", 0) > before.get("NumRestarts", 0):
+            return entry
+        time.sleep(DEATH_POLL_SECONDS)
+    return None
 
 
 def _with_retries(callee: Any, method: str) -> tuple[Any, bool]:

@@ -127,9 +127,19 @@ def test_an_explicit_max_retries_makes_a_crash_the_result(relay, tmp_path):
     assert (heard(relay, 1), len([*tmp_path.iterdir()])) == (["WorkerCrashedError"], 2)
 
 
-def test_a_message_that_kills_its_worker_can_be_cancelled(relay, tmp_path):
-    name = relay.tell(crashing(), "", tmp_path)
-    assert "worker died" in trouble(relay)
+@pytest.mark.parametrize("callee", ["task", "actor"])
+def test_a_message_that_kills_its_worker_can_be_cancelled(relay, tmp_path, callee, request):
+    @ray.remote(num_cpus=0, max_restarts=-1)
+    class Crashing:
+        def crash(self, number):
+            os._exit(1)
+
+    if callee == "task":
+        name = relay.tell(crashing(), "", tmp_path)
+    else:
+        actor = Crashing.options(name="crashing", lifetime="detached").remote()
+        request.addfinalizer(lambda: ray.kill(actor))
+        name = relay.tell(actor, "crash")
     wait_for(lambda: "message delivery to" in repr(relay.status().failures), "the failure to be reported")
     expected = [] if relay.cancel(name) else ["TaskCancelledError"]  # False: a retry was running
     wait_for(lambda: not (status := relay.status()).messages.due and not status.failures, "the message to go")
