@@ -84,7 +84,7 @@ class Reaper:
         self._ended, ends = os.pipe()
         try:
             subprocess.run(  # this returns at once, and leaves the reaper behind
-                [sys.executable, "-S", "-E", "-c", _REAPER, folder],
+                [sys.executable, "-S", "-E", "-P", "-c", _REAPER, folder],
                 stdin=told,
                 stdout=ends,
                 stderr=subprocess.DEVNULL,

@@ -63,7 +63,7 @@ def _compiled_for(module: Path) -> re.Match[str] | None:
 def _complaint(site_packages: Path) -> str:
     """What an import of pyverbs ends with; libibverbs is not there, say."""
     program = "import sys; sys.path.insert(0, sys.argv[1]); import pyverbs.qp"
-    imported = subprocess.run([sys.executable, "-c", program, site_packages], capture_output=True, text=True)
+    imported = subprocess.run([sys.executable, "-P", "-c", program, site_packages], capture_output=True, text=True)
     return imported.stderr.strip().rpartition("\n")[2] if imported.returncode else ""
 
 
