@@ -2,17 +2,18 @@
 
 from __future__ import annotations
 
+import os
 import re
 import time
 import uuid
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from functools import partial
 from pathlib import Path
 
 import msgspec
 
-from rayrdma.actors.objects.elsewhere import elsewhere
-from rayrdma.actors.objects.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.stored_object import (
     Description,
     Snapshot,
@@ -32,12 +33,12 @@ from rayrdma.actors.objects.stored_pool import (
     listed,
     read_last,
     read_names,
-    replay_pool,
+    replay_elsewhere,
     stored_pools,
+    troubles,
 )
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, UsageError
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.entries import read_batch
 from rayrdma.replication.epochs import (
     Claim,
     Get,
@@ -50,8 +51,11 @@ from rayrdma.replication.epochs import (
     keep,
     read_at,
 )
+from rayrdma.replication.replay import read_stored_batch
 from rayrdma.transports.storage_files import Folder, StorageProblem, files_in, run
 from rayrdma.transports.storage_places import place_of, places_in, without_keys
+
+MAX_PARALLEL_CHECKS = 4
 
 
 class StoredObject(msgspec.Struct, frozen=True):
@@ -87,42 +91,60 @@ _read_backup = msgspec.msgpack.Decoder(Backup).decode
 
 
 def stored_objects(storage_path: str) -> list[StoredObject]:
-    """All that are stored there. All of each is read, to see what is damaged.
+    """Return all actors that are stored there. Each is restored in a process of its own, to see whether that works.
 
     Raises:
         UsageError: there is no such folder.
     """
-    found = []
-    for place in places_in(storage_path):
-        if (one := _look_at(place)) is not None:
-            found += _with_members(one, place) if one.kind == POOL and not one.trouble else [one]
-    return found
+    with ThreadPoolExecutor(min(MAX_PARALLEL_CHECKS, os.cpu_count() or 1)) as checks:
+        return [each for found in checks.map(_check, places_in(storage_path)) for each in found]
 
 
-def _with_members(pool: StoredObject, place: str) -> list[StoredObject]:
-    """A pool, and the objects in it."""
-    try:
-        members = sorted(read_names(place).items())
-    except EnvironmentProblem as error:
-        return [msgspec.structs.replace(pool, trouble=str(error))]
-    return [pool, *(msgspec.structs.replace(pool, name=name, kind=kind) for name, kind in members)]
-
-
-def _look_at(place: str) -> StoredObject | None:
-    """The object that is stored there; None: it was stopped."""
+def _check(place: str) -> list[StoredObject]:
+    """Return the actor that is stored there, or the pool and its actors; nothing if it was stopped."""
     found = StoredObject(place.partition("?")[0].rpartition("/")[2])
+    members: dict[str, tuple[str, str]] = {}
     try:
         if (about := read_description(place)) is None:
-            return None
+            return []
         sign = last_sign(files_in(place)) or SignOfLife("", 0, 0.0)
         if not place.partition("?")[0].endswith(own := place_of("/", about.name)):
             trouble = f"nobody finds {about.name!r} in a folder of this name; call it {own[1:]}"
-            return msgspec.structs.replace(found, kind=about.kind, seen=sign.time, host=sign.host, trouble=trouble)
+            return [msgspec.structs.replace(found, kind=about.kind, seen=sign.time, host=sign.host, trouble=trouble)]
         found = StoredObject(about.name, about.kind, sign.time, sign.host)
-        read_last(place)
+        if (stored := read_last(place)) is None:
+            return []
+        if about.kind == POOL:
+            members = _check_members(place, stored)
+        else:
+            replay_elsewhere(about.name, place, stored)
     except EnvironmentProblem as error:
-        found = msgspec.structs.replace(found, trouble=str(error))
-    return found
+        return [msgspec.structs.replace(found, trouble=str(error))]
+    if about.kind == POOL and "" in members:
+        found = msgspec.structs.replace(found, trouble=members.pop("")[1])
+    return [
+        found,
+        *(StoredObject(name, kind, found.seen, found.host, why) for name, (kind, why) in sorted(members.items())),
+    ]
+
+
+def _check_members(place: str, stored: Stored) -> dict[str, tuple[str, str]]:
+    """Return what `troubles` does. If the pool as a whole cannot be opened, the reason is under the empty name."""
+    try:
+        return in_stored(place, stored, troubles)
+    except EnvironmentProblem as error:
+        names = in_stored(place, stored, kinds, verify=False)
+        return {"": (POOL, str(error)), **{name: (kind, "see its pool") for name, kind in names.items()}}
+
+
+def stored_actor_names(storage_path: str) -> list[str]:
+    """Return the names of all stored actors, without checking them."""
+    names = []
+    for place in places_in(storage_path):
+        with suppress(EnvironmentProblem):  # `rayrdma ls` reports the damage
+            if (about := read_description(place)) is not None:
+                names += [about.name, *(read_names(place) if about.kind == POOL else ())]
+    return names
 
 
 def back_up(storage_path: str, name: str, file: Path, at: float | None = None, force: bool = False) -> None:
@@ -150,7 +172,7 @@ def back_up(storage_path: str, name: str, file: Path, at: float | None = None, f
         older = "" if at else "; what it was before may be there: say --at with a time"
         raise EnvironmentProblem(f"{name!r} can not be copied: {error}{older}") from error
     if backup is None:
-        if name in (there := [stored.name for stored in stored_objects(storage_path)]):
+        if name in (there := stored_actor_names(storage_path)):
             raise UsageError(f"{name!r} was not there at that time, or that is not kept any more")
         raise UsageError(f"there is no object {name!r} in {without_keys(storage_path)}; there are {listed(there)}")
     content = ENCODE(backup)
@@ -163,7 +185,7 @@ def back_up(storage_path: str, name: str, file: Path, at: float | None = None, f
 def _read(place: str, at: float | None) -> Stored | None:
     if at is None:
         return read_last(place)
-    return run(files_in(place), read_at(at, lambda batch: read_batch(batch).time / 1e9))
+    return run(files_in(place), read_at(at, lambda batch: read_stored_batch(batch)[0].time / 1e9))
 
 
 def _own_backup(storage_path: str, name: str, at: float | None) -> Backup | None:
@@ -213,18 +235,18 @@ def restore(storage_path: str, name: str, file: Path, replace: bool = False) -> 
         raise UsageError(f"{name!r} is stored in {where} already; back it up, and say --replace to have this one")
     for each in place, *pools:
         expect_dead(name, files_in(each), "end that one first, stop() the object there, or restore under another name")
-    _begin_with(place, msgspec.structs.replace(backup.about, name=name), lambda _: (backup.slot, backup.snapshot), True)
+    begin_with(place, msgspec.structs.replace(backup.about, name=name), lambda _: (backup.slot, backup.snapshot), True)
     for pool in pools:  # where it would be found first
         about = read_description(pool)
         assert about is not None
-        _begin_with(pool, about, partial(_without, pool, name), False)
+        begin_with(pool, about, partial(_without, about.name, pool, name), False)
 
 
 def _expect_free_names(storage_path: str, name: str, backup: Backup) -> None:
     """See that a pool which is to be restored under a name has no object whose name another one has there."""
     if not re.fullmatch(SHARES, name.removeprefix(PREFIX)):
         raise UsageError(f"the name of a pool is {PREFIX} and up to 60 letters, digits and hyphens, not {name!r}")
-    members = in_stored(name, Stored(0, backup.slot, ENCODE(backup.snapshot), (), {}), kinds)
+    members = in_stored(name, Stored(0, backup.slot, ENCODE(backup.snapshot), (), {}), kinds, verify=False)
     others = {each for pool, place in stored_pools(storage_path).items() if pool != name for each in read_names(place)}
     if twice := [member for member in members if member in others or is_stored(place_of(storage_path, member))]:
         raise UsageError(
@@ -233,16 +255,13 @@ def _expect_free_names(storage_path: str, name: str, backup: Backup) -> None:
         )
 
 
-def _without(place: str, name: str, stored: Stored | None) -> tuple[int, Snapshot]:
-    """A stored pool without one of its members."""
+def _without(pool: str, place: str, name: str, stored: Stored | None) -> tuple[int, Snapshot]:
+    """Return a stored pool without one of its actors."""
     assert stored is not None
-    told = elsewhere(partial(replay_pool, shape_for(NO_LIMIT), stored, [name]))
-    if isinstance(told, str):
-        raise EnvironmentProblem(f"{name!r} can not be taken out of {without_keys(place)}: {told}")
-    return 0, told
+    return 0, replay_elsewhere(pool, place, stored, without=[name])
 
 
-def _begin_with(
+def begin_with(
     place: str, about: Description, first: Callable[[Stored | None], tuple[int, Snapshot]], anew: bool
 ) -> None:
     """Store another epoch, for which ``first`` gives a slot and a snapshot. It gets what is stored, unless ``anew``."""
@@ -251,6 +270,7 @@ def _begin_with(
     try:
         slot, snapshot = first(stored)
         run(files, keep(epoch, slot, ENCODE(snapshot)))
-    except EnvironmentProblem:
-        run(files, give_up(epoch, nonce))
+    except BaseException:
+        with suppress(EnvironmentProblem):  # the first error is the one to report
+            run(files, give_up(epoch, nonce))
         raise

@@ -8,29 +8,18 @@ import sys
 import time
 from contextlib import suppress
 
-import cloudpickle
 import msgspec
 
-from rayrdma.actors.objects.class_code import ClassCode, read_code
-from rayrdma.actors.objects.object_modules import ObjectModules, loading
-from rayrdma.actors.objects.other_python import dumps, expect_no_code
+from rayrdma.actors.objects.class_code import ClassCode
 from rayrdma.actors.omega import is_ending, pid_namespace
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Record
-from rayrdma.replication.atomic import AtomicMachine
-from rayrdma.replication.entries import LogShape, MemorySet, read_batch
-from rayrdma.replication.epochs import NO_CLAIM, Epochs, Journal, SignOfLife, Steps, Stored, read_about, read_sign
-from rayrdma.replication.machine import ObjectMachine, join_snapshot, split_snapshot
-from rayrdma.replication.mail import Mail
-from rayrdma.replication.pool import Pool
-from rayrdma.replication.pool_sessions import sessions_of
+from rayrdma.replication.epochs import NO_CLAIM, Epochs, Journal, SignOfLife, Steps, read_about, read_sign
 from rayrdma.transports.storage_files import StorageFiles, files_in, run
 from rayrdma.transports.storage_places import similar_places
 
 ALIVE = 3.0
 """Seconds without a sign of life after which a cluster that had the object counts as dead."""
-LONG_DEAD = 3_600.0
-"""Seconds since the last sign of life after which nobody waits for another one. No two clocks differ by so much."""
 PYTHON = "{}.{}".format(*sys.version_info)
 
 
@@ -119,44 +108,14 @@ def similar_names(place: str) -> list[str]:
     return found
 
 
-def replay(shape: LogShape, stored: Stored) -> Snapshot:
-    """What was stored, as the first snapshot of another epoch. It runs the object's methods, in a process apart."""
-    snapshot = read_snapshot(stored.state)
-    if other_python := snapshot.python != PYTHON:
-        expect_no_code(snapshot.kind)
-    modules = ObjectModules()
-    modules.use(snapshot.code)
-    _, first, mail = split_snapshot(snapshot.first)
-    value = cloudpickle.loads(first) if first else object.__new__(cloudpickle.loads(snapshot.code.kind))
-    machine = (AtomicMachine if snapshot.atomic else ObjectMachine)(None, load=loading(modules, snapshot.code))
-    machine.value = value  # it can be copied, for it was; to look at that takes long if it is large
-    machine.mail = Mail(mail)
-    machine.vetted = bool(snapshot.origin)  # versions that knew no origin stored calls that nobody could read, too
-    waited = machine.mail.next_to_itself
-    ended = carry_out(machine, shape, stored, snapshot)
-    code = read_code(machine.version) if machine.version else snapshot.code
-    if other_python:
-        code = msgspec.structs.replace(code, kind=dumps(type(machine.value)))
-    first = join_snapshot(b"", dumps(machine.value), machine.mail.snapshot())
-    stuck = 0 < waited == machine.mail.next_to_itself
-    return Snapshot(snapshot.kind, code, first, b"", ended, origin=snapshot.origin, stuck=stuck)
-
-
-def carry_out(machine: ObjectMachine | Pool, shape: LogShape, stored: Stored, snapshot: Snapshot) -> int:
-    """Bring a state machine from the first state of an epoch to the last one that is stored, and return its time."""
-    sessions = sessions_of(machine, shape.sessions, MemorySet(0, ()), room=1 << 60, tidy=1 << 60)
-    sessions.time = snapshot.time
-    if snapshot.state:
-        sessions.restore(snapshot.state)
-    for slot, batch in enumerate((*snapshot.batches, *stored.batches), stored.slot - len(snapshot.batches) + 1):
-        sessions.apply(slot, read_batch(batch))
-    return sessions.time
-
-
 def expect_dead(name: str, files: StorageFiles, advice: str = "") -> None:
-    """See that no other cluster has the object now. The error ends with ``advice``, or with that for a cluster."""
+    """Check that no other cluster has the actor now, by waiting for its next heartbeat. Clocks are never compared.
+
+    Args:
+        advice: ends the error message, in place of the advice for a cluster.
+    """
     seen = last_sign(files)
-    if seen is None or seen.time < time.time() - LONG_DEAD:
+    if seen is None:
         return
     until = time.monotonic() + ALIVE
     while not (seen.pid_namespace == pid_namespace() and is_ending(seen.pid)):

@@ -1,21 +1,23 @@
-"""The members of a pool outside of its processes: in what is stored, and on their way to processes of their own.
+"""Pooled actors outside the pool's processes: in the storage, and on their way to processes of their own.
 
-All of this runs code of the user's, and so in a process apart. It needs no Ray.
+All of this runs user code, so it runs in a process of its own. It needs no Ray.
 """
 
 from __future__ import annotations
 
+import logging
 import re
 import time
 from collections.abc import Callable, Iterable, Sequence
-from functools import lru_cache, partial
+from contextlib import suppress
+from functools import partial
 from typing import TypeVar
 
 import msgspec
 
 from rayrdma.actors.objects.class_code import NO_CODE, read_code
-from rayrdma.actors.objects.elsewhere import elsewhere
-from rayrdma.actors.objects.limits import NO_LIMIT, shape_for
+from rayrdma.actors.objects.elsewhere import begin_step, elsewhere
+from rayrdma.actors.objects.limits import NO_LIMIT, POOL_SHAPE, shape_for
 from rayrdma.actors.objects.object_modules import ObjectModules, pool_loading
 from rayrdma.actors.objects.other_python import dumps, expect_no_code, without_code
 from rayrdma.actors.objects.stored_object import (
@@ -23,19 +25,28 @@ from rayrdma.actors.objects.stored_object import (
     Description,
     Settings,
     Snapshot,
-    carry_out,
     last_sign,
     read_description,
     read_snapshot,
 )
-from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.actors.objects.stored_replay import (
+    LOADING,
+    SAVING,
+    STEP_TIMEOUT_S,
+    apply_batches,
+    replay,
+    start_replay,
+    warn_unverified,
+)
+from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.entries import LogShape
-from rayrdma.replication.epochs import Epochs, Stored, read_newest
-from rayrdma.replication.machine import join_snapshot
+from rayrdma.replication.epochs import Epochs, SignOfLife, Stored, read_newest
+from rayrdma.replication.machine import OtherCode, join_snapshot
 from rayrdma.replication.member_record import MemberRecord, PooledClass
+from rayrdma.replication.outcomes import ReplayDiffers, remedy
 from rayrdma.replication.pool import EMPTY, Pool
-from rayrdma.transports.storage_files import StorageFiles, files_in, run
+from rayrdma.replication.replay import Replay
+from rayrdma.transports.storage_files import files_in, run
 from rayrdma.transports.storage_places import place_of, without_keys
 
 T = TypeVar("T")
@@ -50,12 +61,16 @@ NAMED = 20
 STALE = 10.0
 """Seconds for which a process relies on the names that it has read of a pool that runs elsewhere."""
 
+_FOLDER = re.compile(r"(?m)^rayrdma-pool-([\w-]+)-[0-9a-f]{12}$")
+
+logger = logging.getLogger(__name__)
+_names_read: dict[str, tuple[tuple[list[int], SignOfLife | None], float, dict[str, str]]] = {}
 read_export = msgspec.msgpack.Decoder(tuple[MemberRecord, PooledClass]).decode
 
 
 def stored_pools(storage_path: str, ended: bool = False) -> dict[str, str]:
     """The places of the pools that are stored there, by their names; with ``ended`` also of those that were."""
-    folders = re.findall(r"(?m)^rayrdma-pool-([\w-]+)-[0-9a-f]{12}$", "\n".join(files_in(storage_path).names() or ()))
+    folders = _FOLDER.findall("\n".join(files_in(storage_path).names() or ()))
     places = {PREFIX + shares: place_of(storage_path, PREFIX + shares) for shares in folders}
     return {name: place for name, place in places.items() if ended or is_stored(place)}
 
@@ -74,20 +89,31 @@ def read_last(place: str) -> Stored | None:
     return run(files, read_newest(sorted(files.carry_out(Epochs()), reverse=True)))
 
 
-def in_stored(place: str, stored: Stored, function: Callable[[Pool], T]) -> T:
-    """What a function says of a stored pool.
+def in_stored(place: str, stored: Stored, function: Callable[[Pool], T], verify: bool = True) -> T:
+    """Return the value of a function of a stored pool.
 
+    Args:
+        verify: whether the function depends on the states of the actors, and not only on which actors exist.
     Raises:
-        EnvironmentProblem: that can not be read here.
+        EnvironmentProblem: the pool cannot be opened here.
     """
-    told = elsewhere(partial(_with_pool, function, stored))
+    told = elsewhere(partial(_with_pool, function, stored, _pool_name(place), verify))
     if isinstance(told, str):
-        raise EnvironmentProblem(f"the objects in {without_keys(place)} can not be read here: {told}")
+        raise EnvironmentProblem(f"the actors in {without_keys(place)} cannot be opened here: {told}")
     return told[0]
 
 
-def _with_pool(function: Callable[[Pool], T], stored: Stored) -> tuple[T]:
-    return (function(_replayed(shape_for(NO_LIMIT), stored)[0]),)
+def _pool_name(place: str) -> str:
+    return PREFIX + "".join(_FOLDER.findall(without_keys(place).rpartition("/")[2]))
+
+
+def _with_pool(function: Callable[[Pool], T], stored: Stored, name: str, verify: bool) -> tuple[T]:
+    pool, _ = _verified(stored, name) if verify else _replayed(stored)
+    begin_step(LOADING, STEP_TIMEOUT_S)
+    try:
+        return (function(pool),)
+    except RayrdmaError as error:
+        raise SystemExit(str(error)) from error
 
 
 def listed(found: Iterable[str]) -> str:
@@ -98,25 +124,19 @@ def listed(found: Iterable[str]) -> str:
 
 def read_names(place: str) -> dict[str, str]:
     """The names of the members of a stored pool, and their kinds."""
-    return {} if (stored := read_last(place)) is None else in_stored(place, stored, kinds)
+    return {} if (stored := read_last(place)) is None else in_stored(place, stored, kinds, verify=False)
 
 
 def stored_names(place: str) -> dict[str, str]:
-    """The same for who asks often."""
+    """Return `read_names`, cached until the pool runs again. While it runs elsewhere, the result may be `STALE`."""
     files = files_in(place)
-    return _stored_names(
-        place, tuple(sorted(files.carry_out(Epochs()))), int(time.monotonic() / STALE) if _lives(files) else -1
-    )
-
-
-def _lives(files: StorageFiles) -> bool:
-    return (sign := last_sign(files)) is not None and sign.time > time.time() - STALE
-
-
-@lru_cache(maxsize=64)
-def _stored_names(place: str, epochs: tuple[int, ...], period: int) -> dict[str, str]:
-    """They are read again if the pool has run since, and every few seconds while it runs in another cluster."""
-    return read_names(place)
+    epochs, sign = sorted(files.carry_out(Epochs())), last_sign(files)
+    if place in _names_read:
+        (known_epochs, known_sign), read_at, names = _names_read[place]
+        if known_epochs == epochs and (known_sign == sign or time.monotonic() < read_at + STALE):
+            return names
+    _names_read[place] = (epochs, sign), time.monotonic(), (names := read_names(place))
+    return names
 
 
 def kinds(pool: Pool) -> dict[str, str]:
@@ -124,24 +144,125 @@ def kinds(pool: Pool) -> dict[str, str]:
     return {record.name: record.kind for record in pool.records.values()}
 
 
-def replay_pool(shape: LogShape, stored: Stored, without: Sequence[str] = ()) -> Snapshot:
-    """A stored pool as the first snapshot of another epoch, ``without`` the members of these names."""
-    pool, time = _replayed(shape, stored)
+def troubles(pool: Pool) -> dict[str, tuple[str, str]]:
+    """Return the class of each actor, and why it cannot be opened here, if so, by name."""
+    found = {}
+    for origin, record in pool.records.items():
+        trouble = ""
+        if record.watched:
+            begin_step(f"loading the state of {record.name!r}", STEP_TIMEOUT_S)
+            try:
+                pool.wake(origin)
+            except OtherCode as error:
+                trouble = str(error)
+        found[record.name] = record.kind, trouble
+    return found
+
+
+def replay_elsewhere(name: str, place: str, stored: Stored, accept: str = "", without: Sequence[str] = ()) -> Snapshot:
+    """Replay a stored actor or pool in another process, and return it as the first snapshot of another epoch.
+
+    Args:
+        accept: the name of an actor or of the pool, whose replay may differ from the acknowledged calls.
+        without: names of pooled actors to leave out.
+    Raises:
+        EnvironmentProblem: it cannot be restored faithfully here.
+    """
+    snapshot = read_snapshot(stored.state)
+    if snapshot.kind == POOL:
+        told = elsewhere(partial(replay_pool, stored, name, accept, without))
+        if isinstance(told, str) and told.startswith(SAVING):  # P3: one actor must not keep the others from opening
+            told = elsewhere(partial(replay_pool, stored, name, accept, without, packs=False))
+    else:
+        told = elsewhere(partial(replay, shape_for(NO_LIMIT), stored, name, bool(accept)))
+    if isinstance(told, str):
+        other = f"; it was stored by Python {snapshot.python}" if snapshot.python != PYTHON else ""
+        raise EnvironmentProblem(
+            f"{name!r} is stored in {without_keys(place)}, but cannot be opened here: {told}{other}"
+        )
+    return told
+
+
+def replay_pool(
+    stored: Stored, name: str, accept: str = "", without: Sequence[str] = (), packs: bool = True
+) -> Snapshot:
+    """Return a stored pool as the first snapshot of another epoch. See `replay_elsewhere`.
+
+    Args:
+        packs: whether to pickle the actors' states. Otherwise their records keep the calls that were replayed.
+    """
+    pool, replayed = _verified(stored, name, accept, without)
+    warn_unverified(name, replayed)
     for record in filter(None, map(pool.named, without)):
         pool.remove(record.origin)
-    return Snapshot(POOL, NO_CODE, pool.snapshot(), b"", time, origin=read_snapshot(stored.state).origin)
+    if packs:  # calls that stay in a record would be executed again later, perhaps under other libraries
+        begin_step(SAVING, STEP_TIMEOUT_S)
+        pool.packs = True
+        unpacked = (origin for origin, record in pool.records.items() if record.since or record.deferred)
+        for origin in [*pool.awake, *unpacked]:
+            with suppress(OtherCode):  # its calls report why it cannot be loaded
+                if (member := pool.wake(origin)) is not None:
+                    pool.pack(member)
+    return Snapshot(POOL, NO_CODE, pool.snapshot(), b"", replayed.time, origin=read_snapshot(stored.state).origin)
 
 
-def _replayed(shape: LogShape, stored: Stored) -> tuple[Pool, int]:
-    """The pool after all that is stored, and the time of that."""
+def _verified(stored: Stored, name: str, accept: str = "", without: Sequence[str] = ()) -> tuple[Pool, Replay]:
+    """Replay a pool so that no difference from the acknowledged calls is hidden.
+
+    An actor whose replay differs keeps its calls in its record and refuses new ones, while the others continue (P3).
+    If the difference may have reached other actors, the whole pool is refused.
+    """
+
+    def is_accepted(record: MemberRecord | None) -> bool:
+        return accept == name or (record is not None and record.name in (accept, *without))
+
+    withheld: set[str] = set()
+    while True:
+        try:
+            pool, replayed = _replayed(stored, withheld, is_accepted)
+        except ReplayDiffers as error:  # a neighbour has called an actor that is withheld
+            raise SystemExit(f"{str(error).rpartition('; ')[0]}; {remedy(name)}") from error
+        differences = replayed.differences()
+        refused = {origin: each for origin, each in differences.items() if not is_accepted(pool.records.get(origin))}
+        if not refused:
+            break
+        if shared := [each for origin, each in refused.items() if origin in withheld or origin not in pool.records]:
+            raise SystemExit(f"{shared[0]}; {remedy(name)}")
+        withheld |= refused.keys()
+    for difference in differences.values() if accept else ():
+        logger.warning("accepted for %r: %s", accept, difference)
+    for record in filter(is_accepted, pool.records.values()):
+        record.outcomes = b""
+    return pool, replayed
+
+
+def _replayed(
+    stored: Stored, withheld: Iterable[str] = (), is_accepted: Callable[[MemberRecord], bool] = lambda record: False
+) -> tuple[Pool, Replay]:
+    """Return the pool after all that is stored.
+
+    Args:
+        withheld: the ids of actors whose calls are kept in their records instead of being executed.
+    """
     snapshot = read_snapshot(stored.state)
     if other_python := snapshot.python != PYTHON:
         expect_no_code(None)
+    begin_step(LOADING, STEP_TIMEOUT_S)
     pool = Pool(pool_loading(ObjectModules()))
     pool.restore(snapshot.first or EMPTY)
     pool.packs = False
-    time = carry_out(pool, shape, stored, snapshot)
+    pool.notes.suspects = dict.fromkeys(withheld, "its replay differs")
+    replayed = start_replay(pool, POOL_SHAPE, snapshot)
+    for record in pool.records.values():
+        if record.outcomes and is_accepted(record):
+            logger.warning(
+                "accepted for %r: the %d calls that an earlier restore withheld", record.name, len(record.deferred)
+            )
+            record.outcomes = b""
+    apply_batches(replayed, stored, snapshot)
+    pool.notes.suspects = {}
     if other_python:  # later snapshots say that they are of this version, so no code of the other one may be left
+        begin_step(LOADING, STEP_TIMEOUT_S)
         for origin, record in pool.records.items():
             leaves, record.leaves = record.leaves, ""
             if record.watched and (member := pool.wake(origin)) is not None:
@@ -150,7 +271,7 @@ def _replayed(shape: LogShape, stored: Stored) -> tuple[Pool, int]:
         for key, pooled in pool.classes.items():
             code = msgspec.structs.replace(read_code(pooled.code), kind=dumps(pool.load(pooled.code, False)))
             pool.classes[key] = msgspec.structs.replace(pooled, code=ENCODE(code))
-    return pool, time
+    return pool, replayed
 
 
 def alone(pool: Pool, name: str, settings: Settings | None) -> tuple[Description, Snapshot] | None:

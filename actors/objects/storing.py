@@ -2,29 +2,27 @@
 
 from __future__ import annotations
 
+import logging
 import os
 import time
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 
 import msgspec
 
-from rayrdma.actors.objects.elsewhere import elsewhere
 from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
 from rayrdma.actors.objects.stored_object import (
-    PYTHON,
     Description,
     Snapshot,
     expect_dead,
     read_description,
     read_snapshot,
-    replay,
     sign_of_life,
 )
-from rayrdma.actors.objects.stored_pool import replay_pool
-from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
+from rayrdma.actors.objects.stored_pool import replay_elsewhere
+from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.copies import load
 from rayrdma.replication.epochs import (
     Claim,
     Epochs,
@@ -40,11 +38,14 @@ from rayrdma.replication.epochs import (
     keep,
     snapshot_name,
 )
-from rayrdma.replication.machine import OtherCode
+from rayrdma.replication.machine import HUGE, OtherCode, split_snapshot
+from rayrdma.replication.sessions import machine_in
 from rayrdma.transports.storage_files import files_in, run
 
 KEPT = 1
 """Earlier epochs that stay."""
+
+logger = logging.getLogger(__name__)
 
 
 def begin_epoch(spec: ObjectSpec, storage: Storage, again: bool = False) -> ObjectSpec:
@@ -86,10 +87,14 @@ def begin_epoch(spec: ObjectSpec, storage: Storage, again: bool = False) -> Obje
             raise EnvironmentProblem(f"{storage.name!r} was stopped; make it anew")
         begins = msgspec.structs.replace(begins, atomic=spec.atomic, origin=begins.origin or spec.origin)
         run(files, keep(epoch, 0, ENCODE(begins)))
-    except RayrdmaError:
-        run(files, give_up(epoch, spec.birth))
+    except BaseException:
+        with suppress(EnvironmentProblem):  # the first error is the one to report; a later claim supersedes this one
+            run(files, give_up(epoch, spec.birth))
         raise
-    run(files, forget(epoch - KEPT, time.time() - storage.keep))
+    try:
+        run(files, forget(epoch - KEPT, time.time() - storage.keep))
+    except EnvironmentProblem as error:
+        logger.warning("old files of %r stay until its next restore: %s", storage.name, error)
     return _as_stored(spec, storage, epoch, begins)
 
 
@@ -140,13 +145,7 @@ def _restore(spec: ObjectSpec, storage: Storage, stored: Stored) -> Snapshot:
             f"{storage.name!r} is the name of a {snapshot.kind} in {storage.where}, not of a {spec.kind}; take another "
             "name, or ask for that one"
         )
-    told = elsewhere(partial(replay_pool if spec.is_pool else replay, spec.shape, stored))
-    if isinstance(told, str):
-        other = f"; it was stored by Python {snapshot.python}" if snapshot.python != PYTHON else ""
-        raise EnvironmentProblem(
-            f"{storage.name!r} is stored in {storage.where}, but can not be read here: {told}{other}"
-        )
-    return told
+    return replay_elsewhere(storage.name, storage.place, stored)
 
 
 def _as_stored(spec: ObjectSpec, storage: Storage, epoch: int, begins: Snapshot) -> ObjectSpec:
@@ -163,7 +162,16 @@ def _as_stored(spec: ObjectSpec, storage: Storage, epoch: int, begins: Snapshot)
 
 
 def stored_snapshot(spec: ObjectSpec, state: bytes) -> bytes:
-    """A snapshot of the log as it is stored."""
+    """Return a replica's state as it is stored.
+
+    Raises:
+        UsageError: the state could not be loaded again.
+    """
+    if len(state) >= HUGE and not spec.is_pool:  # others were checked when they were pickled
+        try:
+            load(split_snapshot(machine_in(state))[1])
+        except Exception as error:
+            raise UsageError(f"the state could not be loaded again: {error}; remove what causes this") from error
     return ENCODE(Snapshot(spec.kind, spec.code, b"", state, 0, spec.atomic, origin=spec.origin))
 
 

@@ -25,14 +25,14 @@ from .machine import bench, compare, doctor
 from .objects import resume, status
 from .runs import play, replay, run, table
 from .searches import explore, impossibility, linearizable, mutants
-from .storage import backup, ls, restore
+from .storage import accept_replay, backup, ls, restore
 from .streams import take_streams
 from .working import Interrupted, warn
 
 COMMANDS = (
     *(run, replay, play, explore, mutants, impossibility, linearizable),
     *(table, topology, scale, tradeoff, bench, doctor, status, resume),
-    *(ls, backup, restore),
+    *(ls, backup, restore, accept_replay),
 )
 """In the order in which the help shows them."""
 

@@ -30,9 +30,9 @@ def ls(
     path: Annotated[str, typer.Argument(envvar=VARIABLE, help="The storage path: a folder or a bucket.")],
     as_json: AsJson = False,
 ) -> int:
-    """Show the objects that are stored in a folder or bucket, and which are damaged: all of it is read.
+    """List the actors in a folder or bucket, and report each one that cannot be opened here.
 
-    This and the next two commands need no Ray.
+    This replays the stored calls, so it runs the actors' code. Like backup, restore and accept-replay, it needs no Ray.
     """
     from rayrdma.actors.objects.backups import stored_objects  # it takes a while
     from rayrdma.transports.storage_places import without_keys
@@ -88,4 +88,15 @@ def restore(
     from rayrdma.actors.objects import backups
 
     backups.restore(storage_path, name, file, replace)
+    return 0
+
+
+def accept_replay(name: Name, storage_path: StoragePath) -> int:
+    """Keep the state that replaying an actor's stored calls gives here, although it differs from the acknowledged one.
+
+    The actor, or its pool, must not be running. Back it up first: the backup keeps the original calls.
+    """
+    from rayrdma.actors.objects import replay_acceptance
+
+    replay_acceptance.accept_replay(storage_path, name)
     return 0

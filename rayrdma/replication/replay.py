@@ -174,6 +174,11 @@ class Replay:
         self._expected = None if stored is None else [*reversed(stored.outcomes)]
         self._sessions.apply(slot, batch)
 
+    @property
+    def time(self) -> int:
+        """The log time of the last batch, in nanoseconds."""
+        return self._sessions.time
+
     def describe(self, batch: Batch) -> str:
         """Return the calls of a batch that is about to be applied, for an error message."""
         commands = (request for request in batch.requests if isinstance(request, Command))

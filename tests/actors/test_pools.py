@@ -16,7 +16,6 @@ import rayrdma
 from rayrdma import UsageError
 from rayrdma.actors.objects.class_code import NO_CODE
 from rayrdma.actors.objects.elsewhere import elsewhere
-from rayrdma.actors.objects.limits import POOL_SHAPE
 from rayrdma.actors.objects.names import names
 from rayrdma.actors.objects.object_modules import ObjectModules, pool_loading
 from rayrdma.actors.objects.other_python import REFUSED
@@ -253,7 +252,7 @@ def test_another_python_takes_the_classes_of_members_from_their_modules(has_modu
     key, pooled, _ = _as_pooled(type(value), state := pack_state(value), False)
     pool.add(MemberRecord("a", "0" * 16, "Account", "", False, 1 << 20, 0.0, key, True, state), read_class(pooled))
     stored = Stored(1, 0, ENCODE(Snapshot(POOL, NO_CODE, pool.snapshot(), b"", 0, python="3.0")), (), {})
-    restored = elsewhere(partial(replay_pool, POOL_SHAPE, stored))
+    restored = elsewhere(partial(replay_pool, stored, "pool"))
     if has_module:
         stored = stored._replace(state=ENCODE(restored))
         assert in_stored("here", stored, lambda pool: pool.wake("0" * 16).value.get()) == 5

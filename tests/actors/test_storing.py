@@ -47,10 +47,11 @@ from rayrdma.actors.omega import is_ending
 from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.entries import Batch, Command, MemorySet, Open, read_batch
+from rayrdma.replication.entries import Batch, Command, MemorySet, Open
 from rayrdma.replication.epochs import Get, Journal, Moved, Put, SignOfLife, claim, read_epoch, snapshot_name
 from rayrdma.replication.machine import UPGRADE, OtherCode
 from rayrdma.replication.packing import pack
+from rayrdma.replication.replay import read_stored_batch
 from rayrdma.replication.sessions import AskAgain
 from rayrdma.transports.storage_files import files_in, run
 from rayrdma.transports.storage_places import place_of
@@ -171,10 +172,11 @@ def leading(spec: ObjectSpec, slots: Sequence[int]) -> StoredLog:
     last = slots[-1]
     log = StoredLog(replace(spec.storage, flush_seconds=1_000), None, lambda: (last, b""), lambda: False, lambda: None)
     leader = SimpleNamespace(tail=last, prepared=SimpleNamespace(done=True))
-    log.replica = SimpleNamespace(leader=leader, shape=spec.shape)
+    clock, sessions = SimpleNamespace(elapsed=time.monotonic_ns), SimpleNamespace(machine=None, size=0)
+    state = SimpleNamespace(clock=clock, sessions=sessions, now=lambda: 0)
+    log.attach(SimpleNamespace(leader=leader, shape=spec.shape, state=state))
     for slot in slots:
-        log.add(slot, Batch(slot, 0, ()))
-    log._survived = last
+        state.on_applied(slot, batch := Batch(slot, 0, ()), ENCODE(batch))
     return log
 
 
@@ -182,7 +184,7 @@ def stored_slots(spec: ObjectSpec) -> tuple[int, list[int]]:
     """The slot of the snapshot, and what the batches after it were said to be when they were decided."""
     assert spec.storage is not None
     there = run(files_in(spec.storage.place), read_epoch(spec.storage.epoch))
-    return there.slot, [read_batch(batch).time for batch in there.batches]
+    return there.slot, [read_stored_batch(batch)[0].time for batch in there.batches]
 
 
 def test_what_a_replica_has_from_a_snapshot_is_no_batch(tmp_path: Path) -> None:
@@ -297,7 +299,7 @@ def forget_files(place: Path) -> None:
 
 def use_newer_version(place: Path) -> None:
     file = next(place.rglob("*.snapshot"))
-    file.write_bytes(b"rayrdma2" + file.read_bytes()[8:])
+    file.write_bytes(b"rayrdma2" + bytes(16) + file.read_bytes()[24:])
 
 
 @pytest.mark.parametrize(
@@ -322,8 +324,8 @@ def test_what_can_not_be_read_is_neither_lost_nor_begun_anew(
 def test_a_class_that_is_gone_and_another_class_are_named(tmp_path: Path) -> None:
     spec = spec_of(tmp_path)
     assert spec.storage is not None
-    begin_epoch(replace(spec, first=b"cmodule_that_is_gone\nShop\n.", birth="before"), spec.storage)
-    with pytest.raises(EnvironmentProblem, match=r"can not be read here: ModuleNotFoundError: .*module_that_is_gone"):
+    begin_epoch(replace(spec, first=b"\x80\x05cmodule_that_is_gone\nShop\n.", birth="before"), spec.storage)
+    with pytest.raises(EnvironmentProblem, match=r"cannot be opened here: ModuleNotFoundError: .*module_that_is_gone"):
         begin(spec)
     with pytest.raises(UsageError, match=r"'shop' is the name of a Shop in .*, not of a Cart"):
         begin(replace(spec, kind="Cart"))

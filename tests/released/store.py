@@ -9,7 +9,7 @@ from pathlib import Path
 import cloudpickle
 
 import rayrdma
-from rayrdma.actors.objects import stored_log
+from rayrdma.actors.objects import checkpoints
 from rayrdma.actors.objects.backups import back_up
 from rayrdma.actors.objects.class_code import code_of
 from rayrdma.actors.objects.limits import NO_LIMIT, shape_for
@@ -32,7 +32,7 @@ SOLD = 40
 
 def store_shop(folder: Path) -> None:
     """Two clusters after each other, with snapshots in between and files that are past."""
-    stored_log.TIDY = 500
+    checkpoints.MIN_BYTES_BETWEEN = 500
     shop, methods, settings = Shop(), {"sell": False}, Settings(3, 3, None, NO_LIMIT, {}, {}, False)
     code = code_of(Shop, methods, shop)
     storage = Storage("shop", place_of(folder, "shop"), settings, keep=1e9)
