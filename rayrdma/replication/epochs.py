@@ -60,7 +60,7 @@ class Epochs(Record, frozen=True):
 
 
 class List(Record, frozen=True):
-    """Return the names of all files and streams of an epoch."""
+    """Return the names of all files and streams of an epoch. An unfinished file's name ends with ``.new``."""
 
     epoch: int
 
@@ -349,7 +349,7 @@ def claim(nonce: str, about: Claim = NO_CLAIM, anew: bool = False) -> Steps[tupl
             number = max((yield Epochs()), default=0) + 1
             claims.append(_claim_name(number, nonce))
             yield Put(claims[-1], ENCODE(about))
-            if (yield List(number)) == claims[-1:]:  # otherwise a rival has the same number
+            if {*_finished((yield List(number)))} <= {claims[-1]}:  # otherwise a rival has the same number
                 break
         if anew:
             return number, None
@@ -366,6 +366,10 @@ def _claim_name(epoch: int, nonce: str) -> str:
     return f"{epoch:08}/claim-{nonce}"
 
 
+def _finished(names: Iterable[str]) -> list[str]:
+    return [name for name in names if not name.endswith(".new")]
+
+
 def _files_after(epoch: int, epochs: Iterable[int]) -> Steps[list[str]]:
     """Return the files of all later epochs. A failed or withdrawn claim can leave an epoch without any."""
     listed = {epoch}
@@ -373,7 +377,7 @@ def _files_after(epoch: int, epochs: Iterable[int]) -> Steps[list[str]]:
     while later := sorted(each for each in epochs if each > epoch and each not in listed):
         files = []
         for each in later:
-            files += yield List(each)
+            files += _finished((yield List(each)))
         if files:
             return files
         listed.update(later)

@@ -41,7 +41,7 @@ class Bucket:
 
     def __init__(self, uri: str) -> None:
         self._uri = keyring.take(uri)
-        self._appended: dict[str, int] = {}  # the number of pieces that this instance has added to each stream
+        self._appended = 0  # numbers the pieces. A stream has one writer, so they are unique and in order.
         self._listed: dict[str, list[str]] = {}  # the objects of each file in the last listing
         self._directories: set[str] = set()  # those that this instance has created
         self._unmarked: set[str] | None = None  # see `_top_level`
@@ -161,10 +161,9 @@ class Bucket:
             return None
 
     def _append(self, name: str, data: bytes) -> None:
-        number = self._appended.get(name, 0) + 1
         self._listed.pop(name, None)
-        self._put(part_name(name, number), data)
-        self._appended[name] = number
+        self._put(part_name(name, self._appended + 1), data)
+        self._appended += 1
 
     def _put(self, name: str, data: bytes) -> None:
         if (directory := name.rpartition("/")[0]) not in self._directories:

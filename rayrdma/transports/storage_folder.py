@@ -48,8 +48,7 @@ class Folder:
                 case Epochs():
                     return [int(name) for name in _entries(self._path) if _EPOCH.fullmatch(name)]
                 case List(epoch):
-                    names = group_parts(_entries(self._path / f"{epoch:08}"))
-                    return [f"{epoch:08}/{name}" for name in names if not _TEMPORARY.fullmatch(name)]
+                    return [f"{epoch:08}/{name}" for name in group_parts(_entries(self._path / f"{epoch:08}"))]
                 case Get(name):
                     return self._get(name)
                 case Read(names):

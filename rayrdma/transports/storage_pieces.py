@@ -106,6 +106,6 @@ def part_name(name: str, number: int) -> str:
 def group_parts(entries: Iterable[str]) -> dict[str, list[str]]:
     """Return the entries of a directory, in order, by the file or stream that they belong to."""
     files: dict[str, list[str]] = {}
-    for entry in sorted(entries):
+    for entry in sorted(entries, key=lambda entry: (len(entry), entry)):  # a number may outgrow its digits
         files.setdefault(entry.partition("+")[0], []).append(entry)
     return files

@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from rayrdma.replication.epochs import Append, Get, Put, claim
+from rayrdma.replication.epochs import Append, Get, Put, claim, end
 from rayrdma.transports.storage_files import Folder, StorageProblem, files_in, run
 from rayrdma.transports.storage_pieces import FORMER, MAGIC, piece_of, pieces_in
 from rayrdma.transports.storage_places import is_bucket
@@ -85,6 +85,16 @@ else:
 def test_a_forked_child_that_exits_does_not_truncate_the_stream_of_its_parent(tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-c", FORK, tmp_path], check=True)
     assert Folder(tmp_path).carry_out(Get(STREAM)) == [b"before", b"after"]
+
+
+def test_the_unfinished_files_of_dead_writers_fence_nobody_and_are_deleted(tmp_path: Path) -> None:
+    owner = store_calls(str(tmp_path), 1)
+    (tmp_path / "00000002").mkdir()
+    for epoch in tmp_path.iterdir():
+        (epoch / f"{'0' * 32}.new").touch()
+    run(Folder(tmp_path), owner.store([b"next"]))
+    run(Folder(tmp_path), end(1))
+    assert not (tmp_path / "00000001").exists()
 
 
 def test_a_file_uri_is_a_folder(tmp_path: Path) -> None:
