@@ -58,7 +58,7 @@ from rayrdma.actors.objects.pooling import (
     make_alone,
     make_member,
 )
-from rayrdma.actors.objects.shared_credentials import hide_credentials
+from rayrdma.actors.objects.shared_credentials import hide_credentials, share_credentials
 from rayrdma.actors.objects.storage_options import expect_folder, expect_seconds, storage_of
 from rayrdma.actors.objects.stored_object import Settings
 from rayrdma.actors.objects.stored_pool import USUAL
@@ -212,6 +212,7 @@ def get_actor(
     if is_inside():
         expect_name(name, namespace)
         return cast(Handle, NamedObject(name if namespace is None else f"{namespace}{SEPARATOR}{name}"))
+    share_credentials(storage_path)  # a running actor may need a rotated key
     return Handle(find_or_restore(name, namespace, storage_path, take_over))
 
 

@@ -22,8 +22,11 @@ _shared: dict[str, tuple[tuple[str, str] | None, frozenset[Credentials]]] = {}
 """What this process has last shared for each storage, and through which connection to Ray."""
 
 
-def share_credentials(storage_path: str) -> None:
-    """Give the cluster's other processes the credentials that this one has for a secret-free storage path."""
+def share_credentials(storage_path: str | Path | None) -> None:
+    """Give the cluster's other processes the credentials of a URI, and those that this process has for it."""
+    if not isinstance(storage_path, str) or "://" not in storage_path:
+        return
+    storage_path = keyring.take(storage_path)
     if not (known := keyring.known(storage_path)) or not _has_ray():
         return
     key, sharing = storage_key(storage_path), (connection(), frozenset(known))

@@ -61,7 +61,8 @@ def split_credentials(uri: str) -> tuple[str, Credentials]:
         user_info = f"{user}:{quote(password, safe='%+=')}"
         uri = scheme + (f"{user}@" if azure and user else "") + uri[match.end() :]  # Azure's user is the container
     path, _, query = uri.partition("?")
-    public, secret = [], []
+    public: list[str] = []
+    secret: list[str] = []
     for option in filter(None, query.split("&")):
         name = option.partition("=")[0]
         is_secret = not _AZURE_OPTION.fullmatch(name) if azure else _SECRET_OPTION.search(name)

@@ -37,9 +37,10 @@ class Server:
         self.uri = f"s3://{user}@objects/shops?scheme=http&region=here&endpoint_override={self._address}"
         self.start()
 
-    def start(self) -> None:
+    def start(self, password: str = USER["MINIO_ROOT_PASSWORD"]) -> None:
         command = ["minio", "server", "--quiet", "--address", self._address, self._folder]
         environment = os.environ | USER | {"MINIO_BROWSER": "off", "MINIO_UPDATE": "off", "HOME": str(self._folder)}
+        environment["MINIO_ROOT_PASSWORD"] = password
         self._process = subprocess.Popen(command, env=environment, stdout=subprocess.DEVNULL)
         wait_for(self._answers, "the S3 server")
 
@@ -57,7 +58,8 @@ class Server:
 
 
 @pytest.fixture
-def server(tmp_path: Path) -> Iterator[Server]:
+def server(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Server]:
+    monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     server = Server(tmp_path)
     yield server
     server.kill()
