@@ -3,6 +3,8 @@
 All that are under way share one connection and one session, so they are carried out in the order in which they were
 made, and many take hardly longer than one. If the leader dies, all of them are sent to the next one, in their order;
 the log knows which it has carried out.
+
+Calls are held back, in their order, while a session is being opened and while abandoned commands are pending.
 """
 
 from __future__ import annotations
@@ -16,10 +18,11 @@ from functools import partial
 from itertools import count
 from typing import Any, NamedTuple
 
+from rayrdma.actors.objects.abandoned import AbandonedCommands
 from rayrdma.actors.objects.log_client import PATIENCE, TICK, more_patience, nothing, read_reply
 from rayrdma.actors.objects.log_folder import Folder
 from rayrdma.actors.omega import is_ending
-from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.errors import UsageError
 from rayrdma.replication.entries import Command, Open
 from rayrdma.replication.serving import ClientRequest, ReadCall, Response
 from rayrdma.replication.sessions import Opened, RequestRefused, UnknownSession
@@ -28,6 +31,8 @@ from rayrdma.transports.tcp import TcpCaller
 
 LOOK = 0.005
 """Seconds between two looks at whether answers come."""
+KEEP_SLOW_CONNECTION_S = 4.0
+"""Minimum time for which a TCP connection that owes a response is kept. A new one would repeat the key exchange."""
 
 
 class Call(NamedTuple):
@@ -50,11 +55,14 @@ class Asked:
 
     Attributes:
         tell: is called with the answer.
-        sent: how often it was.
+        sent: how often it may have been sent.
+        answer: the future of the call that this command belongs to.
     """
 
-    def __init__(self, request: ClientRequest, tell: Callable[[Any], None]) -> None:
-        self.request, self.tell, self.sent, self.since = request, tell, 0, time.monotonic()
+    def __init__(
+        self, request: ClientRequest, tell: Callable[[Any], None], answer: asyncio.Future[Any] | None = None
+    ) -> None:
+        self.request, self.tell, self.answer, self.sent, self.since = request, tell, answer, 0, time.monotonic()
 
 
 class AsyncCaller:
@@ -62,15 +70,27 @@ class AsyncCaller:
 
     Args:
         expect_replica: raises an error if there will never be a replica that answers. It may take a while.
+        settle: makes one blocking attempt to settle the abandoned commands.
     """
 
-    def __init__(self, folder: Folder, expect_replica: Callable[[], None]) -> None:
+    def __init__(
+        self,
+        folder: Folder,
+        expect_replica: Callable[[], None],
+        abandoned: AbandonedCommands,
+        settle: Callable[[], None],
+    ) -> None:
         self._folder, self._expect_replica = folder, expect_replica
+        self._abandoned, self._settle_abandoned = abandoned, settle
         self._leader = folder.next_after(-1)
         self._connection: LocalSocketClient | TcpCaller | None = None
         self._places = count()
         self._session = self._last = self._asked = self._answered = 0
-        self._without_session: list[Call] = []
+        self._held: list[Call] = []
+        self._preparing = False  # whether a session is being opened, or abandoned commands are being settled
+        self._abandoned_up_to = 0  # the last number of this session that was abandoned and is still in flight
+        self._slow: dict[int, tuple[TcpCaller, float]] = {}  # connections that owe a response, and until when
+        self._keep_until = 0.0  # the same for the present connection
         self._under_way: dict[int, Asked] = {}  # in their order
         self._unsent: deque[Asked] = deque()
         self._leads = self._full = False  # who is connected, and its socket
@@ -79,55 +99,117 @@ class AsyncCaller:
         self._looks = False
 
     def call(self, method: str, arguments: bytes, reads: bool, stale: bool) -> asyncio.Future[Any]:
-        """The answer to a call. That is made, whether anybody waits for it or not."""
+        """Return the future response to a call. The call is made even if nobody awaits it."""
         answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         read = ReadCall(method, arguments, stale) if reads else None
-        self._number(Call(next(self._places), method, arguments, answer, read))
+        self._submit(Call(next(self._places), method, arguments, answer, read))
         return answer
 
+    def abandon(self, answer: asyncio.Future[Any]) -> None:
+        """Record that nobody awaits a call any more, so that no later call overtakes it.
+
+        The commands before it are recorded too. Whoever settles it must send them, because this loop may be blocked.
+        """
+        answer.cancel()
+        commands = self._commands()
+        last = next((command.number for asked, command in commands if asked.answer is answer), 0)
+        for asked, command in commands:
+            if self._abandoned_up_to < command.number <= last:
+                asked.sent += 1
+                self._abandoned.add(command)
+        self._abandoned_up_to = max(self._abandoned_up_to, last)
+
+    def _commands(self) -> list[tuple[Asked, Command]]:
+        """Return the commands of the present session that are in flight."""
+        requests = ((asked, asked.request.request) for asked in self._under_way.values())
+        return [(asked, each) for asked, each in requests if type(each) is Command and each.session == self._session]
+
+    def _submit(self, call: Call) -> None:
+        if self._held or self._abandoned.pending or not (self._session or call.read):
+            self._held.append(call)
+            self._prepare()
+        else:
+            self._number(call)
+
+    def _prepare(self) -> None:
+        """Take the next step that the held calls wait for, or release them."""
+        if self._preparing or self._abandoned_up_to:
+            return
+        self._held = sorted(call for call in self._held if not call.answer.cancelled())
+        if self._held and self._abandoned.pending:
+            settling = asyncio.get_running_loop().run_in_executor(None, self._settle_abandoned)
+            self._preparing = True
+            settling.add_done_callback(lambda settled: self._prepared(settled.exception()))
+        elif not self._session and any(call.read is None for call in self._held):
+            self._preparing = True
+            self._ask(Open(uuid.uuid4().hex), self._prepared)
+        else:
+            calls, self._held = self._held, []
+            for call in calls:
+                self._submit(call)
+
+    def _prepared(self, outcome: Opened | BaseException | RequestRefused | None) -> None:
+        self._preparing = False
+        if isinstance(outcome, Opened):
+            self._session, self._last = outcome.session, 0
+        elif outcome is not None:
+            calls, self._held = self._held, []
+            for call in calls:
+                _settle(call.answer, outcome)
+        self._prepare()
+
     def _number(self, call: Call) -> None:
-        """Ask for a call. One that may change the object gets its number, as soon as there is a session."""
-        if call.read is not None and not self._without_session:
+        """Send a call. One that may change the actor gets the next number of the session."""
+        if call.read is not None:
             self._ask(call.read, partial(_settle, call.answer))
             return
-        if not self._session:
-            self._without_session.append(call)
-            if len(self._without_session) == 1:
-                self._ask(Open(uuid.uuid4().hex), self._opened)
-            return
         self._last += 1
-        commands = (asked.request.request for asked in self._under_way.values())
-        done_below = next((one.number for one in commands if isinstance(one, Command)), self._last)
-        command = Command(self._session, self._last, done_below, call.method, call.arguments)
-        asked = self._ask(command, lambda answer: self._tell(call, asked, answer))
-
-    def _opened(self, opened: Opened | Exception | RequestRefused) -> None:
-        calls, self._without_session = sorted(self._without_session), []
-        if isinstance(opened, Opened):
-            self._session, self._last = opened.session, 0
-        for call in calls:
-            if isinstance(opened, Opened):
-                self._number(call)
-            else:
-                _settle(call.answer, opened)
+        requests = (asked.request.request for asked in self._under_way.values())
+        numbers = (each.number for each in requests if isinstance(each, Command) and each.session == self._session)
+        command = Command(self._session, self._last, next(numbers, self._last), call.method, call.arguments)
+        self._asked += 1
+        asked = Asked(ClientRequest(self._asked, command), lambda answer: self._tell(call, asked, answer), call.answer)
+        self._enqueue(asked)
 
     def _tell(self, call: Call, asked: Asked, answer: Any) -> None:
         command = asked.request.request
         assert isinstance(command, Command)
-        if isinstance(answer, UnknownSession) and asked.sent == 1:  # it was not carried out
-            self._session = 0
-            return self._number(call)
         if isinstance(answer, RequestRefused):  # the next ones wait for its number
-            self._ask(nothing(command), lambda answer: None, instead=asked)
+            self._enqueue(Asked(ClientRequest(asked.request.number, nothing(command)), partial(self._filled, command)))
+        elif isinstance(answer, UnknownSession):
+            if command.session == self._session:
+                self._session = self._abandoned_up_to = 0
+            if asked.sent == 1:  # it was not carried out
+                return self._submit(call)
+            self._prepare()
+        elif not isinstance(answer, BaseException):
+            self._completed(command)
         _settle(call.answer, answer)
 
-    def _ask(
-        self, request: Open | Command | ReadCall, tell: Callable[[Any], None], instead: Asked | None = None
-    ) -> Asked:
+    def _filled(self, command: Command, answer: Any) -> None:
+        """Handle the response to the no-op that takes the number of a refused command."""
+        if isinstance(answer, RequestRefused) and command.session == self._session:
+            self._end_session(UsageError(answer.why))  # the gap stays, so later commands would wait for ever
+            self._prepare()
+        elif not isinstance(answer, BaseException):
+            self._completed(command)
+
+    def _completed(self, command: Command) -> None:
+        if self._abandoned_up_to and command.session == self._session:
+            self._abandoned.discard(command)
+            if command.number >= self._abandoned_up_to:
+                self._abandoned_up_to = 0
+                self._prepare()
+
+    def _ask(self, request: Open | ReadCall, tell: Callable[[Any], None]) -> None:
         self._asked += 1
-        number = self._asked if instead is None else instead.request.number
-        asked = self._under_way[number] = Asked(ClientRequest(number, request), tell)
-        if instead is not None:  # it has that one's place, for the next leader is told of all in their order
+        self._enqueue(Asked(ClientRequest(self._asked, request), tell))
+
+    def _enqueue(self, asked: Asked) -> None:
+        if not self._under_way:
+            self._keep_until = asked.since + KEEP_SLOW_CONNECTION_S
+        self._under_way[asked.request.number] = asked
+        if asked.request.number < self._asked:  # it replaces a refused command, and a new leader gets all in order
             self._under_way = dict(sorted(self._under_way.items()))
         self._unsent.append(asked)
         if not self._looks:
@@ -137,16 +219,21 @@ class AsyncCaller:
             self._connect()
         else:
             self._send(self._connection)
-        return asked
 
     def _connect(self) -> None:
         """Connect to who leads, and send what has no answer: first one request, to see whether it does."""
         if self._connection is not None or not self._under_way:
             return None
-        try:
-            connection = self._folder.connect(self._leader)
-        except OSError:
-            return self._lose()
+        connection: LocalSocketClient | TcpCaller
+        if self._leader in self._slow:
+            connection, self._keep_until = self._slow.pop(self._leader)
+        else:
+            try:
+                connection = self._folder.connect(self._leader)
+            except OSError:
+                return self._lose()
+            now = time.monotonic()
+            self._keep_until = now + max(KEEP_SLOW_CONNECTION_S, now - next(iter(self._under_way.values())).since)
         self._connection, self._leads, self._pid = connection, False, self._folder.pid(self._leader)
         asyncio.get_running_loop().add_reader(connection.fileno(), self._receive, connection)
         self._unsent = deque(self._under_way.values())
@@ -171,27 +258,38 @@ class AsyncCaller:
                 self._leads = True
                 self._answered += 1
                 if (asked := self._under_way.pop(told.number, None)) is not None:  # else it was sent twice
+                    if self._unsent and self._unsent[0] is asked:  # a slow connection has responded after all
+                        self._unsent.popleft()
                     asked.tell(told.answer)
+                while self._slow:
+                    self._slow.popitem()[1][0].close()
             elif told.number in self._under_way:
                 return self._lose(told.leader)
         if reply is not None:
             return self._lose()
         self._send(connection)
 
-    def _lose(self, leader: int | None = None) -> None:
-        """Go on with another replica: who leads, or if nobody has said that, the next one."""
+    def _lose(self, leader: int | None = None, slow: bool = False) -> None:
+        """Continue with another replica: the leader if one was named, or else the next one.
+
+        Args:
+            slow: whether the present replica may still respond.
+        """
         loop = asyncio.get_running_loop()
-        if self._connection is not None:
-            loop.remove_reader(self._connection.fileno())
-            loop.remove_writer(self._connection.fileno())
-            self._connection.close()
+        if (connection := self._connection) is not None:
+            loop.remove_reader(connection.fileno())
+            loop.remove_writer(connection.fileno())
+            if slow and isinstance(connection, TcpCaller) and connection.delivered:
+                self._slow[self._leader] = connection, self._keep_until
+            else:
+                connection.close()
             self._connection, self._full = None, False
         try:
             self._folder.expect()
             if self._folder.moved:
                 self._folder = self._folder.anew()
             self._leader = self._folder.next_after(self._leader) if leader is None else leader
-        except EnvironmentProblem as error:
+        except Exception as error:
             return self._fail(error)
         loop.call_later(TICK, self._connect)
 
@@ -207,6 +305,7 @@ class AsyncCaller:
         now = time.monotonic()
         if self._answered != self._seen:
             self._seen, self._patience, self._until = self._answered, PATIENCE, now + PATIENCE
+            self._keep_until = now + KEEP_SLOW_CONNECTION_S
         elif self._connection is not None and self._pid is not None and is_ending(self._pid):
             self._lose()  # its sockets are closed some time later
         elif now > self._until:
@@ -216,7 +315,7 @@ class AsyncCaller:
             reads = (asked.since for asked in self._under_way.values() if type(asked.request.request) is ReadCall)
             self._patience = more_patience(self._patience, now - next(reads, now))
             self._until = now + self._patience
-            self._lose()
+            self._lose(slow=now < self._keep_until)
         elif isinstance(self._connection, TcpCaller):
             if self._connection.unreachable:
                 self._lose()
@@ -225,12 +324,26 @@ class AsyncCaller:
         self._look_later()
 
     def _fail(self, error: BaseException | None) -> None:
-        """Tell everybody why there will be no answer, if that is so."""
-        if error is not None:
-            under_way, self._under_way = self._under_way, {}
-            self._unsent.clear()
-            for asked in under_way.values():
-                asked.tell(error)
+        """Fail every call in flight, if there is an error."""
+        if error is None:
+            return
+        for _, command in self._commands():  # the log may still get them
+            self._abandoned.add(nothing(command))
+        self._end_session(error)
+        under_way, self._under_way = self._under_way, {}
+        self._unsent.clear()
+        for asked in under_way.values():
+            asked.tell(error)
+        self._prepare()
+
+    def _end_session(self, error: BaseException) -> None:
+        """Fail the commands in flight. They leave a gap in the session, so the next command opens a new one."""
+        commands = self._commands()
+        self._session = self._abandoned_up_to = 0
+        for asked, _ in commands:
+            del self._under_way[asked.request.number]
+            asked.tell(error)
+        self._unsent = deque(asked for asked in self._unsent if asked.request.number in self._under_way)
 
 
 def _settle(answer: asyncio.Future[Any], value: Any) -> None:

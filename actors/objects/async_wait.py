@@ -6,10 +6,12 @@ import asyncio
 import contextlib
 import time
 import uuid
+from collections.abc import Callable
 from typing import Any
 
 import msgspec
 
+from rayrdma.actors.objects.abandoned import AbandonedCommands
 from rayrdma.actors.objects.log_client import MOST_PATIENCE, TICK, nothing, packed, read_reply, returned
 from rayrdma.actors.objects.log_folder import Folder
 from rayrdma.replication.entries import Command, Open
@@ -70,18 +72,34 @@ class LoopClient:
 
 
 class LoopWaiter:
-    """Has a session for commands that wait until they can succeed. One coroutine at a time may use it."""
+    """Has a session for commands that wait until they can succeed. One coroutine at a time may use it.
 
-    def __init__(self, folder: Folder) -> None:
+    Args:
+        settle: makes one blocking attempt to settle the abandoned commands.
+    """
+
+    def __init__(self, folder: Folder, abandoned: AbandonedCommands, settle: Callable[[], None]) -> None:
         self._folder, self._client = folder, LoopClient(folder)
+        self._abandoned, self._settle = abandoned, settle
         self._session = self._last = 0
 
-    async def command(self, method: str, arguments: bytes, event: WaitCall, until: float, undo: str = "") -> Any:
-        """The answer to a call that is made as soon as that to ``event`` is new, or else at a time.
+    async def command(
+        self,
+        method: str,
+        arguments: bytes,
+        event: WaitCall,
+        until: float,
+        undo: str = "",
+        issued: list[Command] | None = None,
+    ) -> Any:
+        """Return the response to a call that is delayed until the result of ``event`` changes, or until a time.
 
         Args:
             undo: the method that takes back what the call returned, if this was cancelled just then.
+            issued: receives each command before it is sent, so that a cancelled caller can look up its outcome.
         """
+        while self._abandoned.pending:
+            await asyncio.to_thread(self._settle)
         while True:
             if not self._session:
                 opened = await self._client.ask(Open(uuid.uuid4().hex))
@@ -89,9 +107,14 @@ class LoopWaiter:
                     return opened
                 self._session, self._last = opened.session, 0
             command = self._next(method, arguments)
+            if issued is not None:
+                issued.append(command)
             try:
                 answer = await self._hold(command, event, until)
-            except asyncio.CancelledError:
+            except BaseException as error:
+                self._abandoned.add(nothing(command))  # which also closes the gap in the session
+                if issued is not None or not isinstance(error, asyncio.CancelledError):
+                    raise
                 given = returned(await self._surely(nothing(command)))
                 if given and undo:
                     await self._surely(self._next(undo, packed((given,), {})))

@@ -23,6 +23,7 @@ from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 
 from rayrdma.actors.head import head
 from rayrdma.actors.machines import NAMESPACE
+from rayrdma.actors.objects.abandoned import AbandonedCommands, abandoned_commands
 from rayrdma.actors.objects.async_caller import AsyncCaller
 from rayrdma.actors.objects.async_wait import LoopClient, LoopWaiter
 from rayrdma.actors.objects.forks import forks
@@ -30,6 +31,7 @@ from rayrdma.actors.objects.local_replica import ASK_AFTER, LocalReplica
 from rayrdma.actors.objects.log_client import LogClient, Teller, nothing
 from rayrdma.actors.objects.log_folder import Folder
 from rayrdma.model.cached import cached_property
+from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.entries import Command
 from rayrdma.replication.serving import ReadCall
 from rayrdma.replication.sessions import AskAgain, RequestRefused, UnknownSession
@@ -37,6 +39,8 @@ from rayrdma.replication.waits import WaitCall
 
 PATIENCE = 1.0
 """Seconds that Ray's actor has to say why nobody answers."""
+SETTLE_ATTEMPT_S = 0.5
+"""Timeout of one attempt to settle abandoned commands for an event loop, whose shutdown waits for that thread."""
 
 
 class Caller:
@@ -48,8 +52,14 @@ class Caller:
         client: asks other processes.
     """
 
-    def __init__(self, folder: Folder, replica: LocalReplica | None, expect_replica: Callable[[], None]) -> None:
-        self._replica, self._folder = replica, folder
+    def __init__(
+        self,
+        folder: Folder,
+        replica: LocalReplica | None,
+        expect_replica: Callable[[], None],
+        abandoned: AbandonedCommands,
+    ) -> None:
+        self._replica, self._folder, self._abandoned = replica, folder, abandoned
         self.client = LogClient(folder, None if replica is None else lambda: replica.leader, expect_replica)
         self._session = self._last = 0
         self._unsettled: Command | None = None
@@ -61,35 +71,51 @@ class Caller:
         timeout: float | None = None,
         event: WaitCall | None = None,
         until: float = 0.0,
+        issued: list[Command] | None = None,
     ) -> Any:
-        """The answer to a call that may change the object.
+        """Return the response to a call that may change the actor.
 
         Args:
-            event: the call is made as soon as the answer to this is new, or else at the time ``until``.
+            event: delays the call until the result of this read changes, or until the time ``until``.
+            issued: receives each command before it is sent, so that an interrupted caller can look up its outcome.
         Raises:
-            GetTimeoutError: there is none after so many seconds. It may be carried out until the next call is.
+            GetTimeoutError: there was no response in time. The call may still execute, but not after a later call.
         """
-        # Its number is still to be used before the next one.
-        if self._unsettled is not None and isinstance(settled := self.settle(timeout), RequestRefused):
-            return settled
-        answer, repeated = self._number(method, arguments, timeout, event, until)
-        if isinstance(answer, UnknownSession) and not repeated:  # it was not carried out
-            self._session = 0
-            answer, _ = self._number(method, arguments, timeout, event, until)
+        if self._abandoned.pending:
+            timeout = self._abandoned.settle(self.client, timeout)
+        try:
+            # Its number is still to be used before the next one.
+            if self._unsettled is not None and isinstance(settled := self.settle(timeout), RequestRefused):
+                return settled
+            answer, repeated = self._number(method, arguments, timeout, event, until, issued)
+            if isinstance(answer, UnknownSession) and not repeated:  # it was not carried out
+                self._session = 0
+                answer, _ = self._number(method, arguments, timeout, event, until, issued)
+        except BaseException:
+            if self._unsettled is not None:
+                self._abandoned.add(nothing(self._unsettled))
+            raise
         return answer
 
     def settle(self, timeout: float | None = None) -> Any:
-        """The answer to the last command, if that was interrupted. If it has not come by now, it will do nothing."""
-        if self._unsettled is None:
+        """Return the response to the last command if it was interrupted. If it has not executed yet, it never will."""
+        if (command := self._unsettled) is None:
             return None
-        settled, _ = self._ask(nothing(self._unsettled), timeout)
+        settled, _ = self._ask(nothing(command), timeout)
         if not isinstance(settled, RequestRefused):
-            self._last = self._unsettled.number
+            self._last = command.number
             self._unsettled = None
+            self._abandoned.discard(command)
         return settled
 
     def _number(
-        self, method: str, arguments: bytes, timeout: float | None, event: WaitCall | None, until: float
+        self,
+        method: str,
+        arguments: bytes,
+        timeout: float | None,
+        event: WaitCall | None,
+        until: float,
+        issued: list[Command] | None,
     ) -> tuple[Any, bool]:
         # Ctrl-C may come between any two lines: no number may be left out then, nor used twice.
         if not self._session:
@@ -98,6 +124,8 @@ class Caller:
             self._session = session
         number = self._last + 1
         self._unsettled = command = Command(self._session, number, number, method, arguments)
+        if issued is not None:
+            issued.append(command)
         answer = None if event is None else self._hold(command, event, until)
         answer = answer or self._ask(command, timeout)
         if not isinstance(answer[0], RequestRefused):  # else its number may not have been used
@@ -123,6 +151,8 @@ class Caller:
         """
         if stale:
             return self._near.ask(ReadCall(method, arguments, stale), timeout)
+        if self._abandoned.pending:
+            timeout = self._abandoned.settle(self.client, timeout)
         if self._folder.reads_near and self._replica is None:
             with contextlib.suppress(GetTimeoutError):  # it may wait for a slot that is never decided
                 return self._near.ask(ReadCall(method, arguments), ASK_AFTER)
@@ -142,8 +172,10 @@ class Caller:
         return told, answer is not None or self.client.repeated
 
     def close(self) -> None:
-        """Call no more."""
+        """Close the connections."""
         self.client.close()
+        if "_near" in vars(self):
+            self._near.close()
 
 
 class Callers:
@@ -152,10 +184,12 @@ class Callers:
     Args:
         name: of the object.
         replica: in this process, if there is one.
+        birth: identifies the log. All `Callers` of one log settle each other's abandoned commands.
     """
 
-    def __init__(self, name: str, folder: Folder, replica: LocalReplica | None = None) -> None:
+    def __init__(self, name: str, folder: Folder, replica: LocalReplica | None = None, birth: str = "") -> None:
         self._name, self._folder = name, folder
+        self._abandoned = abandoned_commands(birth)
         self._begin(replica)
         forks.tell(self)
 
@@ -184,7 +218,7 @@ class Callers:
             return self._free.pop()
         except IndexError:
             self._folder.expect()
-            return Caller(self._folder, self.replica, self._expect_replica)
+            return Caller(self._folder, self.replica, self._expect_replica, self._abandoned)
 
     def call(
         self, method: str, arguments: bytes, reads: bool, timeout: float | None = None, stale: bool = False
@@ -197,6 +231,17 @@ class Callers:
             return caller.command(method, arguments, timeout)
         finally:
             self._free.append(caller)
+
+    def settle(self, timeout: float | None = None) -> float | None:
+        """Settle abandoned commands before a call that takes another path. Return what is left of the timeout."""
+        if not self._abandoned.pending:
+            return timeout
+        with self.one() as caller:
+            return self._abandoned.settle(caller.client, timeout)
+
+    def _try_to_settle(self) -> None:
+        with contextlib.suppress(GetTimeoutError):  # the event loop tries again while commands are pending
+            self.settle(SETTLE_ATTEMPT_S)
 
     def wait(self, call: WaitCall, timeout: float) -> Any:
         """The answer to a read, as soon as it is not the one that was seen.
@@ -221,7 +266,7 @@ class Callers:
             waiter = self._waiters.pop()
         except IndexError:
             self._folder.expect()
-            waiter = LoopWaiter(self._folder)
+            waiter = LoopWaiter(self._folder, self._abandoned, self._try_to_settle)
         try:
             yield waiter
         finally:
@@ -247,7 +292,7 @@ class Callers:
         loop = asyncio.get_running_loop()
         if loop not in self._in_loops:
             self._folder.expect()
-            self._in_loops[loop] = AsyncCaller(self._folder, self._expect_replica)
+            self._in_loops[loop] = AsyncCaller(self._folder, self._expect_replica, self._abandoned, self._try_to_settle)
         return self._in_loops[loop]
 
     def tell(self, commands: Iterable[Command]) -> None:
@@ -257,6 +302,18 @@ class Callers:
         self._teller.tell(commands)
 
     def close(self) -> None:
-        """Let go of those that nobody uses."""
-        while self._free:
-            self._free.pop().close()
+        """Close the connections that no call is using. An event loop closes its own when the replica hangs up."""
+        with contextlib.suppress(IndexError):
+            while True:
+                self._free.pop().close()
+        self._teller = None
+
+    def close_if_gone(self) -> bool:
+        """Release everything if the log was stopped or lost, and return whether it was."""
+        try:
+            self._folder.expect()
+        except EnvironmentProblem:
+            self._abandoned.clear()
+            self.close()
+            return True
+        return False

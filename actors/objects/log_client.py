@@ -79,6 +79,7 @@ class LogClient:
         self._leader = folder.next_after(-1) if self._followed is None else self._followed
         self._callers: dict[int, tuple[int | None, LocalSocketClient | TcpCaller]] = {}
         self._asked = 0
+        self._owed: dict[int, int] = {}  # by replica, the request that a connection which was kept may still answer
         self._awake = BusyWait(AWAKE)
         self.repeated = False
 
@@ -131,15 +132,19 @@ class LogClient:
                 self._leader = told.leader
             time.sleep(TICK)
 
-    def fill(self, command: Command) -> None:
-        """See to it that no command is missing up to this one: whatever has not come by now will do nothing."""
-        missing = [nothing(command)]
+    def fill(self, command: Command) -> Any:
+        """Use all numbers of a session up to this command's, and return its response. Missing commands become no-ops.
+
+        This also counts as use of the session, even with the number 0.
+        """
+        missing, answer = [nothing(command)], None
         while missing:
             try:
-                self.ask(missing[-1])
+                answer = self.ask(missing[-1])
                 missing.pop()
             except AskAgain:
                 missing.append(msgspec.structs.replace(missing[-1], number=missing[-1].number - 1))
+        return answer
 
     def open(self, nonce: str, timeout: float | None = None) -> int:
         """The session of this nonce, which is a new one if nobody used that before.
@@ -167,17 +172,27 @@ class LogClient:
     def _exchange(
         self, ask: ClientRequest, patience: float, pid: int | None, caller: LocalSocketClient | TcpCaller
     ) -> Response | Redirect | None:
+        owed = self._owed and self._owed.pop(self._leader, 0) == ask.number
+        if owed and (late := self._wait(ask, caller, pid, 0.0, 0.0)) is not None:
+            return late
         caller.send(ask)
         wakes = isinstance(ask.request, WaitCall)  # so whoever waits need not look
+        until = time.monotonic() + patience
         _waiting.add(self)
         try:
-            told = self._wait(ask, caller, pid, time.monotonic() + patience, patience if wakes else LONG_TICK)
+            told = self._wait(ask, caller, pid, until, patience if wakes else LONG_TICK)
         finally:
             _waiting.discard(self)
-        if told is None:
+        if told is not None:
+            return told
+        # A new TCP connection would repeat the key exchange and lose the response, which makes a slow node slower.
+        # A wait must hang up, though: otherwise the leader would execute its command for a caller that has left.
+        if not wakes and time.monotonic() > until and isinstance(caller, TcpCaller) and caller.delivered:
+            self._owed[self._leader] = ask.number
+        else:
             caller.close()
             del self._callers[self._leader]
-        return told
+        return None
 
     def _wait(
         self, ask: ClientRequest, caller: LocalSocketClient | TcpCaller, pid: int | None, until: float, longest: float
@@ -205,9 +220,9 @@ class LogClient:
                 seconds = min(2 * seconds, longest)
 
     def close(self) -> None:
-        """Ask for nothing more."""
-        for _, caller in self._callers.values():
-            caller.close()
+        """Close all connections."""
+        while self._callers:
+            self._callers.popitem()[1][1].close()
 
     def _call(self, process: int) -> tuple[int | None, LocalSocketClient | TcpCaller | None]:
         pid = self._folder.pid(process)

@@ -26,6 +26,7 @@ from ray.exceptions import GetTimeoutError, RayError, RayTaskError, TaskCancelle
 
 from rayrdma.actors.head import get, head
 from rayrdma.actors.machines import connection
+from rayrdma.actors.objects import background
 from rayrdma.actors.objects.callers import Callers
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.log_client import within
@@ -35,7 +36,7 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.entries import Command
 from rayrdma.replication.serving import ReadCall
-from rayrdma.replication.sessions import AskAgain
+from rayrdma.replication.sessions import AskAgain, RequestRefused, UnknownSession
 
 FEW = 64
 """So many calls may be under way before it is looked which of them have ended."""
@@ -44,8 +45,8 @@ TOGETHER, SOON = 8, 0.0001
 once, and wakes up once. Ray's actor asks for those that come last."""
 LONG = 1 << 16
 """Ray may send longer arguments through its object store, and has to resolve them: later calls overtake them then."""
-FRESH = 1.0
-"""Seconds without a call after which the log may have forgotten the session, if very many others have called."""
+SESSION_CHECK_AFTER_S = 1.0
+"""Idle time after which a session is checked before its next use. The log may have evicted it meanwhile."""
 LATE, LATER = 0.02, 0.5
 """Seconds without an answer after which a call may be waiting for one that never came into the log, and between two
 times that this is seen to."""
@@ -71,6 +72,7 @@ class RemoteCalls:
 
     def __init__(self, info: ObjectInfo) -> None:
         self._info = info
+        self.actor_id = info.spec.origin
         self.forked()
         forks.tell(self)
 
@@ -78,6 +80,7 @@ class RemoteCalls:
         """Nothing is under way."""
         self._turn = threading.RLock()
         self._session = self._last = 0
+        self._nonce = ""  # that opened the session; empty if the session must not be used again
         self._called = 0.0
         self._connection: tuple[str, str] | None = None  # to Ray, that the calls went by
         self._under_way: deque[UnderWay] = deque()
@@ -87,6 +90,7 @@ class RemoteCalls:
         self._in_log = 0  # the number of the last call that is known to be there
         self.watched = False  # whether the thread that looks after late calls will look at these
         self._resolves = 0  # the number of the last call whose arguments Ray has to resolve
+        self._has_references = 0  # the number of the last call with an ObjectRef among its arguments
 
     def call(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ray.ObjectRef:
         """Call a method.
@@ -104,6 +108,8 @@ class RemoteCalls:
         arguments, names = (b"", tuple(kwargs)) if resolves else (self._info.spec.pack(args, kwargs), ())
         apart = apart if resolves else ()
         gateways, callers = self._info.gateways, self._info.callers
+        if callers is not None:
+            callers.settle()
         gateway = gateways.present()
         if self._info.spec.skips_log(method) and not self._some_wait:  # else it has its place in the log, behind them
             take = gateway.call_in_turn if resolves or callers is None or self._info.spec.is_pool else gateway.call
@@ -112,8 +118,8 @@ class RemoteCalls:
             self._forget_disconnected(gateways.connection)
             if len(self._under_way) >= self._look_at:
                 self._forget_answered()
-            if not self._under_way and time.monotonic() > self._called + FRESH:
-                self._session, self._last, self._resolves, self._in_log = self._open(), 0, 0, 0
+            if not self._under_way and time.monotonic() > self._called + SESSION_CHECK_AFTER_S:
+                self._resume_session()
             self._last = number = self._last + 1
             try:
                 done_below = self._under_way[0].command.number if self._under_way else number
@@ -121,6 +127,8 @@ class RemoteCalls:
                 # A call of a pool may have to follow its object, and must not hold up the others meanwhile.
                 if resolves or len(arguments) > LONG or self._info.spec.is_pool:
                     self._resolves = number
+                if resolves:
+                    self._has_references = number
                 if callers is None or done_below <= self._resolves:
                     answer = gateway.call_in_turn.remote(ENCODE((command, names)), *apart)
                 else:
@@ -134,13 +142,33 @@ class RemoteCalls:
             except BaseException:  # Ctrl-C: like one whose argument fails, it may never come, and the next ones wait
                 self._resolves = number
                 raise
-            if not self.watched:
+            if resolves or not self.watched:
                 _watch.add(self)
             return gateways.watched(answer)
 
-    def _open(self) -> int:
-        nonce, callers = uuid.uuid4().hex, self._info.callers
-        if callers is None:
+    def _resume_session(self) -> None:
+        """Continue with the present session if the log still has it, or else open one.
+
+        Each new session may evict another caller's, so an idle handle must not open one for every call.
+        """
+        self._untold.clear()  # they have ended
+        if not (self._nonce and self._touch_session()):
+            self._nonce, nonce = "", uuid.uuid4().hex
+            self._session, self._last = self._open(nonce), 0
+            self._nonce = nonce
+        self._resolves, self._has_references, self._in_log = 0, 0, self._last
+
+    def _touch_session(self) -> bool:
+        """Close the gaps that failed calls have left in the session, and return whether it still exists."""
+        last = Command(self._session, self._last, self._last, "", b"")
+        if (callers := self._info.callers) is None:
+            get(self._info.gateways.present().fill.remote(ENCODE(last)))
+            return self._open(self._nonce) == self._session
+        with callers.one() as caller:
+            return not isinstance(caller.client.fill(last), UnknownSession | RequestRefused)
+
+    def _open(self, nonce: str) -> int:
+        if (callers := self._info.callers) is None:
             return get(self._info.gateways.present().open.remote(nonce))  # type: ignore[no-any-return]
         with callers.one() as caller:
             return caller.client.open(nonce)
@@ -150,7 +178,7 @@ class RemoteCalls:
         if self._connection != present:
             self._under_way.clear()
             self._untold.clear()
-            self._connection, self._called = present, 0.0
+            self._connection, self._called, self._nonce = present, 0.0, ""
 
     def _forget_answered(self) -> None:
         self._forget_disconnected(connection())
@@ -193,7 +221,8 @@ class RemoteCalls:
         """The same where arguments have to be resolved by Ray, or only Ray reaches the object.
 
         Those before the first call that has not ended may be missing in the log: one that was cancelled, or whose
-        argument failed. The others wait for them.
+        argument failed. The others wait for them. Filling also keeps the session from being evicted while Ray resolves
+        an argument.
         """
         with self._turn:
             self._forget_answered()
@@ -208,9 +237,8 @@ class RemoteCalls:
         if self._info.callers is None:
             get(self._info.gateways.present().fill.remote(ENCODE(ended)))
             return True
-        if ended.number:
-            with self._info.callers.one() as caller:
-                caller.client.fill(ended)
+        with self._info.callers.one() as caller:
+            caller.client.fill(ended)
         with self._turn:
             if self._session == ended.session:
                 self._in_log = max(self._in_log, ended.number)
@@ -236,6 +264,23 @@ class RemoteCalls:
         with self._turn:
             self._forget_answered()
             return bool(self._under_way)
+
+    @property
+    def has_slow_call(self) -> bool:
+        """Whether a call has been in flight for so long that it keeps the session from forgetting later results."""
+        if within(self._turn):
+            return False
+        with self._turn:
+            self._forget_answered()
+            return bool(self._under_way) and time.monotonic() > self._under_way[0].until + LATER
+
+    @property
+    def awaits_argument(self) -> bool:
+        """Whether Ray may still be resolving an argument of a call."""
+        try:
+            return self._under_way[0].command.number <= self._has_references
+        except IndexError:
+            return False
 
     def is_answered(self, answer: ray.ObjectRef) -> bool:
         """Whether one of these calls has been answered, or never will be."""
@@ -280,12 +325,15 @@ class Watch:
         self._none = threading.Lock()  # is held until there are some; unlike an event's, its methods can be interrupted
         self._none.acquire()
         self._calls: WeakSet[RemoteCalls] = WeakSet()
+        self._kept: set[RemoteCalls] = set()  # their sessions must stay alive even if their handles are dropped
         self._thread: threading.Thread | None = None
 
     def add(self, calls: RemoteCalls) -> None:
         """Look after these until they are answered."""
         calls.watched = True
         self._calls.add(calls)
+        if calls.awaits_argument:
+            self._kept.add(calls)
         with contextlib.suppress(RuntimeError):  # it is free
             self._none.release()
         if self._thread is None or not self._thread.is_alive():
@@ -304,8 +352,11 @@ class Watch:
         """
         for calls in list(self._calls):
             self._calls.discard(calls)
+            self._kept.discard(calls)
             calls.watched = False  # before the look, which sees every call that was made until now
-            with contextlib.suppress(RayError, EnvironmentProblem):  # the object was stopped: they fail
+            # After these errors the actor is gone, and the calls themselves fail.
+            gone = contextlib.suppress(RayError, EnvironmentProblem)
+            with background.attempt(calls.actor_id, "resending of .remote() calls"), gone:
                 if calls.look_after():
                     self.add(calls)
 

@@ -12,6 +12,7 @@ from typing import Any
 import msgspec
 import pytest
 
+from rayrdma.actors.objects.abandoned import AbandonedCommands
 from rayrdma.actors.objects.async_caller import AsyncCaller
 from rayrdma.actors.objects.callers import Caller
 from rayrdma.actors.objects.log_client import LogClient, Teller
@@ -63,6 +64,10 @@ class Leader:
         self._socket.close()
 
 
+def async_caller(path: Path, pid: int) -> AsyncCaller:
+    return AsyncCaller(Folder(path, pid), lambda: None, AbandonedCommands(), lambda: None)  # type: ignore[arg-type]
+
+
 class RefusingReplica:
     """Leads, and refuses everything while the log is full."""
 
@@ -83,7 +88,7 @@ class RefusingReplica:
 def test_a_number_that_was_refused_twice_is_used_before_the_next_one(tmp_path: Path) -> None:
     """Else the log would wait for it, and refuse all later calls of that thread."""
     replica = RefusingReplica()
-    caller = Caller(Folder(tmp_path, 0), replica, lambda: None)  # type: ignore[arg-type]
+    caller = Caller(Folder(tmp_path, 0), replica, lambda: None, AbandonedCommands())  # type: ignore[arg-type]
     caller._session = 1
     replica.full = True
     assert [caller.command("add", b""), caller.command("add", b"")] == [RequestRefused("full")] * 2
@@ -120,7 +125,7 @@ def test_the_next_leader_is_told_of_refused_calls_in_their_places(tmp_path: Path
 
     async def calls() -> None:
         leader = Leader(tmp_path / "socket")
-        caller = AsyncCaller(Folder(tmp_path / "socket", os.getpid()), lambda: None)  # type: ignore[arg-type]
+        caller = async_caller(tmp_path / "socket", os.getpid())
         answers = [caller.call(method, b"", reads=False, stale=False) for method in ("give", "give", "add")]
         leader.answer(await leader.asked(), Opened(5))
         asked = [await leader.asked() for _ in answers]
@@ -148,7 +153,7 @@ def test_the_next_leader_is_told_of_refused_calls_in_their_places(tmp_path: Path
 def test_a_read_comes_after_what_waits_for_a_session(tmp_path: Path) -> None:
     async def calls() -> None:
         leader = Leader(tmp_path / "socket")
-        caller = AsyncCaller(Folder(tmp_path / "socket", os.getpid()), lambda: None)  # type: ignore[arg-type]
+        caller = async_caller(tmp_path / "socket", os.getpid())
         answers = [
             caller.call("add", b"", reads=False, stale=False),
             caller.call("count", b"", reads=True, stale=False),
@@ -171,7 +176,7 @@ def test_a_killed_leader_is_left_before_its_connection_ends(tmp_path: Path, monk
     async def call() -> None:
         leader = Leader(tmp_path / "socket")
         with subprocess.Popen(["sleep", "60"]) as process:
-            caller = AsyncCaller(Folder(tmp_path / "socket", process.pid), lambda: None)  # type: ignore[arg-type]
+            caller = async_caller(tmp_path / "socket", process.pid)
             caller.call("count", b"", reads=True, stale=False)
             first = await leader.asked()
             process.kill()

@@ -10,6 +10,8 @@ from tests.actors.leftovers import wait_until_gone
 
 
 class Answered:
+    actor_id, awaits_argument = "actor", False
+
     def __init__(self) -> None:
         self.looked = threading.Event()
 
