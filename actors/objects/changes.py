@@ -1,25 +1,29 @@
-"""Tells a program of changes of objects. One thread waits for all that its process is to be told of."""
+"""Watches, which call back when the result of a read changes. One thread serves all watches of a process."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
+import math
 import threading
 from collections.abc import Callable, Coroutine
 from concurrent.futures import Future
 from typing import Any
 
 import msgspec
-from ray.exceptions import RayError
 
+from rayrdma.actors.objects import background
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.log_client import result
-from rayrdma.actors.objects.member_info import TICK, MemberInfo
+from rayrdma.actors.objects.member_info import TICK
 from rayrdma.actors.objects.object_info import ObjectInfo
-from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.actors.objects.restoring import GONE, is_final, relocate
 from rayrdma.replication.packing import error_in
 from rayrdma.replication.roster import NotHere
 from rayrdma.replication.waits import WaitCall, digest_of
+
+MIN_BACKOFF_S, MAX_BACKOFF_S = 0.2, 5.0
+"""Bounds of the delay after a failure, which doubles while the failure lasts."""
 
 logger = logging.getLogger(__name__)
 
@@ -48,40 +52,80 @@ class LoopThread:
 _thread = LoopThread()
 
 
+def read_now(info: ObjectInfo, call: WaitCall) -> bytes:
+    """Return the present response to a call that has seen none yet.
+
+    Raises:
+        NotHere: the actor has left its pool, or the pool's leader cannot load it now.
+    """
+    return _expect_here(info.wait(call, math.inf))
+
+
+def _expect_here(answer: bytes) -> bytes:
+    if error_in(answer).startswith(NotHere.__name__):  # other results may not load in this process
+        raise NotHere
+    return answer
+
+
+def watch(info: ObjectInfo, call: WaitCall, present: bytes, callback: Callable[[Any], None]) -> Callable[[], None]:
+    """Call back with each result that follows the ``present`` response. Return the function that ends the watch."""
+    running = _thread.run(Changes(info, call, present, callback).run())
+
+    def stop() -> None:
+        running.cancel()
+
+    return stop
+
+
 class Changes:
-    """What a call returns, whenever that is something new."""
+    """One watch. It follows its actor through moves and restores, and retries until the actor is gone for good."""
 
-    def __init__(self, info: ObjectInfo, call: WaitCall) -> None:
-        self._info, self._call = info, call
+    def __init__(self, info: ObjectInfo, call: WaitCall, present: bytes, callback: Callable[[Any], None]) -> None:
+        self._info, self._callback = info, callback
+        self._call = msgspec.structs.replace(call, seen=digest_of(present))
+        self._actor_id = info.spec.origin
+        self._job = f"on_change of {info.name}.{call.method}"
+        self._callback_job = f"on_change callback of {info.name}.{call.method}"
 
-    def tell(self, callback: Callable[[Any], None]) -> Callable[[], None]:
-        """Call ``callback`` with all that comes after now, until somebody calls what this returns."""
-        _thread.run(self._next()).result()
-        telling = _thread.run(self._tell(callback))
+    async def run(self) -> None:
+        """Deliver changes until the task is cancelled or the actor is gone."""
+        try:
+            while (answer := await self._next()) is not None:
+                self._call = msgspec.structs.replace(self._call, seen=digest_of(answer))
+                with background.attempt(self._actor_id, self._callback_job):
+                    self._callback(result(answer))
+        finally:
+            background.resolve(self._actor_id, self._job)
+            background.resolve(self._actor_id, self._callback_job)
 
-        def stop() -> None:
-            telling.cancel()
-
-        return stop
-
-    async def _tell(self, callback: Callable[[Any], None]) -> None:
+    async def _next(self) -> bytes | None:
+        """Return the next response that differs from the last one, or None if the watch has ended."""
+        backoff = 0.0
         while True:
             try:
-                answer = await self._next()
-            except (EnvironmentProblem, RayError):  # the object was stopped, and nothing changes any more
-                return
-            try:
-                callback(result(answer))
-            except Exception:
-                logger.exception("a change of what %s returns could not be told", self._call.method)
+                # After a failure, read without waiting: only a response shows that the failure is over.
+                answer = await self._wait(msgspec.structs.replace(self._call, seen=b"") if backoff else self._call)
+            except Exception as error:
+                if not threading.main_thread().is_alive():  # the program is exiting, and Ray with it
+                    return None
+                if is_final(self._info, error):
+                    logger.warning("%s has ended: %s", self._job, background.describe(error))
+                    return None
+                background.report(self._actor_id, self._job, error)
+                backoff = min(max(2 * backoff, MIN_BACKOFF_S), MAX_BACKOFF_S)
+                await asyncio.sleep(backoff)
+                continue
+            backoff = 0.0
+            background.resolve(self._actor_id, self._job)
+            if digest_of(answer) != self._call.seen:
+                return answer
 
-    async def _next(self) -> bytes:
-        """The next answer; at first the present one."""
-        answer: bytes = await self._info.wait_in_loop(self._call)
-        while isinstance(info := self._info, MemberInfo) and error_in(answer).startswith(NotHere.__name__):
-            self._info = await asyncio.to_thread(info.follow)
-            if self._info is info:  # the pool's leader can not load it now
+    async def _wait(self, call: WaitCall) -> bytes:
+        while True:
+            info = self._info
+            try:
+                return _expect_here(await info.wait_in_loop(call))
+            except (NotHere, *GONE) as error:
+                self._info = await asyncio.to_thread(relocate, info, error)
+            if self._info is info:  # the pool's leader cannot load it now
                 await asyncio.sleep(TICK)
-            answer = await self._info.wait_in_loop(self._call)
-        self._call = msgspec.structs.replace(self._call, seen=digest_of(answer))
-        return answer

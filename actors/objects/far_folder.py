@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import lru_cache
 from typing import Any
 
 import ray
@@ -16,6 +15,8 @@ from rayrdma.actors.objects.gateways import Gateways, find_again
 from rayrdma.actors.objects.log_folder import LogFolder, MachineShares, MajorityLost, ObjectStopped
 from rayrdma.actors.objects.reachable import OPENING, closed
 from rayrdma.transports.tcp import TcpCaller
+
+MAX_CACHED_CALLERS = 256
 
 
 class FarFolder:
@@ -108,7 +109,23 @@ class NearFolder(LogFolder):
         return NearFolder(self.path.name, *self._object)
 
 
-@lru_cache(maxsize=256)
+_callers: dict[str, Callers] = {}
+"""By folder, the least recently requested first."""
+
+
 def callers_of(name: str, birth: str, folder: str) -> Callers:
-    """Those of this process, for the object that has this folder here: all its handles share them."""
-    return Callers(name, NearFolder(folder, name, birth))
+    """Return this process's callers for the actor that has this folder here. All its handles share them."""
+    if (callers := _callers.pop(folder, None)) is None:
+        close_callers_of_stopped_actors()
+        callers = Callers(name, NearFolder(folder, name, birth), birth=birth)
+    callers = _callers.setdefault(folder, callers)
+    for oldest in list(_callers)[:-MAX_CACHED_CALLERS]:
+        _callers.pop(oldest, None)
+    return callers
+
+
+def close_callers_of_stopped_actors() -> None:
+    """Close this process's connections to the actors on this node that were stopped or lost."""
+    for folder, callers in _callers.copy().items():
+        if callers.close_if_gone():
+            _callers.pop(folder, None)

@@ -1,4 +1,4 @@
-"""Handles of replicated actors, and their methods. A handle follows its object if that leaves its pool."""
+"""Handles of replicated actors, and their methods. A handle follows its actor through moves and restores."""
 
 from __future__ import annotations
 
@@ -6,26 +6,29 @@ import asyncio
 import contextlib
 import copy
 import inspect
+import math
 import time
 from collections.abc import Awaitable, Callable, Iterator
 from functools import lru_cache, partial
 from typing import Any, TypeVar
+from weakref import WeakValueDictionary
 
 import ray
 from ray.exceptions import GetTimeoutError, RayError, RayTaskError
 
-from rayrdma.actors.objects.changes import Changes
-from rayrdma.actors.objects.class_code import code_of, read_code
+from rayrdma.actors.objects.abandoned import ray_calls
+from rayrdma.actors.objects.changes import read_now, watch
+from rayrdma.actors.objects.class_code import read_code, upgraded_code
 from rayrdma.actors.objects.gateway import gateways_of
 from rayrdma.actors.objects.joined import Joined
 from rayrdma.actors.objects.local_replica import LocalReplica
-from rayrdma.actors.objects.log_client import NOTHING, packed, result
+from rayrdma.actors.objects.log_client import packed, result
 from rayrdma.actors.objects.log_folder import ObjectStopped
-from rayrdma.actors.objects.member_info import MemberCalls, MemberInfo, pool_of, remote_calls_of
+from rayrdma.actors.objects.member_info import MemberCalls, MemberInfo, MoveFailed, pool_of, remote_calls_of
 from rayrdma.actors.objects.object_info import ObjectInfo
-from rayrdma.actors.objects.pooling import leave_for_modules, leave_pool
+from rayrdma.actors.objects.pooling import leave_pool
 from rayrdma.actors.objects.remote_calls import RemoteCalls, answer_of, references
-from rayrdma.actors.objects.restoring import GONE, PAUSE, can_restore, restored, unknown
+from rayrdma.actors.objects.restoring import ELSEWHERE, GONE, RECOVERABLE, can_restore, probe, relocate, unknown
 from rayrdma.actors.objects.status import Status
 from rayrdma.actors.objects.upgrading import expect_upgrade, renew
 from rayrdma.model.cached import cached_property
@@ -52,14 +55,30 @@ from rayrdma.replication.waits import WaitCall
 T = TypeVar("T")
 LOOKED = 2.0
 """Seconds that an object has to say which methods it has by now."""
-ELSEWHERE = NotHere, *LACKING
-"""After these a call may have to be made at another place."""
+PAUSE = 2.0
+"""Seconds without a call after which a handle probes its stored actor before it sends a command."""
+
+
+class LoopOrder:
+    """Keeps the order of a handle's calls from event loops while they wait for a probe or a recovery.
+
+    Attributes:
+        probing: how many calls wait for a probe. Later calls queue behind them.
+    """
+
+    def __init__(self) -> None:
+        self.probing = 0
+        self._locks: WeakValueDictionary[asyncio.AbstractEventLoop, asyncio.Lock] = WeakValueDictionary()
+
+    def lock(self) -> asyncio.Lock:
+        """Return the lock of the running loop."""
+        return self._locks.setdefault(asyncio.get_running_loop(), asyncio.Lock())
 
 
 class Handle:
     """A replicated actor. It can be sent to any process, and then calls for itself."""
 
-    _called = 0.0  # when it last looked whether its stored object is there, or called that
+    _called = -math.inf  # when it last probed its stored actor, or sent it a command
 
     def __init__(self, info: ObjectInfo) -> None:
         self._info = info
@@ -101,54 +120,148 @@ class Handle:
     def _remote_calls(self) -> RemoteCalls | MemberCalls:
         return remote_calls_of(self._info)
 
+    @cached_property
+    def _order(self) -> LoopOrder:
+        return LoopOrder()
+
     def _call_directly(
-        self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], timeout: float | None, stale: bool
+        self,
+        method: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        timeout: float | None,
+        stale: bool,
+        repeatable: bool = False,
     ) -> Any:
-        """Call a method, wherever the object is."""
+        """Call a method, wherever the actor is. This is `_anywhere` with the first attempt inlined, for speed."""
+        info = self._info
         if is_inside():
-            info = self._info
             return unpack(call_inside(info.name, info.address[1:], method, pack(args, kwargs)))
-        if (spec := self._info.spec).storage is not None and self._has_paused() and not spec.only_reads(method):
-            self._look_for_object(timeout)
+        if info.spec.storage is not None and not (repeatable or info.spec.only_reads(method)):
+            self._probe_after_pause(timeout)
+            info = self._info
         try:
             return self._call_here(method, args, kwargs, timeout, stale)
-        except ELSEWHERE as error:
-            home = self._follow(error, timeout)
-        except GONE as error:
-            home = self._restore(error, again=spec.only_reads(method))
-        return home._anywhere(
-            lambda at: at._call_here(method, args, kwargs, timeout, stale, isinstance(at._info, MemberInfo))
-        )
+        except RECOVERABLE as error:
+            repeatable = repeatable or info.spec.only_reads(method)
+            home = self._recover(info, error, repeatable, timeout)
 
-    def _has_paused(self) -> bool:
-        before, self._called = self._called, time.monotonic()
-        return self._called > before + PAUSE
+        def call(at: Handle) -> Any:
+            return at._call_here(method, args, kwargs, timeout, stale, isinstance(at._info, MemberInfo))
 
-    def _look_for_object(self, timeout: float | None = None) -> None:
-        """Restore the object if it was lost during a pause. Of a command nobody could tell that it came too late."""
-        try:
-            if (callers := self._info.callers) is not None:
-                callers.call(CLASS_VERSION + self._info.address, NOTHING, True, timeout)
-        except GONE as error:
-            self._restore(error)
+        return home._anywhere(call, repeatable, timeout)
 
-    def _find_processes(self) -> None:
-        """Restore the object if its actors are known to be dead."""
-        try:
-            self._info.gateways.expect()
-        except GONE as error:
-            self._restore(error)
-
-    def _restore(self, error: Exception, again: bool = True) -> Handle:
-        """Go on with the object from its storage, after an error of `GONE`; or raise that.
+    def _anywhere(self, call: Callable[[Handle], T], repeatable: bool = False, timeout: float | None = None) -> T:
+        """Apply a function to the handle by which the actor takes calls now, following moves and restores.
 
         Args:
-            again: whether the call that raised it can be made again. Else this raises an error all the same.
+            repeatable: whether the function may run again if the actor was lost meanwhile. Otherwise the actor is
+                restored, and this raises ObjectStopped because the outcome is unknown.
+            timeout: for each step of the recovery that waits for the actor.
         """
-        self._go_to(restored(self._info, error))
-        if not again:
-            raise unknown(self._info) from None
-        return self
+        home = self
+        if ray_calls.pending and not repeatable:
+            ray_calls.wait(self._info.spec.origin, timeout)
+        while True:
+            if not repeatable:
+                home._probe_after_pause(timeout)
+            info = home._info
+            try:
+                return call(home)
+            except RECOVERABLE as error:
+                home = home._recover(info, error, repeatable, timeout)
+
+    async def _anywhere_in_loop(
+        self, call: Callable[[Handle, bool], Awaitable[T]], repeatable: bool = False, again: bool = False
+    ) -> T:
+        """`_anywhere` for an event loop. Calls keep their order through a recovery.
+
+        Args:
+            call: is also told whether the pool has not answered it before, though the object is there.
+        """
+        if self._info.spec.storage is not None:
+            await self._probe_in_loop(repeatable)
+        info = self._info
+        info.awaited += 1
+        try:
+            return await call(self, again)
+        except RECOVERABLE as error:
+            if isinstance(error, LACKING) and not hasattr(error, POOL_LACKS):  # the method raised it
+                raise
+            async with self._order.lock():
+                home = await asyncio.to_thread(self._recover, info, error, repeatable)
+        finally:
+            info.awaited -= 1
+        if home is not self and not (info.awaited or self._remote_calls.any_under_way):
+            self._go_to(home._info)
+        return await home._anywhere_in_loop(call, repeatable, isinstance(home._info, MemberInfo))
+
+    def _recover(self, info: ObjectInfo, error: Exception, repeatable: bool, timeout: float | None = None) -> Handle:
+        """Return the handle with which to repeat a call by ``info`` that has raised one of `RECOVERABLE`."""
+        home = self
+        if self._info is info:
+            found = relocate(info, error, timeout)
+            if found is not info and isinstance(error, ELSEWHERE) and self._is_busy():
+                home = Handle(found)  # this handle stays behind, or its next calls would overtake those in flight
+                home._order = self._order
+                home = vars(self).setdefault("_moved", home)
+            elif self._info is info:
+                self._go_to(found)
+        elif not isinstance(error, (NotHere, *GONE)) and not vars(error).pop(POOL_LACKS, False):
+            raise error  # the method raised it, while another thread recovered
+        if isinstance(error, GONE) and not repeatable:
+            raise unknown(info.name) from None
+        return home
+
+    def _is_busy(self) -> bool:
+        return bool(self._info.awaited) or self._remote_calls.any_under_way
+
+    def _go_to(self, info: ObjectInfo) -> None:
+        if info is not self._info:
+            self._remote_calls, self._info = remote_calls_of(info), info
+            self._called = -math.inf  # a pool may name a home that is lost by now
+
+    def _probe_after_pause(self, timeout: float | None = None) -> None:
+        """Restore the actor if it was lost while this handle was idle.
+
+        A read finds that out. If a command failed instead, we could not know whether it had been applied.
+        """
+        if self._info.spec.storage is None:
+            return
+        if time.monotonic() > self._called + PAUSE and not self._remote_calls.any_under_way:
+            self._anywhere(lambda home: probe(home._info, timeout), True, timeout)
+        self._called = time.monotonic()
+
+    async def _probe_in_loop(self, repeatable: bool) -> None:
+        """`_probe_after_pause` for an event loop. Later calls wait for the probe, so that they keep their order."""
+        order = self._order
+        if not order.probing:
+            if repeatable:
+                return
+            if time.monotonic() <= self._called + PAUSE:
+                self._called = time.monotonic()
+                return
+        order.probing += 1
+        try:
+            async with order.lock():
+                while not repeatable and time.monotonic() > self._called + PAUSE:
+                    with contextlib.suppress(GetTimeoutError):  # short attempts, for a loop's shutdown awaits them
+                        await asyncio.to_thread(self._probe_after_pause, LOOKED)
+                        break
+        finally:
+            order.probing -= 1
+
+    def _locate(self, timeout: float | None = None) -> Handle:
+        """Return the handle by which the actor takes calls now, even if this one has not noticed a move or a loss."""
+
+        def check(home: Handle) -> Handle:
+            if not isinstance(info := home._info, MemberInfo):
+                info.expect_alive()
+            elif info.follow(timeout) is not info:
+                raise NotHere
+            return home
+
+        return self._anywhere(check, True, timeout)
 
     def _call_here(
         self,
@@ -168,104 +281,78 @@ class Handle:
         """
         info = self._info
         callers, spec = info.callers, info.spec
+        if ray_calls.pending and not stale:
+            timeout = ray_calls.wait(spec.origin, timeout, self)
         if callers is None or references(args, kwargs) or self._remote_calls.any_under_way:
-            return answer_of(self._remote_calls.call(method, args, kwargs), timeout)
+            if callers is not None:
+                timeout = callers.settle(timeout)
+            call = self._remote_calls.call(method, args, kwargs)
+            try:
+                return answer_of(call, timeout)
+            except BaseException:
+                self._abandon(method, call)
+                raise
         reads = (stale or spec.skips_log(method)) and not logged
         return result(callers.call(method + info.address, spec.pack(args, kwargs), reads, timeout, stale))
 
-    def _anywhere(self, call: Callable[[Handle], T]) -> T:
-        """What a function returns that is given the handle by which the object takes calls now."""
-        home = self
-        while True:
-            try:
-                return call(home)
-            except ELSEWHERE as error:
-                home = home._follow(error)
-            except GONE as error:
-                home._restore(error, again=False)
-
-    def _follow(self, error: Exception, timeout: float | None = None) -> Handle:
-        """The handle to repeat a call by that has raised an error. That is raised again unless it came of a pool."""
-        info = self._info
-        if not isinstance(info, MemberInfo):
-            if isinstance(error, NotHere):  # another thread has followed the object
-                return self
-            raise error
-        if isinstance(error, NotHere):
-            found: ObjectInfo | None = info.follow(timeout)
-        else:
-            found = leave_for_modules(info) if vars(error).pop(POOL_LACKS, False) else None
-        if found is None:
-            raise error
-        if found is not info and (info.awaited or self._remote_calls.any_under_way):  # later calls would overtake them
-            return vars(self).setdefault("_moved", Handle(found))  # type: ignore[no-any-return]
-        self._go_to(found)
-        return self
-
-    def _go_to(self, info: ObjectInfo) -> None:
-        if info is not self._info:
-            self._remote_calls, self._info = remote_calls_of(info), info
+    def _abandon(self, method: str, call: ray.ObjectRef) -> None:
+        """Keep this thread's later calls, by any handle, behind a call through Ray that may still be in flight."""
+        if not self._info.spec.only_reads(method) and self._remote_calls.any_under_way:
+            ray_calls.add(self._info.spec.origin, call, self)
 
     def _call_remotely(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ray.ObjectRef:
         expect_outside()
-        if isinstance(calls := self._remote_calls, MemberCalls) and calls.has_moved():
-            self._follow(NotHere())
-        if can_restore(self._info):
-            self._find_processes()
-        try:
-            return self._remote_calls.call(method, args, kwargs)
-        except GONE as error:  # nothing was sent
-            return self._restore(error)._remote_calls.call(method, args, kwargs)
+        if ray_calls.pending:
+            ray_calls.wait(self._info.spec.origin, sender=self)
+
+        def submit(home: Handle) -> ray.ObjectRef:
+            if isinstance(calls := home._remote_calls, MemberCalls) and calls.has_moved():
+                home._recover(home._info, NotHere(), repeatable=True)  # if the handle stays, the pool forwards the call
+            if can_restore(home._info):
+                home._probe_after_pause()
+                home._info.gateways.expect()
+            return home._remote_calls.call(method, args, kwargs)
+
+        return self._anywhere(submit, repeatable=True)  # if it raises, nothing was sent
 
     def _settle(self) -> None:
         """Wait for the calls of a member that are under way through Ray."""
+        if ray_calls.pending:
+            ray_calls.wait(self._info.spec.origin)
         if isinstance(calls := self._remote_calls, MemberCalls):
             calls.settle()
 
     async def _call_in_loop(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], stale: bool) -> Any:
         async def call(home: Handle, logged: bool) -> Any:
             info = home._info
+            if ray_calls.pending and not stale:
+                await ray_calls.wait_in_loop(info.spec.origin, home)
             if info.callers is None or references(args, kwargs) or home._remote_calls.any_under_way:
+                submitted = home._remote_calls.call(method, args, kwargs)
                 try:
-                    return await home._remote_calls.call(method, args, kwargs)
+                    return await submitted
                 except RayTaskError as error:
                     raise error.cause from error
+                except BaseException:
+                    home._abandon(method, submitted)
+                    raise
             reads = (stale or info.spec.skips_log(method)) and not logged
-            arguments = info.spec.pack(args, kwargs)
-            return result(await info.callers.in_loop().call(method + info.address, arguments, reads, stale))
-
-        try:
-            return await self._anywhere_in_loop(call)
-        except GONE as error:
-            await asyncio.to_thread(self._restore, error, self._info.spec.only_reads(method))
-        return await self._anywhere_in_loop(call)
-
-    async def _anywhere_in_loop(self, call: Callable[[Handle, bool], Awaitable[T]], again: bool = False) -> T:
-        """`_anywhere` for an event loop. Calls that follow the object keep their order.
-
-        Args:
-            call: is also told whether the pool has not answered it before, though the object is there.
-        """
-        if not isinstance(info := self._info, MemberInfo):
-            return await call(self, False)
-        info.awaited += 1
-        try:
-            return await call(self, again)
-        except ELSEWHERE as error:
-            if not (isinstance(error, NotHere) or hasattr(error, POOL_LACKS)):
+            caller = info.callers.in_loop()
+            answer = caller.call(method + info.address, info.spec.pack(args, kwargs), reads, stale)
+            try:
+                await answer
+            except asyncio.CancelledError:
+                caller.abandon(answer)
                 raise
-            async with info.turns.setdefault(asyncio.get_running_loop(), asyncio.Lock()):
-                home = await asyncio.to_thread(self._follow, error)
-        finally:
-            info.awaited -= 1
-        if not (info.awaited or self._remote_calls.any_under_way):
-            self._go_to(home._info)
-        return await home._anywhere_in_loop(call, again=True)
+            return result(answer.result())
+
+        return await self._anywhere_in_loop(call, self._info.spec.only_reads(method))
 
     def join(self, leads: bool = False) -> Joined:
         """Hold a replica in this process, too: then reads take microseconds, and so do all calls where it leads.
 
-        An object that shares a pool gets processes of its own first.
+        An object that shares a pool gets processes of its own first. If a stored actor is lost, the next call restores
+        it and joins it again.
 
         Args:
             leads: whether this process is to lead. Everybody waits when it is busy, so it had better not be.
@@ -273,12 +360,18 @@ class Handle:
             OtherCode: this process has another version of the class.
             EnvironmentProblem: the object is on another machine, or 16 processes hold it already.
         """
-        if isinstance(self._info, MemberInfo):
-            self._settle()
-            self._go_to(leave_pool(self._info, "a process has joined it"))
-        spec = self._info.spec_to_begin().upgraded(self._look_at_version())
-        folder = self._info.folder()
-        return Joined(self._info.name, folder, spec, LocalReplica(folder, spec, partial(folder.claim_id, leads)))
+
+        def join(home: Handle) -> Joined:
+            if isinstance(home._info, MemberInfo):
+                home._settle()
+                home._go_to(leave_pool(home._info, "a process has joined it"))
+            version = home._look_at_version()  # which may restore the actor
+            spec, folder = home._info.spec_to_begin().upgraded(version), home._info.folder()
+            replica = LocalReplica(folder, spec, partial(folder.claim_id, leads))
+            rejoin = None if spec.storage is None else partial(Handle.join, home, leads)
+            return Joined(home._info.name, folder, spec, replica, rejoin)
+
+        return self._anywhere(join, repeatable=True)
 
     def upgrade(self, kind: Any = None, timeout: float = 60.0) -> None:
         """Have the object run this version of its class from now on, at all replicas, with the state that it has.
@@ -295,10 +388,13 @@ class Handle:
             timeout: the most seconds that this may take. It is tried on a copy of the state before, on each machine.
         Raises:
             EnvironmentProblem: a machine can not run it, or not in that time.
-            UsageError: not all machines make the same of the state.
+            UsageError: a waiting message, timer or callback does not fit the new version, or the nodes convert the
+                state differently.
         """
-        if isinstance(self._info, MemberInfo):
-            self._follow(NotHere())
+        if (home := self._locate()) is not self:
+            Handle.upgrade(home, kind, timeout)
+            self._look_at_version()
+            return None
         if isinstance(info := self._info, MemberInfo) and kind is None:
             return renew(gateways_of(info.pool.info.name), timeout)
         if not isinstance(info, MemberInfo):
@@ -314,13 +410,13 @@ class Handle:
             return _upgrade_members(info, kind, timeout)
         present = self._look_at_version()
         before = read_code(present) if present else self._info.gateways.spec.code
-        code = code_of(kind, methods, others=before.modules)
-        if code.version != before.version and isinstance(info, MemberInfo):  # whose leader tries it on a twin
+        code = upgraded_code(kind, methods, before)
+        if code is not None and isinstance(info, MemberInfo):  # whose leader tries it on a twin
             try:
                 self._call_here(UPGRADE, (ENCODE(PooledClass(ENCODE(code), code.version, methods)),), {}, None, False)
-            except ELSEWHERE as error:
-                return Handle.upgrade(self._follow(error), kind, timeout)
-        elif code.version != before.version:
+            except RECOVERABLE as error:  # repeating is safe, because the versions are compared first
+                return Handle.upgrade(self._recover(info, error, repeatable=True), kind, timeout)
+        elif code is not None:
             version, gateways = ENCODE(code), gateways_of(info.name)
             state = next(filter(None, (ray.get(gateway.snapshot.remote()) for gateway in gateways.values())))
             expect_upgrade(gateways, state, version, timeout)
@@ -329,18 +425,18 @@ class Handle:
 
     def status(self) -> Status:
         """How it is: who leads, how far each replica is, and with which machine it is lost."""
-        try:
-            return self._info.status()
-        except GONE as error:
-            return self._restore(error)._info.status()
+        status = self._anywhere(lambda home: home._info.status(), repeatable=True)
+        return status.with_local_failures(self._info.spec.origin)
 
     def stop(self) -> None:
         """End it, with its state. Calls through any handle fail from now on."""
         expect_no_step("stop an object")
-        with contextlib.suppress(*GONE, Moved):  # it was stopped before, or is not this Ray's any more
-            if can_restore(self._info):
-                self._find_processes()
-        self._info.stop()
+        home = self
+        if can_restore(self._info):  # only its processes delete what is stored
+            # It was stopped before, belongs to another cluster, or can be stopped where it is.
+            with contextlib.suppress(*GONE, Moved, MoveFailed, GetTimeoutError):
+                home = self._locate(LOOKED)
+        home._info.stop()
 
 
 class Method:
@@ -359,7 +455,8 @@ class Method:
 
         Args:
             timeout: seconds after which a call raises GetTimeoutError, or `call_async` TimeoutError. It may be carried
-                out all the same, but not after this thread's next one. After `remote`, `ray.get` has one of its own.
+                out all the same, but not after the next call of this thread or task to the same actor. After `remote`,
+                `ray.get` has a timeout of its own.
             stale: let the nearest replica answer by what it has heard of so far, which is milliseconds old, or older if
                 the others are lost.
         Raises:
@@ -389,6 +486,8 @@ class Method:
         """Have ``callback`` called with each new answer to this call, until you call what this returns.
 
         That is on a thread that must not be kept long. Of changes that follow each other at once, it may hear the last.
+        The watch continues when the actor is restored or leaves its pool. If the actor is stopped or replaced by a
+        backup, the watch ends with a warning on the ``rayrdma`` logger.
 
         Raises:
             UsageError: the method is not one that only reads.
@@ -396,7 +495,9 @@ class Method:
         info = self._handle._info
         if not info.spec.only_reads(self._name):
             raise UsageError(f"{self._name} may change the object; on_change takes a method with @rayrdma.read")
-        return Changes(info, WaitCall(self._name, packed(args, kwargs), seen=b"")).tell(callback)
+        call = WaitCall(self._name, packed(args, kwargs), seen=b"")
+        info, present = self._handle._anywhere(lambda home: (home._info, read_now(home._info, call)), repeatable=True)
+        return watch(info, call, present, callback)
 
     def remote(self, *args: Any, **kwargs: Any) -> ray.ObjectRef:
         """Call it through Ray: an ObjectRef of what it returns."""

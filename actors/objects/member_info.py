@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import math
 import pickle
 import time
 from functools import lru_cache
 from typing import Any
-from weakref import WeakKeyDictionary
 
 import cloudpickle
 import msgspec
@@ -39,9 +37,13 @@ ORIGIN = 16
 TICK = 0.05
 """Seconds between two questions whether a member that is being moved has arrived."""
 FRESH = 1.0
-"""Seconds for which handles begin to share the same calls through Ray, and for which they rely on where a member is."""
+"""Seconds between two checks of the session that handles share, and for which they rely on where a member is."""
 
 _read_facts = msgspec.msgpack.Decoder(MemberFacts).decode
+
+
+class MoveFailed(EnvironmentProblem):
+    """A member has to leave its pool, but has no processes of its own yet."""
 
 
 class PoolInfo:
@@ -56,7 +58,8 @@ class PoolInfo:
         self.packed = packed
         self.info: ObjectInfo = pickle.loads(packed)
         self._own = RemoteCalls(self.info)  # for the pool's own commands, which are not forwarded
-        self._shared, self._since = self._own, -math.inf
+        self._shared: RemoteCalls | None = None
+        self._since = -math.inf
 
     def ask(self, method: str, *args: Any, timeout: float | None = None) -> Any:
         """What one of the pool's own commands or reads returns."""
@@ -76,14 +79,21 @@ class PoolInfo:
 
     def remote_calls(self) -> RemoteCalls:
         """Those that a handle shares with others, for the log keeps only so many sessions."""
-        if time.monotonic() > self._since + FRESH:  # a call that never ends keeps its session from forgetting any
-            self._shared, self._since = RemoteCalls(self.info), time.monotonic()
-        return self._shared
+        shared = self._shared
+        if shared is not None and time.monotonic() > self._since + FRESH:
+            self._since = time.monotonic()
+            # Without a direct connection, the calls of a moved member are forwarded in a session that nothing renews.
+            if shared.has_slow_call or self.info.callers is None:
+                shared = None
+        if shared is None:
+            shared = self._shared = RemoteCalls(self.info)
+            self._since = time.monotonic()
+        return shared
 
     def retire(self, calls: RemoteCalls) -> None:
         """Have no more handles share these: they may have to wait for an argument."""
         if calls is self._shared:
-            self._since = -math.inf
+            self._shared = None
 
 
 _pool_of = lru_cache(maxsize=256)(PoolInfo)
@@ -95,16 +105,11 @@ def pool_of(info: ObjectInfo) -> PoolInfo:
 
 
 class MemberInfo(ObjectInfo):
-    """An object in a pool. It can be sent to any process, as any `ObjectInfo`.
-
-    Attributes:
-        awaited: how many of its calls from event loops are under way in the pool.
-    """
+    """An object in a pool. It can be sent to any process, as any `ObjectInfo`."""
 
     def __init__(self, facts: MemberFacts, pool: bytes) -> None:
         self.name, self.facts, self._pool = facts.name, facts, pool
         self.address = f"@{facts.origin}"
-        self.awaited = 0
 
     def __reduce__(self) -> Any:
         return MemberInfo, (self.facts, self._pool)
@@ -129,11 +134,6 @@ class MemberInfo(ObjectInfo):
         """Those of its pool."""
         return self.pool.info.gateways
 
-    @cached_property
-    def turns(self) -> WeakKeyDictionary[asyncio.AbstractEventLoop, asyncio.Lock]:
-        """For each event loop what keeps the order of its calls that have to follow the object."""
-        return WeakKeyDictionary()
-
     def addressed(self, call: WaitCall) -> WaitCall:
         return msgspec.structs.replace(call, method=call.method + self.address)
 
@@ -142,7 +142,7 @@ class MemberInfo(ObjectInfo):
 
         Raises:
             ObjectStopped: nowhere.
-            EnvironmentProblem: it could not be moved.
+            MoveFailed: it could not be moved.
             GetTimeoutError: it is still being moved after so many seconds.
         """
         until = time.monotonic() + (math.inf if timeout is None else timeout)
@@ -158,7 +158,7 @@ class MemberInfo(ObjectInfo):
             if isinstance(where, bytes):
                 self._moved: ObjectInfo = pickle.loads(where)
             elif where:
-                raise EnvironmentProblem(f"{self.name!r} takes no calls: {where}")
+                raise MoveFailed(f"{self.name!r} takes no calls: {where}")
             elif time.monotonic() > until:
                 raise GetTimeoutError(f"{self.name!r} is being moved to processes of its own, and was not called")
             else:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import time
 from collections.abc import Collection
@@ -16,7 +17,7 @@ from rayrdma.actors.head import get, head
 from rayrdma.actors.machines import NAMESPACE, connection, named, naming_lost, on, this_machine
 from rayrdma.actors.objects.callers import Callers
 from rayrdma.actors.objects.class_code import NO_CODE
-from rayrdma.actors.objects.far_folder import FarFolder, callers_of
+from rayrdma.actors.objects.far_folder import FarFolder, callers_of, close_callers_of_stopped_actors
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.gateways import Gateways, find_again
 from rayrdma.actors.objects.large_specs import drop, hand_in
@@ -35,7 +36,11 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.machine import expect_outside
 from rayrdma.replication.waits import WaitCall
+from rayrdma.transports.ownership import UntrustedPath
 from rayrdma.version import FORMAT
+
+CONNECTION_CHECK_S = 1.0
+"""Interval at which a wait through Ray checks that this process is still connected."""
 
 
 class ObjectInfo:
@@ -49,9 +54,11 @@ class ObjectInfo:
     Attributes:
         spec: what the object is made of; where it was sent to, without the first state and the code.
         address: what its log needs behind the name of a method to know that this object is meant.
+        awaited: how many of its calls from event loops are in flight.
     """
 
     address = ""
+    awaited = 0
 
     def __init__(self, name: str, spec: ObjectSpec, home: str, gateways: Gateways | None = None) -> None:
         self.name, self.spec, self._said_home, self._known = name, spec, home, gateways
@@ -68,10 +75,9 @@ class ObjectInfo:
         try:
             if LogFolder(self._said_home).settled:
                 return self._said_home
-        except PermissionError as error:
+        except UntrustedPath:  # with Ray, the actor is reached over TCP
             if not ray.is_initialized():
-                why = f"{self.name!r} belongs to another user: call ray.init() to reach it"
-                raise EnvironmentProblem(why) from error
+                raise
         return self.gateways.spec.folder(self.name, this_machine())
 
     def folder(self) -> LogFolder:
@@ -94,7 +100,7 @@ class ObjectInfo:
             self.folder()
             return callers_of(self.name, self.spec.birth, home)
         folder = FarFolder(self.gateways)
-        return Callers(self.name, folder) if folder.open else None
+        return Callers(self.name, folder, birth=self.spec.birth) if folder.open else None
 
     @property
     def gateways(self) -> Gateways:
@@ -125,6 +131,13 @@ class ObjectInfo:
         except RayActorError:
             raise ObjectStopped from None
         return gateways
+
+    def expect_alive(self) -> None:
+        """Raise ObjectStopped, MajorityLost or Moved if the actor is known to be gone. It need not respond."""
+        gateways = self.gateways
+        gateways.expect()
+        if gateways.near:
+            LogFolder(self._home).expect()
 
     def spec_to_begin(self) -> ObjectSpec:
         """What the object is made of, with the first state, which a replica needs.
@@ -157,9 +170,16 @@ class ObjectInfo:
         """The same for an event loop, which goes on meanwhile."""
         if self.callers is not None:
             return await self.callers.wait_in_loop(self.addressed(call))
-        while (answer := await self._wait_by_ray(call)) is None:
-            pass
-        return answer
+        while True:
+            connected, waiting = connection(), asyncio.ensure_future(self._wait_by_ray(call).as_future())
+            try:
+                while not (await asyncio.wait([waiting], timeout=CONNECTION_CHECK_S))[0]:
+                    if connection() != connected:  # Ray never resolves the ObjectRefs of an earlier connection
+                        raise ObjectStopped("this process has left the Ray that the actor was in")
+            finally:
+                waiting.cancel()
+            if (answer := waiting.result()) is not None:
+                return answer
 
     def _wait_by_ray(self, call: WaitCall) -> ray.ObjectRef:
         gateways = self.gateways
@@ -190,6 +210,9 @@ class ObjectInfo:
                 end_epoch(storage)
         ray.kill(manager)
         LogFolder(self._home).remove()
+        close_callers_of_stopped_actors()
+        if (callers := vars(self).get("callers")) is not None:  # they may be connected to another node
+            callers.close()
 
 
 def of_all(name: str, there: Collection[str]) -> ObjectInfo | None:

@@ -1,6 +1,7 @@
-"""A stored object outlives its processes, so its handles go on with it: after the loss of its machines, or of its Ray.
+"""Finds an actor again after a call has failed: it may have left its pool, or it may be lost and have to be restored.
 
-Sessions do not. A call that was under way at the loss raises an error, for nobody knows whether it was carried out.
+`relocate` is the one recovery step behind every feature of a handle. Sessions do not survive a restore, so a command
+that was in flight at the loss raises an error: nobody knows whether it was executed.
 """
 
 from __future__ import annotations
@@ -9,68 +10,150 @@ import contextlib
 import time
 from collections.abc import Iterator
 
+import msgspec
 import ray
-from ray.exceptions import ActorDiedError, ActorUnschedulableError, RayActorError
+from ray.exceptions import ActorDiedError, ActorUnschedulableError, GetTimeoutError, RayActorError
 
 from rayrdma.actors.head import head
+from rayrdma.actors.objects.far_folder import close_callers_of_stopped_actors
 from rayrdma.actors.objects.finding import find_or_restore, find_receiver, receiver_of
 from rayrdma.actors.objects.forks import forks
+from rayrdma.actors.objects.log_client import NOTHING
 from rayrdma.actors.objects.log_folder import MajorityLost, ObjectStopped
-from rayrdma.actors.objects.member_info import pool_of
+from rayrdma.actors.objects.member_info import MemberInfo, pool_of
 from rayrdma.actors.objects.names import SEPARATOR
 from rayrdma.actors.objects.object_info import ObjectInfo
+from rayrdma.actors.objects.pooling import leave_for_modules
+from rayrdma.actors.objects.remote_calls import RemoteCalls, answer_of
 from rayrdma.actors.objects.storage_options import was_taken
 from rayrdma.actors.objects.stored_object import read_description
 from rayrdma.actors.objects.stored_pool import NAMED, listed
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.replication.epochs import Moved
+from rayrdma.replication.machine import CLASS_VERSION
+from rayrdma.replication.packing import LACKING
 from rayrdma.replication.pool import LIST, read_list
+from rayrdma.replication.rehearsal import POOL_LACKS
+from rayrdma.replication.roster import NotHere
 from rayrdma.transports.storage_places import places_in, without_keys
 
 GONE = ActorDiedError, ActorUnschedulableError, MajorityLost
-"""What a call raises whose object has no processes any more."""
-PAUSE = 2.0
-"""Seconds without a call after which a handle first looks whether its stored object is still there."""
-ENDS, TICK = 30.0, 0.2
-"""Seconds that the rest of an object has to end when most of it is lost, and between two looks at that."""
+"""What a call raises if its actor has no processes any more. The call may have been executed."""
+ELSEWHERE = NotHere, *LACKING
+"""What a call raises if it may have to be made outside the pool. The call was not executed."""
+RECOVERABLE = *GONE, *ELSEWHERE
+TEARDOWN_TIMEOUT_S = 30.0
+"""Time that the remaining processes of a lost actor have to end."""
+TEARDOWN_POLL_S = 0.2
+PROBE_TIMEOUT_S = 2.0
+
+
+class ActorLost(ObjectStopped):
+    """A stored actor has lost its processes. As far as is known it was not stopped, so a later call may succeed."""
 
 
 def can_restore(info: ObjectInfo) -> bool:
-    """Whether an object is stored, and this process has a Ray. None is started for it."""
+    """Return whether an actor is stored and this process is connected to Ray. No Ray is started for a restore."""
     return info.spec.storage is not None and ray.is_initialized() and not forks.ray_stayed
 
 
-def restored(info: ObjectInfo, error: Exception) -> ObjectInfo:
-    """The object with its new processes, which it gets from its storage if nobody else has asked for it yet.
+def is_final(info: ObjectInfo, error: BaseException) -> bool:
+    """Return whether an error that recovery has not overcome means that the actor will never respond again.
 
-    Args:
-        error: that a call has raised. It is raised again if the object was stopped, or is not stored.
-    Raises:
-        Moved: another Ray has taken it from this one.
+    A stored actor may come back as soon as this process has a Ray again, or its storage is reachable.
     """
-    if not can_restore(info):
+    if info.spec.storage is None:
+        return isinstance(error, (*GONE, Moved))
+    stopped = isinstance(error, ActorDiedError) and not isinstance(error, ActorLost) and can_restore(info)
+    return stopped or isinstance(error, Moved)
+
+
+def probe(info: ObjectInfo, timeout: float | None) -> None:
+    """Raise one of `GONE` if the processes that this info leads to are lost. This is a read, so it changes nothing."""
+    if (callers := info.callers) is not None:
+        callers.call(CLASS_VERSION + info.address, NOTHING, True, timeout)
+    else:
+        host = info.pool.info if isinstance(info, MemberInfo) else info
+        answer_of(RemoteCalls(host).call(CLASS_VERSION, (), {}), timeout)
+
+
+def relocate(info: ObjectInfo, error: Exception, timeout: float | None = None) -> ObjectInfo:
+    """Return where an actor takes calls now, after a call by ``info`` has raised one of `RECOVERABLE`.
+
+    The result is ``info`` itself if the actor is still in its pool, whose leader has to load it first. The error is
+    raised again if the actor's own method raised it, or if the actor is lost and cannot be restored.
+
+    Raises:
+        ObjectStopped: the actor was stopped, or replaced by a backup.
+        Moved: another cluster has taken it over.
+        GetTimeoutError: it is still leaving its pool after the timeout.
+    """
+    if isinstance(error, GONE):
+        return _restore(info, error)
+    if not isinstance(info, MemberInfo):
         raise error
+    try:
+        if isinstance(error, NotHere):
+            return info.follow(timeout)
+        found = leave_for_modules(info) if vars(error).pop(POOL_LACKS, False) else None
+    except GONE as gone:  # the pool is lost, or has forgotten a member that was lost after its move
+        return _restore(info, gone)
+    if found is None:
+        raise error
+    return found
+
+
+def _restore(info: ObjectInfo, error: Exception) -> ObjectInfo:
+    """Return the actor with new processes, which start from its storage unless another caller has started them."""
+    close_callers_of_stopped_actors()
+    if info.spec.storage is None:
+        raise error
+    _require_ray(info, error)
     head().expect()
     if was_taken(info.spec.birth):
         raise Moved from None
-    until = time.monotonic() + ENDS
-    while time.monotonic() < until:
+    receiver = receiver_of(info)
+    if info.spec.is_pool:  # its name in Ray has a suffix that the stored one lacks
+        receiver = msgspec.structs.replace(receiver, name=info.spec.storage.name)
+    deadline = time.monotonic() + TEARDOWN_TIMEOUT_S
+    while time.monotonic() < deadline:
+        _require_ray(info, error)
         with contextlib.suppress(RayActorError):  # its manager has just ended
-            found = find_receiver(receiver_of(info), info.spec)
+            found = find_receiver(receiver, info.spec)
             if found is not None and found.spec.birth != info.spec.birth:
                 return found
-            if found is None or not isinstance(error, MajorityLost):
-                break
-        time.sleep(TICK)
-    raise error
+            if found is None or not (isinstance(error, MajorityLost) or _is_being_torn_down(found)):
+                raise error
+        time.sleep(TEARDOWN_POLL_S)
+    raise error if isinstance(error, MajorityLost) else _lost(f"{info.name!r} is lost and still ending; call it again")
 
 
-def unknown(info: ObjectInfo) -> ObjectStopped:
-    """The error of a call that was under way when its object was lost."""
-    error = ObjectStopped()
-    error.error_msg = (
-        f"{info.name!r} was lost during this call, and is back from its storage; look whether the call was carried out"
+def _require_ray(info: ObjectInfo, error: Exception) -> None:
+    if not can_restore(info):
+        if isinstance(error, MajorityLost):
+            raise error
+        raise _lost(f"{info.name!r} was stopped, or its Ray has ended; only a process connected to Ray can restore it")
+
+
+def _is_being_torn_down(info: ObjectInfo) -> bool:
+    """Return whether an actor that Ray still lists has lost its log. Then it is too early to tell if it was stopped."""
+    try:
+        probe(info, PROBE_TIMEOUT_S)
+    except (*GONE, GetTimeoutError):
+        return True
+    return False
+
+
+def unknown(name: str) -> ObjectStopped:
+    """Return the error for a command that was in flight when its actor was lost."""
+    return _lost(
+        f"{name!r} was lost during this call, and is back from its storage; look whether the call was carried out"
     )
+
+
+def _lost(message: str) -> ActorLost:
+    error = ActorLost()
+    error.error_msg = message
     return error
 
 

@@ -9,6 +9,7 @@ import ray
 from rayrdma.actors.objects.handle import Handle, Method
 from rayrdma.actors.objects.member_info import MemberInfo
 from rayrdma.actors.objects.ready_made import as_call
+from rayrdma.actors.objects.restoring import GONE, can_restore
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.machine import is_inside
 from rayrdma.replication.members import apart
@@ -37,20 +38,34 @@ def together(*calls: Any, timeout: float | None = None) -> list[Any]:
     parts = [_part(call) for call in calls]
     if not parts:
         return []
-    first = parts[0][0]._info
-    packed = []
+    handles = [handle for handle, *_ in parts]
+    for handle in handles:
+        handle._settle()
+    handles[0]._probe_after_pause(timeout)
+    if _first_apart(handles) is not None:  # some of them may not have noticed that their pool was restored
+        for handle in handles:
+            if can_restore(handle._info):
+                handle._locate(timeout)
+    if (apart_from_first := _first_apart(handles)) is not None:
+        raise apart(apart_from_first._info.name)
+    first, packed = handles[0]._info, []
+    assert isinstance(first, MemberInfo)
     for handle, method, args, kwargs in parts:
         info = handle._info
-        if not (isinstance(info, MemberInfo) and isinstance(first, MemberInfo)) or info.spec.birth != first.spec.birth:
-            raise apart(info.name)
-        handle._settle()
-        packed.append((info.name, info.facts.origin, method, info.spec.pack(args, kwargs)))
-    assert isinstance(first, MemberInfo)
+        packed.append((info.name, info.spec.origin, method, info.spec.pack(args, kwargs)))
     while True:
         try:
             return [unpack(answer) for answer in first.pool.ask(TOGETHER, packed, timeout=timeout)]
         except NotHere:  # the leader has moved or ended one in the place of this step, and the next try names that
             continue
+        except GONE as error:
+            handles[0]._recover(first, error, repeatable=False)
+
+
+def _first_apart(handles: list[Handle]) -> Handle | None:
+    """Return the first handle that does not lead to the same pool as all before it."""
+    birth = handles[0]._info.spec.birth
+    return next((h for h in handles if not isinstance(h._info, MemberInfo) or h._info.spec.birth != birth), None)
 
 
 def _part(call: Any) -> tuple[Handle, str, tuple[Any, ...], dict[str, Any]]:
