@@ -14,6 +14,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.group_registers import StoredGroup, in_log
+from rayrdma.actors.objects.log_folder import PRESENT
 from rayrdma.model.errors import EnvironmentProblem, NoSuchRegister, UsageError
 from rayrdma.protocols import FastAndRobust, PaxosTwoPhase, ProtectedMemoryPaxos
 from rayrdma.transports import SHARED_MEMORY
@@ -137,4 +138,4 @@ def test_a_group_that_has_no_room_leaves_nothing_behind(on_ray: str) -> None:
 
 def half_made() -> list[Path]:
     """Folders of objects that never began."""
-    return [folder for folder in SHARED_MEMORY.glob("rayrdma-*/") if not (folder / "present").exists()]
+    return [folder for folder in SHARED_MEMORY.glob("rayrdma-*/") if not (folder / PRESENT).exists()]

@@ -30,7 +30,7 @@ from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.entries import Command
 from rayrdma.replication.packing import MethodError
-from rayrdma.version import VERSION
+from rayrdma.version import FORMAT, VERSION
 from tests.actors.leftovers import wait_for
 
 
@@ -97,7 +97,8 @@ def test_it_is_used_as_a_ray_actor(tally: Handle, monkeypatch: pytest.MonkeyPatc
         Other.options(name="tally", get_if_exists=True).remote()
     for module, name, other in ("gateways", "FORMAT", 9), ("object_spec", "VERSION", "9.1"):
         monkeypatch.setattr(f"rayrdma.actors.objects.{module}.{name}", other)
-    with pytest.raises(EnvironmentProblem, match=rf"^'tally' is of rayrdma {VERSION}, and this process has 9\.1; "):
+    refusal = rf"^'tally' runs on rayrdma {VERSION} \(format {FORMAT}\), but this process has 9\.1 "
+    with pytest.raises(EnvironmentProblem, match=refusal):
         rayrdma.get_actor("tally")
 
 
