@@ -39,7 +39,8 @@ ACTOR_TABLE = "ray._private.state.actors"
 DRAINING_NODES = "ray._private.state.state.get_draining_nodes"
 """Without it an object stays on a drained machine until that is lost."""
 GLOBAL_WORKER = "ray._private.worker.global_worker"
-"""Without it a driver that runs as root calls over TCP, and cannot join, if Ray runs as another user."""
+"""Without it a driver that runs as root calls over TCP, and cannot join, if Ray runs as another user. And a
+program that has started Ray takes no snapshots when it exits."""
 
 
 def find(path: str) -> Any:
@@ -73,6 +74,11 @@ def replaced(values: Mapping[str, Any]) -> Iterator[None]:
 def raylet_socket() -> str | None:
     """Return the path of the socket of this process's Ray node, or None if it has none. Sends no request to Ray."""
     return getattr(getattr(find(GLOBAL_WORKER), "node", None), "raylet_socket_name", None)
+
+
+def owns_cluster() -> bool:
+    """Return whether this process has started its Ray, which then ends with it."""
+    return bool(getattr(getattr(find(GLOBAL_WORKER), "node", None), "head", False))
 
 
 def actor_entry(actor: Any) -> dict[str, Any]:
