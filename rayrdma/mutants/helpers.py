@@ -138,7 +138,7 @@ async def start_again(protocol: Any) -> None:
         protocol.register,
         protocol.shape,
         protocol.present,
-        clock=state._clock,
+        clock=state.clock.elapsed,
         diverged=state._diverged,
         tell=protocol.tell,
     )
