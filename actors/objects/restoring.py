@@ -123,9 +123,12 @@ def _restore(info: ObjectInfo, error: Exception) -> ObjectInfo:
             if found is not None and found.spec.birth != info.spec.birth:
                 return found
             if found is None or not (isinstance(error, MajorityLost) or _is_being_torn_down(found)):
-                raise error
+                break
         time.sleep(TEARDOWN_POLL_S)
-    raise error if isinstance(error, MajorityLost) else _lost(f"{info.name!r} is lost and still ending; call it again")
+    else:
+        if not isinstance(error, MajorityLost):
+            raise _lost(f"{info.name!r} is lost, and its processes are still ending; call it again")
+    raise error
 
 
 def _require_ray(info: ObjectInfo, error: Exception) -> None:
