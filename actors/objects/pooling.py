@@ -13,11 +13,12 @@ from ray.exceptions import RayActorError
 from rayrdma.actors.machines import named, this_job
 from rayrdma.actors.objects.finding import open_pool, pooled, spec_of
 from rayrdma.actors.objects.member_info import MemberInfo, PoolInfo
+from rayrdma.actors.objects.name_lock import NameLock, NameLockLost
 from rayrdma.actors.objects.names import full_name
 from rayrdma.actors.objects.object_info import ObjectInfo, expect_kind, make, taken
 from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
 from rayrdma.actors.objects.pool_keeper import LACKS, as_alone, move_out
-from rayrdma.actors.objects.pools import ENDED, ENDS, give_up, holding, known_pool, pool_name
+from rayrdma.actors.objects.pools import ENDED, ENDS, give_up, known_pool, pool_name
 from rayrdma.actors.objects.storage_options import tell_that_it_ends, tell_where
 from rayrdma.actors.objects.stored_pool import PREFIX, SHARES
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -87,14 +88,16 @@ def make_member(name: str, new: NewMember, get_if_exists: bool, meant_to_end: bo
     """
     record, until = new.record, time.monotonic() + ENDS
     while True:
-        with contextlib.nullcontext() if record.namespace is None else holding(record.name):
+        with contextlib.nullcontext() if record.namespace is None else NameLock(record.name) as lock:
             found = False if record.namespace is None else pooled(record.name, name, new.storage, new.shares)
             if found is True:
                 return None
             try:
-                info = _touched(found) if found else _make_in(open_pool(new.shares, new.storage), new)
+                info = _touched(found) if found else _make_in(open_pool(new.shares, new.storage), new, lock)
             except LACKING:  # this job's processes may have what those of the pool lack
                 return None
+            except NameLockLost:
+                info = None
             except PoolFull as full:
                 if time.monotonic() + full.seconds > until:
                     raise
@@ -114,9 +117,13 @@ def make_member(name: str, new: NewMember, get_if_exists: bool, meant_to_end: bo
     return info
 
 
-def _make_in(pool: PoolInfo, new: NewMember) -> MemberInfo:
-    record = ENCODE(new.record)
-    return pool.member(pool.ask(MAKE, record, b"") or pool.ask(MAKE, record, new.pooled))
+def _make_in(pool: PoolInfo, new: NewMember, lock: NameLock | None) -> MemberInfo:
+    def create(pooled_class: bytes) -> bytes:
+        if lock is not None:
+            lock.check()
+        return pool.ask(MAKE, ENCODE(new.record), pooled_class)  # type: ignore[no-any-return]
+
+    return pool.member(create(b"") or create(new.pooled))  # the class is sent only if the pool lacks it
 
 
 def as_found(info: MemberInfo, kind: str, storage: Storage | None, get_if_exists: bool) -> MemberInfo:
@@ -140,10 +147,12 @@ def make_alone(name: str, spec: ObjectSpec, get_if_exists: bool, meant_to_end: b
             return make(name, spec, get_if_exists, meant_to_end)
         except RayActorError as error:  # the actor that has the name is ending
             give_up(full, error, deadline)
-    with holding(full):
-        if (found := _touched(pooled(full, name, spec.storage))) is not None:
-            return as_found(found, spec.kind, spec.storage, get_if_exists)
-        return make(name, spec, get_if_exists, meant_to_end)
+    while True:
+        with contextlib.suppress(NameLockLost), NameLock(full) as lock:
+            if (found := _touched(pooled(full, name, spec.storage))) is not None:
+                return as_found(found, spec.kind, spec.storage, get_if_exists)
+            lock.check()
+            return make(name, spec, get_if_exists, meant_to_end)
 
 
 def leave_pool(info: MemberInfo, why: str) -> ObjectInfo:

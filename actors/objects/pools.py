@@ -1,18 +1,15 @@
-"""The pools of a Ray, and the one name that an object has among all of them."""
+"""The pools of a Ray cluster, and the lookup of a name among their members."""
 
 from __future__ import annotations
 
 import contextlib
 import time
-import uuid
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable
 from hashlib import blake2b
 
 import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError
-from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
 
-from rayrdma.actors.head import head
 from rayrdma.actors.machines import NAMESPACE, connection, named
 from rayrdma.actors.objects.log_folder import MajorityLost, ObjectStopped
 from rayrdma.actors.objects.member_info import MemberInfo, PoolInfo, pool_of
@@ -29,8 +26,8 @@ ENDED = ObjectStopped, RayActorError, ActorUnschedulableError, MajorityLost, Mov
 """What a pool raises that has no members in this Ray any more."""
 ENDS = 30.0
 """The most seconds that anybody waits for a pool to end, or to have room."""
-HELD, TICK = 5.0, 0.005
-"""Seconds after which who holds a name counts as dead, and between two tries to get it."""
+RETRY_DELAY_S = 0.05
+"""The pause before the next lookup of an actor that is ending."""
 
 _known: dict[str, tuple[tuple[str, str] | None, PoolInfo]] = {}
 """The pools that this process has found, each with the connection to Ray that it had then."""
@@ -73,7 +70,7 @@ def give_up(name: str, error: Exception, until: float) -> None:
         with contextlib.suppress(ValueError):
             ray.kill(ray.get_actor(name, namespace=NAMESPACE))
     forget(name)
-    time.sleep(10 * TICK)
+    time.sleep(RETRY_DELAY_S)
 
 
 def _find_in(pool: str, name: str, short: str) -> MemberInfo | bool:
@@ -121,23 +118,3 @@ def some_names() -> str:
         with contextlib.suppress(ValueError, *ENDED):
             found |= {facts.name for facts in read_list(pool_of(find(pool)).ask(LIST, NAMED + 1))}
     return listed(found)
-
-
-@contextlib.contextmanager
-def holding(name: str) -> Iterator[None]:
-    """Be the only one who looks whether a name is free and takes it, for it may be taken in any pool or by an actor."""
-    key, own = b"name " + blake2b(name.encode(), digest_size=16).digest(), uuid.uuid4().bytes
-    holder, since = None, 0.0
-    head().expect()
-    try:
-        while _internal_kv_put(key, own, overwrite=False, namespace=NAMESPACE):
-            if (now := _internal_kv_get(key, namespace=NAMESPACE)) != holder:
-                holder, since = now, time.monotonic()
-            elif time.monotonic() > since + HELD:
-                _internal_kv_del(key, namespace=NAMESPACE)
-            time.sleep(TICK)
-        holder, since = own, time.monotonic()
-        yield
-    finally:
-        if holder == own and (time.monotonic() < since + HELD / 2 or _internal_kv_get(key, namespace=NAMESPACE) == own):
-            _internal_kv_del(key, namespace=NAMESPACE)
