@@ -14,6 +14,7 @@ import ray
 
 from rayrdma.actors.head import LOOK, Head, HeadLost, head
 from rayrdma.actors.machines import connection
+from rayrdma.actors.objects import background
 from rayrdma.actors.objects.forks import forks
 
 
@@ -44,14 +45,18 @@ class FarAnswers:
 
     def _run(self, by: tuple[str, str] | None, its: Head) -> None:
         while ray.is_initialized() and self._connection == by:
-            try:
-                its.check()  # which does not use Ray: another thread may shut that down
-            except HeadLost:
-                with self._turn:
-                    answers, self._answers = self._answers if connection() == by else [], []
-                for answer in answers:
-                    ray.cancel(answer, recursive=False)
+            with background.attempt("", "check of Ray's head"):  # it belongs to no actor, so it is only logged
+                self._check(by, its)
             time.sleep(LOOK)
+
+    def _check(self, by: tuple[str, str] | None, its: Head) -> None:
+        try:
+            its.check()  # which does not use Ray: another thread may shut that down
+        except HeadLost:
+            with self._turn:
+                answers, self._answers = self._answers if connection() == by else [], []
+            for answer in answers:
+                ray.cancel(answer, recursive=False)
 
 
 far_answers = FarAnswers()

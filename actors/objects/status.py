@@ -315,6 +315,7 @@ class Metrics:
         self._may_lose = Gauge("rayrdma_may_lose_machines", "Machines that an object may lose now.", ("object",))
         self._objects = Gauge("rayrdma_objects", "Objects of a class in a pool.", ("object", "kind"))
         self._moved = Gauge("rayrdma_moved_objects", "Objects that have had to leave a pool.", ("object",))
+        self._failing = Gauge("rayrdma_failing_jobs", "Background jobs of an actor that are failing.", ("object",))
         self._kinds: dict[str, int] = {}
         self._seen = 0.0
 
@@ -327,6 +328,7 @@ class Metrics:
                 self._lag.set(status.applied - replica.applied, tags)
                 self._ring.set(replica.ring, tags)
         self._may_lose.set(status.may_lose, {"object": status.name})
+        self._failing.set(len(status.failures), {"object": status.name})
         self._due.set(status.messages.due, {"object": status.name})
         if (objects := status.objects) is not None:
             for kind, count in (dict.fromkeys(self._kinds, 0) | objects.kinds).items():

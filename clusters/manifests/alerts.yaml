@@ -72,6 +72,13 @@ groups:
         annotations:
           summary: "Messages of {{ $labels.object }} have been waiting for ten minutes"
           description: "`rayrdma status` names their receivers, and what has gone wrong."
+      - alert: RayrdmaBackgroundJobFails
+        expr: max by (ray_io_cluster, object) (ray_rayrdma_failing_jobs) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "A background job of {{ $labels.object }} has been failing for five minutes"
+          description: "`rayrdma status` names the job and its cause."
       - alert: RayrdmaManyFailOvers
         # A rolling restart changes the leader several times for each machine, and may set this off.
         expr: max by (ray_io_cluster, object) (increase(ray_rayrdma_fail_overs_total[15m])) > 10

@@ -57,6 +57,8 @@ tests:
       - {series: 'ray_rayrdma_unstored_calls{object="stuck"}', values: 0+5x12}
       - {series: 'ray_rayrdma_due_messages{object="busy"}', values: 3 1 2 0 5 1 1 0 4 2 2 1 1}
       - {series: 'ray_rayrdma_due_messages{object="stuck"}', values: 1x12}
+      - {series: 'ray_rayrdma_failing_jobs{object="busy"}', values: 0 1 1 0 0 2 0 0 1 0 0 1 1}
+      - {series: 'ray_rayrdma_failing_jobs{object="stuck"}', values: 0 1x12}
       - {series: 'ray_rayrdma_fail_overs_total{object="busy"}', values: 40x5 46x6}
       - {series: 'ray_rayrdma_fail_overs_total{object="stuck"}', values: 1+2x12}
     promql_expr_test:
@@ -67,4 +69,5 @@ tests:
           - {labels: '{alertname="RayrdmaReplicaLags", object="stuck"}', value: 1}
           - {labels: '{alertname="RayrdmaUnstoredCallsPileUp", object="stuck"}', value: 1}
           - {labels: '{alertname="RayrdmaMessagesWait", object="stuck"}', value: 1}
+          - {labels: '{alertname="RayrdmaBackgroundJobFails", object="stuck"}', value: 1}
           - {labels: '{alertname="RayrdmaManyFailOvers", object="stuck"}', value: 1}
