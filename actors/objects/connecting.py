@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
@@ -9,6 +10,7 @@ from typing import Any
 from rayrdma.actors.objects.log_folder import LogFolder, ReplicaId
 from rayrdma.actors.omega import heartbeat_region
 from rayrdma.model.cached import cached_property
+from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Region
 from rayrdma.transports.connection import Connection
 from rayrdma.transports.frames import FrameConnection
@@ -48,6 +50,8 @@ def connect(
     """
 
     def reach(memory: int) -> Connection:
+        if not os.fstat(replica_id.lock).st_nlink:  # another process may have its number on the new memories
+            raise EnvironmentProblem(f"{folder.path} was removed, so this replica has lost its process number")
         if folder.here([memory]):
             return ShmConnection(folder.attach(memory, replica_id.process), regions, replica_id.process, 0)
         end = TcpEnd(folder.share(memory).address, memory, replica_id.process, replica_id.life)

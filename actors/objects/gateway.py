@@ -35,7 +35,7 @@ from rayrdma.actors.objects.log_client import LogClient, result
 from rayrdma.actors.objects.log_folder import LogFolder, MachineShares, MajorityLost, ObjectStopped, ReplicaId
 from rayrdma.actors.objects.notes import Watchdog
 from rayrdma.actors.objects.object_modules import ObjectModules
-from rayrdma.actors.objects.object_spec import NotRestored, ObjectSpec, Unavailable
+from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.actors.objects.reachable import closed
 from rayrdma.actors.objects.status import ALL, NO_PART, Failure, ReplicaStatus, Status, local_failures, may_lose
 from rayrdma.actors.objects.storing import expect_stored_here
@@ -96,7 +96,7 @@ class Gateway:
         self._name, self._spec, self._folder = name, spec, folder
         self._replica: LocalReplica | None = None
         self._excluded = ""  # why there is none, for as long as this process lives
-        self._refusal: NotRestored | Unavailable | None = None  # why this process cannot describe the actor
+        self._refusal: EnvironmentProblem | None = None  # why this process cannot describe the actor
         self._seconds = Histogram(
             "rayrdma_call_seconds",
             "From a call's arrival to its answer, after its commit.",
@@ -297,7 +297,10 @@ class Gateway:
 
     def _collect_failures(self, responsive: Collection[str]) -> tuple[Failure, ...]:
         """Return the background jobs that are failing in the Ray actors of these names."""
-        calls = [gateway.failures.remote() for name, gateway in gateways_of(self._name).items() if name in responsive]
+        actors = [gateway for name, gateway in gateways_of(self._name).items() if name in responsive]
+        if self._spec.is_pool and len(self._spec.machines) > 1:  # their watchdogs run beside the memories
+            actors += actors_of(self._name, r"/memory-\d+").values()
+        calls = [actor.failures.options(max_task_retries=0).remote() for actor in actors]
         ray.wait(calls, num_returns=len(calls), timeout=ANSWERS)
         return tuple(failure for call in calls for failure in _response(call) or ())
 

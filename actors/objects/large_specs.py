@@ -1,12 +1,14 @@
-"""What an object is made of has to outlive its maker, for Ray starts the manager again with it.
+"""Keeps the spec of an actor for as long as the actor lives, because Ray restarts the manager with it.
 
-Ray puts long arguments into its object store, where they are lost with the process that has passed them. So these go to
-Ray's key-value store instead.
+Ray puts a large argument into its object store, where it is lost when the job that passed it ends. A large spec
+therefore goes into Ray's key-value store, in chunks, and takes its size in the memory of the head.
 """
 
 from __future__ import annotations
 
+import itertools
 import pickle
+from typing import NamedTuple
 
 import cloudpickle
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
@@ -15,27 +17,47 @@ from rayrdma.actors.machines import NAMESPACE
 from rayrdma.actors.objects.log_folder import ObjectStopped
 from rayrdma.actors.objects.object_spec import ObjectSpec
 
-SHORT, LONGEST = 90_000, 1 << 26
-"""Bytes that Ray keeps with the actor itself, and the most that its control store is to be burdened with."""
+MAX_INLINE_BYTES = 90_000
+"""Ray keeps arguments up to about this size with the actor itself."""
+CHUNK_BYTES = 1 << 23
+"""The size of one value. The head serves no other request while it handles one."""
 
 
-def hand_in(spec: ObjectSpec) -> ObjectSpec | str:
-    """What to give a manager: the spec, or its key."""
-    if len(spec.first) > LONGEST or len(data := cloudpickle.dumps(spec)) < SHORT:
+class SpecKey(NamedTuple):
+    """Where a large spec is in the key-value store."""
+
+    birth: str
+    chunks: int
+
+
+def hand_in(spec: ObjectSpec) -> ObjectSpec | SpecKey:
+    """Return what to pass to a manager: the spec itself, or its key after storing it."""
+    if len(data := cloudpickle.dumps(spec)) < MAX_INLINE_BYTES:
         return spec
-    _internal_kv_put(spec.birth, data, namespace=NAMESPACE)
-    return spec.birth
+    starts = range(0, len(data), CHUNK_BYTES)
+    for index, start in enumerate(starts):
+        _internal_kv_put(_key(spec.birth, index), data[start : start + CHUNK_BYTES], namespace=NAMESPACE)
+    return SpecKey(spec.birth, len(starts))
 
 
-def take_out(given: ObjectSpec | str) -> ObjectSpec:
-    """What `hand_in` was given."""
+def take_out(given: ObjectSpec | SpecKey) -> ObjectSpec:
+    """Return the spec that was passed to `hand_in`. Raises ObjectStopped if it has been dropped."""
     if isinstance(given, ObjectSpec):
         return given
-    if (data := _internal_kv_get(given, namespace=NAMESPACE)) is None:
-        raise ObjectStopped
+    data = bytearray()
+    for index in range(given.chunks):
+        if (chunk := _internal_kv_get(_key(given.birth, index), namespace=NAMESPACE)) is None:
+            raise ObjectStopped
+        data += chunk
     return pickle.loads(data)  # type: ignore[no-any-return]
 
 
 def drop(spec: ObjectSpec) -> None:
-    """Keep nothing of an object that has ended, or was not made."""
-    _internal_kv_del(spec.birth, namespace=NAMESPACE)
+    """Delete the spec of an actor that has ended, or was not created."""
+    for index in itertools.count():
+        if not _internal_kv_del(_key(spec.birth, index), namespace=NAMESPACE):
+            return
+
+
+def _key(birth: str, index: int) -> str:
+    return f"{birth} {index}"

@@ -11,8 +11,9 @@ from typing import Any
 import ray
 
 from rayrdma.actors.machines import actors_of, raylet, this_machine, was_here
-from rayrdma.actors.objects.log_folder import LogFolder, MachineShares
+from rayrdma.actors.objects.log_folder import LogFolder, MachineShares, MajorityLost
 from rayrdma.actors.objects.notes import Watchdog, add_strike
+from rayrdma.actors.objects.status import Failure, local_failures
 from rayrdma.actors.omega import heartbeat_region
 from rayrdma.model.operations import READ_REGION
 from rayrdma.model.regions import Region
@@ -47,15 +48,26 @@ class ObjectMemoryHost:
         self._regions = [*shape.regions(processes), *own]
         self._log, self._beats = as_bytes(self._regions), as_bytes([heartbeat_region(processes)])
         place = folder.path / "address"
-        if not place.exists():
-            place.write_text(f"tcp://{ray.util.get_node_ip_address()}:*|{new_key()}|{secrets.token_hex(16)}")
-        endpoint, key, secret = place.read_text().split("|")
+        if known := place.exists():
+            endpoint, key, secret = place.read_text().split("|")
+        else:
+            endpoint, key, secret = f"tcp://{ray.util.get_node_ip_address()}:*", new_key(), secrets.token_hex(16)
         self._server = TcpServer(endpoint, lambda process: secret, self._serve, folder.socket_path_near, key)
         self._address = f"{self._server.address}|{secret}"
-        endpoint, _, _ = self._address.partition("|")
-        place.write_text(f"{endpoint}|{key}|{secret}")  # where those look for it who know it from before
+        if not known:  # a restart reuses the address and writes nothing, so it works while /dev/shm is full
+            draft = place.with_suffix(".new")
+            draft.write_text(f"{self._address.partition('|')[0]}|{key}|{secret}")
+            draft.rename(place)
         if pool:
-            Watchdog(folder.path, partial(_tell_all, pool))
+            Watchdog(folder.path, partial(_tell_all, pool), name)
+
+    def failures(self) -> list[Failure]:
+        """Return the background jobs that are failing in this process."""
+        return local_failures(self._folder.path.name)
+
+    def has(self, memories: Sequence[int]) -> bool:
+        """Return whether these memories are still here. They are not if /dev/shm was emptied."""
+        return not self._folder.removed and self._folder.here(memories) == list(memories)
 
     def strike(self, name: str, strike: bytes) -> None:
         """Another machine has a strike against a member of the pool."""
@@ -77,8 +89,13 @@ class ObjectMemoryHost:
         return os.getpid()
 
     def present(self) -> tuple[MemorySet, MachineShares] | None:
-        """The memories that the log is on, and who has what of them; None: nobody has said it yet."""
-        folder = self._folder.anew()
+        """Return the log's memories and their nodes, or None if there are none yet.
+
+        Raises:
+            MajorityLost: the directory was removed. The caller decides whether other nodes still have the log.
+        """
+        if (folder := self._folder.anew()).removed:
+            raise MajorityLost(f"{folder.path} was removed")
         return (folder.present, folder.shares) if folder.settled else None
 
     def shares(self, first: int) -> MachineShares | None:

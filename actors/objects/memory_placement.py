@@ -14,8 +14,9 @@ import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError
 
 from rayrdma.actors.machines import actors_of, addresses, draining, first_machines, machines_with, on, this_machine
+from rayrdma.actors.objects import background
 from rayrdma.actors.objects.log_client import LogClient
-from rayrdma.actors.objects.log_folder import MachineShare, MachineShares
+from rayrdma.actors.objects.log_folder import MachineShare, MachineShares, MajorityLost
 from rayrdma.actors.objects.memory_host import ObjectMemoryActor
 from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.clusters.needs import ANY, Needs
@@ -31,9 +32,11 @@ GRACE = 2.0
 """Seconds for which the actors of a machine that the object has left go on with the calls that they have."""
 FULL = 60.0
 """Seconds for which a machine is not tried again that had no room for the object."""
+CHECK_TIMEOUT_S = 0.5
+"""How long a node has to confirm that it has its memories. One that is silent is taken to have them."""
 ENDED = 5.0
 """Seconds that the actors of an object have to end in order. Who does not answer is on a machine that is lost."""
-
+MOVE_JOB = "move to another node"
 
 logger = logging.getLogger(__name__)
 
@@ -67,16 +70,28 @@ class MemoryPlacement:
         self._name, self._spec = name, spec
         self._untidy = True  # whether a move may have been begun, or have left something behind
         self._full: dict[str, float] = {}  # since when machines have no room
+        self._emptied: set[str] = set()  # nodes of the present shares whose /dev/shm was emptied
         self.memories, self.shares = self._present() or self._begin()
 
     def _present(self) -> tuple[MemorySet, MachineShares] | None:
-        """What the first actor says that answers; None: nobody has said anything yet."""
+        """Return where the log is, according to the first node that knows, or None if it has not begun yet.
+
+        Raises:
+            MajorityLost: no node knows, because /dev/shm was emptied. The log must not begin again.
+        """
+        emptied = False
         asked = [host.present.remote() for host in actors_of(self._name, r"/memory-\d+").values()]
         while asked:
             (first, *_), asked = ray.wait(asked)
-            with contextlib.suppress(RayActorError, ActorUnschedulableError):
+            try:
                 if (present := ray.get(first)) is not None:
                     return present  # type: ignore[no-any-return]
+            except MajorityLost:
+                emptied = True
+            except (RayActorError, ActorUnschedulableError):  # its node is lost
+                pass
+        if emptied:
+            raise MajorityLost("the actor's memories were removed from /dev/shm")
         return None
 
     def _begin(self) -> tuple[MemorySet, MachineShares]:
@@ -113,13 +128,36 @@ class MemoryPlacement:
 
     def _on(self, shares: Sequence[MachineShare], method: str, *args: Any) -> list[Any]:
         """What the actors of those of these machines that live say to this."""
-        here = addresses()
-        hosts = [self._host(share.host, share.machine) for share in shares if share.machine in here]
+        hosts = [self._host(share.host, share.machine) for share in self._alive(shares)]
         return ray.get([getattr(host, method).remote(*args) for host in hosts])  # type: ignore[no-any-return]
+
+    def _alive(self, shares: Sequence[MachineShare]) -> list[MachineShare]:
+        """Return the shares whose nodes are alive and have not lost their memories."""
+        nodes = addresses().keys() - self._emptied
+        return [share for share in shares if share.machine in nodes]
+
+    def _count_alive(self, shares: MachineShares) -> int:
+        return sum(len(share.memories) for share in self._alive(shares))
+
+    def find_emptied(self) -> None:
+        """Find the nodes whose /dev/shm was emptied. Their memories are lost, as if the nodes had died."""
+        self._emptied &= {share.machine for share in self.shares}
+        calls = {self._host(one.host, one.machine).has.remote(one.memories): one for one in self._alive(self.shares)}
+        ready, _ = ray.wait(list(calls), num_returns=len(calls), timeout=CHECK_TIMEOUT_S) if calls else ([], [])
+        for call in ready:
+            with contextlib.suppress(RayActorError, ActorUnschedulableError):  # its node is being lost
+                if not ray.get(call):
+                    self._emptied.add(machine := calls[call].machine)
+                    logger.error(
+                        "The memories of %r on %s were removed from /dev/shm. If systemd removes them at logout, set "
+                        "RemoveIPC=no in logind.conf.",
+                        self._name,
+                        addresses().get(machine),
+                    )
 
     def left(self) -> int:
         """How many of the memories are on machines that live."""
-        return _on_live(self.shares)
+        return self._count_alive(self.shares)
 
     def lose(self) -> None:
         """Say on the machines that live that too many are lost."""
@@ -136,12 +174,13 @@ class MemoryPlacement:
 
         It can be begun again after any step, also by another one of these: a machine keeps what it was told first.
         """
-        here, spec = addresses(), self._spec
-        alive = [share for share in self.shares if share.machine in here]
+        alive, spec = self._alive(self.shares), self._spec
         kept, others = self._plan(alive, draining())
         first = self.memories.memories[-1] + 1
         begun = next(filter(None, self._on(alive, "shares", first)), None) if self._untidy else None
         if len(kept) == len(self.shares) and not others and begun is None:
+            if len(kept) == len(spec.machines) and not draining():
+                background.resolve(spec.origin, MOVE_JOB)
             if self._untidy:  # by now all processes have seen that the log has moved
                 self._on(kept, "tidy")
                 self._dismiss()
@@ -161,13 +200,15 @@ class MemoryPlacement:
         numbers = tuple(range(first, first + spec.memories))
         memories: MemorySet = client.ask(Configure(self.memories.base, numbers), MOVES)
         while sum(self._on(shares, "covers", memories)) < majority(spec.memories):
-            if _on_live(shares) < majority(spec.memories):
+            if self._count_alive(shares) < majority(spec.memories):
                 self.shares = shares  # the object is lost, as `left` will tell
                 return
             time.sleep(TICK)
         # Now a process can begin there, and needs the others no more.
         self._on(shares, "settle", memories)
         self.memories, self.shares = memories, shares
+        if others:
+            background.resolve(spec.origin, MOVE_JOB)
         self._dismiss()
 
     def _plan(self, alive: list[MachineShare], leaving: set[str]) -> tuple[list[MachineShare], list[str]]:
@@ -192,7 +233,8 @@ class MemoryPlacement:
             except EnvironmentProblem as error:
                 self._full[share.machine] = time.monotonic()
                 why = str(error).strip().rpartition("\n")[2]
-                logger.error("%r can not move to %s: %s", self._name, addresses().get(share.machine), why)
+                refused = f"{self._name!r} can not move to {addresses().get(share.machine)}: {why}"
+                background.report(self._spec.origin, MOVE_JOB, EnvironmentProblem(refused))
                 return False
         return len(new) == len(others)  # else an actor of an earlier try still had the name
 
@@ -211,12 +253,6 @@ class MemoryPlacement:
                 time.sleep(GRACE)
         for actor in (*replicas, *memories):
             ray.kill(actor)
-
-
-def _on_live(shares: MachineShares) -> int:
-    """How many memories of these are on machines that live."""
-    here = addresses()
-    return sum(len(share.memories) for share in shares if share.machine in here)
 
 
 def end(name: str) -> None:

@@ -24,9 +24,16 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 from rayrdma.actors.machines import NAMESPACE, addresses, draining, raylet, this_machine, was_here
 from rayrdma.actors.objects import background
 from rayrdma.actors.objects.gateway import ENOUGH, LARGE, TAKES_CALLS, Gateway, gateways_of
-from rayrdma.actors.objects.large_specs import drop, take_out
+from rayrdma.actors.objects.large_specs import SpecKey, drop, take_out
 from rayrdma.actors.objects.local_replica import RESTART_DELAY_S, RESTART_JOB
-from rayrdma.actors.objects.log_folder import LogFolder, MachineShare, SharedMemoryFull, explaining_no_room
+from rayrdma.actors.objects.log_folder import (
+    LogFolder,
+    MachineShare,
+    MajorityLost,
+    ObjectStopped,
+    SharedMemoryFull,
+    explaining_no_room,
+)
 from rayrdma.actors.objects.memory_placement import MemoryPlacement, end
 from rayrdma.actors.objects.news import News
 from rayrdma.actors.objects.object_spec import NotRestored, ObjectSpec, Unavailable
@@ -59,7 +66,7 @@ class ObjectManager(Gateway):
         given: what it is made of, by `hand_in`.
     """
 
-    def __init__(self, name: str, given: ObjectSpec | str) -> None:
+    def __init__(self, name: str, given: ObjectSpec | SpecKey) -> None:
         spec = take_out(given)
         super().__init__(name, spec, LogFolder(spec.folder(name, this_machine())))
         self._restarted, self._has_epoch = was_here(), False
@@ -73,9 +80,11 @@ class ObjectManager(Gateway):
     def _create(self) -> None:
         """Create or restore the actor. A foreseeable error becomes a refusal: raised, it would be a page of Ray's."""
         try:
-            self._open_storage()
+            with explaining_no_room():
+                self._open_storage()
         except (RayrdmaError, OSError) as error:
-            self._refusal = NotRestored(str(error))
+            named = isinstance(error, RayrdmaError) and not isinstance(error, SharedMemoryFull)
+            self._refusal = NotRestored(str(error) if named else f"{self._name!r} cannot be restored: {error}")
             return
         try:
             with explaining_no_room():
@@ -94,12 +103,16 @@ class ObjectManager(Gateway):
         self._supervise()
 
     def _try_restart(self) -> bool:
-        """Take up the actor again after Ray has restarted this process. Return whether that worked."""
+        """Take up the actor again after Ray has restarted this process. Return False if that must be retried."""
         try:
-            self._open_storage()
             with explaining_no_room():
+                self._open_storage()
                 self._make_memories()
             self._fill()
+        except MajorityLost:
+            self._refusal = ObjectStopped()
+            _spawn("shutdown", self._release)
+            return True
         except Exception as error:
             background.report(self._spec.origin, MANAGER_RESTART_JOB, error)
             why = background.describe(error)
@@ -260,17 +273,21 @@ class ObjectManager(Gateway):
 
     def _mend(self, placement: MemoryPlacement) -> None:
         """Do what the loss or the drain of a machine asks for."""
+        placement.find_emptied()
         if placement.left() < majority(self._spec.memories):
-            self._folder.lose()
+            if not (removed := self._folder.removed):
+                self._folder.lose()
             placement.lose()
-            if self._spec.storage is not None:  # its next caller restores it
+            if removed or self._spec.storage is not None:  # if it is stored, its next caller restores it
                 self._release()
-            return
+            return None
+        if self._folder.removed:  # the other nodes have the log, and a restart recreates the directory
+            return self._exit(restart=True)
         if not self._spec.replicas:  # a group stays where its registers are
-            return
+            return None
         if this_machine() in (leaving := draining()):
             if any(share.machine not in leaving for share in placement.shares):
-                ray.kill(ray.get_runtime_context().current_actor, no_restart=False)  # Ray starts it on one that stays
+                self._exit(restart=True)  # Ray starts it on one that stays
         elif leaving:
             self._fill()  # somebody has to decide the move
         self._prepare(placement)
@@ -304,7 +321,7 @@ class ObjectManager(Gateway):
                 outcome,
             )
         self._stopped.set()
-        self._refusal = None
+        self._refusal = ObjectStopped()
         self._finish(self._release_resources)
 
     def _release_resources(self) -> None:
@@ -332,11 +349,12 @@ class ObjectManager(Gateway):
     def _report_shutdown(self, error: Exception) -> Unavailable:
         background.report(self._spec.origin, "shutdown", error)
         why = background.describe(error)
-        self._refusal = Unavailable(f"{self._name!r} takes no calls, and will finish stopping when it can: {why}")
-        return self._refusal
+        refusal = Unavailable(f"{self._name!r} takes no calls, and will finish stopping when it can: {why}")
+        self._refusal = refusal
+        return refusal
 
-    def _exit(self) -> None:
-        ray.kill(ray.get_runtime_context().current_actor)
+    def _exit(self, restart: bool = False) -> None:
+        ray.kill(ray.get_runtime_context().current_actor, no_restart=not restart)
 
     def _delete(self) -> None:
         self._release_resources()

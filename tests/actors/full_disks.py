@@ -82,7 +82,7 @@ def main(storage: Path) -> None:
     remove_shared_memory(shop)
     wait_for(lambda: not named(), "the actor's processes to end")
     restore_on(storage, storage, "No space left on device")
-    restore_on(SHARED_MEMORY, storage, "'shop' has no room")
+    restore_on(SHARED_MEMORY, storage, "^'shop' (cannot be restored|has no room).*/dev/shm")
     shop = rayrdma.get_actor("shop", storage_path=storage)
     assert shop.sell(1) == 4
     shop.stop()

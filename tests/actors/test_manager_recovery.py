@@ -22,8 +22,6 @@ from rayrdma.cli import main
 from tests.actors.leftovers import wait_for
 from tests.actors.shop import Shop
 
-pytestmark = pytest.mark.live
-
 
 def shop_in(storage_path: Path | None, **options: Any) -> Any:
     stored = {} if storage_path is None else {"storage_path": str(storage_path)}
@@ -58,6 +56,7 @@ def moved_away(path: Path) -> Iterator[None]:
         away.rename(path)
 
 
+@pytest.mark.live
 def test_a_manager_that_restarts_without_its_storage_says_so_and_recovers(
     on_ray: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -82,6 +81,7 @@ def test_a_manager_that_restarts_without_its_storage_says_so_and_recovers(
         shop.stop()
 
 
+@pytest.mark.live
 def test_a_stop_that_cannot_reach_the_storage_is_completed_later(on_ray: str, tmp_path: Path) -> None:
     shop = shop_in(storage := tmp_path / "storage", replicas=1)
     assert shop.sell(3) == 3
@@ -95,6 +95,7 @@ def test_a_stop_that_cannot_reach_the_storage_is_completed_later(on_ray: str, tm
 
 
 @pytest.mark.parametrize("shares", [None, "mall"])
+@pytest.mark.live
 def test_a_stored_actor_comes_back_after_its_shared_memory_was_removed(
     on_ray: str, tmp_path: Path, shares: str | None
 ) -> None:
@@ -118,6 +119,7 @@ def test_a_stored_actor_comes_back_after_its_shared_memory_was_removed(
         shop.stop()
 
 
+@pytest.mark.live
 def test_the_name_of_an_actor_that_is_not_stored_is_released_with_its_shared_memory(on_ray: str) -> None:
     shop = shop_in(None, replicas=1)
     assert shop.sell(3) == 3
@@ -127,9 +129,23 @@ def test_the_name_of_an_actor_that_is_not_stored_is_released_with_its_shared_mem
     shop.stop()
 
 
+@pytest.mark.live
 def test_full_file_systems_during_restarts_and_restores(private: tuple[str, Path], tmp_path: Path) -> None:
     mounts = 'mount -t tmpfs -o size=96m tmpfs /dev/shm && mount -t tmpfs -o size=16m tmpfs "$1"'
     script = f'{mounts} && exec "$0" -m tests.actors.full_disks "$1"'
     command = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, sys.executable, str(tmp_path)]
     done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[2], timeout=300)
+    assert done.returncode == 0, done.stdout + done.stderr
+
+
+@pytest.mark.machines
+@pytest.mark.timeout(600)
+def test_an_actor_on_three_nodes_survives_emptied_shared_memory(
+    private: tuple[str, Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, folder = private
+    monkeypatch.setenv("RAY_TMPDIR", str(folder))
+    command = [sys.executable, "-m", "tests.actors.emptied_node", str(tmp_path)]
+    done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[2], timeout=300)
+    shutil.rmtree(folder / "ray")
     assert done.returncode == 0, done.stdout + done.stderr
