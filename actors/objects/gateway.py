@@ -236,6 +236,12 @@ class Gateway:
         replica = self._replica
         return None if replica is None else replica.snapshot()
 
+    @method(concurrency_group=CALLS, max_task_retries=0)  # type: ignore[untyped-decorator]
+    def checkpoint(self) -> None:
+        """Store a snapshot now, if the replica here leads."""
+        if (replica := self._replica) is not None:
+            replica.checkpoint()
+
     @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
     def try_upgrade(self, version: bytes, state: bytes, timeout: float) -> int | bytes | str:
         """What an upgrade would make of a state here: see `rayrdma.actors.objects.upgrading`."""

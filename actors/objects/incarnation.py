@@ -72,7 +72,7 @@ class Interrupted(RayrdmaError):
 
 
 class ObjectProcess(LiveProcess):
-    """One that tells what each slot decides, if that is to be stored, and does little while nobody asks it."""
+    """A process that does little while it gets no requests."""
 
     stored: StoredLog | None = None
     _omega: CalmOmega
@@ -93,10 +93,6 @@ class ObjectProcess(LiveProcess):
             self._lookers.append((time.monotonic() + CALM_NAP, change, self.current.depth))
         else:
             super()._await_change(watch, change)
-
-    def _on_decide(self) -> None:
-        if self.stored is not None:
-            self.stored.add(self.slot, self.decision)
 
 
 class ObjectProtocol(Protocol):
@@ -148,7 +144,7 @@ class ObjectProtocol(Protocol):
             self.replica.state.sessions.time = self.spec.storage.began
         stored = cast(ObjectProcess, process).stored
         if stored is not None:
-            stored.replica = self.replica  # before it runs: the first leader applies what the log holds at once
+            stored.attach(self.replica)  # before it runs: the first leader applies what the log holds at once
         self.server = Server(process, self.replica, LONGEST_WAIT, self.listens)
         await self.server.run()
 
@@ -288,7 +284,7 @@ class Incarnation:
             pause=LONGEST_NAP if folder.whole else LONG_NAP,
         )
         if self.stored is not None:
-            self.process.observed, self.process.stored = True, self.stored
+            self.process.stored = self.stored
         self.process.begin(None)
         self._served = cast(ObjectProtocol, self.process.protocol)
         if self.stored is not None:

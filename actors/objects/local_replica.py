@@ -135,7 +135,9 @@ class LocalReplica:
             return Incarnation(folder, self._spec, self._modules, self._own, id, self._changed, store)
 
     def _store(self, folder: LogFolder, process: int, storage: Storage, outbox: LocalSocket) -> StoredLog:
-        return StoredLog(storage, outbox, self._snapshot, lambda: folder.nearest() == process, folder.leave)
+        return StoredLog(
+            storage, outbox, self._snapshot, lambda: folder.nearest() == process, folder.leave, self._spec.origin
+        )
 
     def _snapshot(self) -> tuple[int, bytes]:
         """The last slot that was applied, and the object after it as it is stored."""
@@ -144,6 +146,11 @@ class LocalReplica:
                 raise EnvironmentProblem("the replica is restarting")
             state = self._incarnation.replica.state
             return state.applied, stored_snapshot(self._spec, state.sessions.snapshot())
+
+    def checkpoint(self) -> None:
+        """Store a snapshot now, if the actor is stored and this replica leads."""
+        if (stored := self._incarnation.stored) is not None:
+            stored.checkpoint()
 
     def _changed(self, leader: int, led: bool) -> None:
         if led:  # else nobody did: this process has just been born
