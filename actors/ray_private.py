@@ -81,6 +81,18 @@ def owns_cluster() -> bool:
     return bool(getattr(getattr(find(GLOBAL_WORKER), "node", None), "head", False))
 
 
+def pickle_by_name(actor_class: Any, name: str) -> None:
+    """Make Ray send an actor class, which its module binds to ``name``, by that name instead of by value.
+
+    By value, the pickle names every method, private ones included. A version of this package that lacks one of them
+    could then neither call nor restart the actor, nor even be told that its FORMAT differs. That remains so under a Ray
+    that keeps the class elsewhere.
+    """
+    modified = getattr(getattr(actor_class, "__ray_metadata__", None), "modified_class", None)
+    if modified is not None:
+        modified.__qualname__ = f"{name}.__ray_metadata__.modified_class"
+
+
 def actor_entry(actor: Any) -> dict[str, Any]:
     """What Ray's control store has of the actor of this handle; empty if it has not heard of the actor yet.
 
