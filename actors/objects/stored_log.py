@@ -89,7 +89,7 @@ class StoredLog(threading.Thread):
         snapshot: Callable[[], tuple[int, bytes]],
         keeps: Callable[[], bool],
         moved: Callable[[], None],
-        actor_id: str = "",
+        actor_id: str,
     ) -> None:
         super().__init__(name="storage", daemon=True)
         self._files, self._epoch, self._outbox = files_in(storage.place), storage.epoch, outbox
@@ -124,11 +124,6 @@ class StoredLog(threading.Thread):
         )
         self._previous_at = time.monotonic()
         state.on_applied = self._queue
-
-    replica = property(None, attach)
-
-    def add(self, slot: int, batch: Batch) -> None:
-        """Do nothing."""
 
     def _queue(self, slot: int, batch: Batch, encoded: bytes) -> None:
         """Queue a batch that has just been applied."""

@@ -29,6 +29,7 @@ from .roster import LONG
 from .sessions import Sessions
 
 MAX_DIGESTED_STATE_BYTES = 1 << 16
+CHEAP_DIGEST_NS = 2_000_000
 DIGEST_TIME_DIVISOR = 50
 """A leader spends at most one part in this many of its time on state digests."""
 MAX_DIGEST_BURST_NS = 20_000_000
@@ -119,6 +120,7 @@ class OutcomeRecorder:
         self._sessions, self._machine, self._leads, self._clock = sessions, machine, leads, clock
         self._outcomes: list[Outcome | None] = []
         self._budget_from = -math.inf  # the budget is a part of the time since then
+        self._cheap_size = 0  # the size is an estimate that grows with every call, even if the state does not
         sessions.on_executed = self._add
 
     def _add(self, method: str, arguments: bytes, result: bytes) -> None:
@@ -133,8 +135,10 @@ class OutcomeRecorder:
         if began < self._budget_from or not self._leads() or not self._is_digestible(call):
             return 0
         digest = state_digest(partial(_digest, self._machine, call))
+        took = self._clock() - began
+        self._cheap_size = self._sessions.size if took < CHEAP_DIGEST_NS else 0
         unused_since = max(self._budget_from, began - MAX_DIGEST_BURST_NS * DIGEST_TIME_DIVISOR)
-        self._budget_from = unused_since + (self._clock() - began) * DIGEST_TIME_DIVISOR
+        self._budget_from = unused_since + took * DIGEST_TIME_DIVISOR
         return digest
 
     def _is_digestible(self, call: _Call) -> bool:
@@ -143,7 +147,7 @@ class OutcomeRecorder:
             runs_here = all(record.origin in awake and record.origin not in suspects for record, _ in call.members)
             return runs_here and sum(record.size for record, _ in call.members) < MAX_DIGESTED_STATE_BYTES
         is_primitive = type(self._machine.value).__module__.startswith("rayrdma.")
-        return self._sessions.size < MAX_DIGESTED_STATE_BYTES and not is_primitive
+        return self._sessions.size - self._cheap_size < MAX_DIGESTED_STATE_BYTES and not is_primitive
 
     def stored_batch(self, batch: bytes, took_s: int) -> bytes:
         """Return the batch that has just been applied, with the outcomes of its commands, as it is stored."""

@@ -170,7 +170,9 @@ def leading(spec: ObjectSpec, slots: Sequence[int]) -> StoredLog:
     """What stores the log of a replica that was told of these slots, and leads now. Its thread does not run."""
     assert spec.storage is not None
     last = slots[-1]
-    log = StoredLog(replace(spec.storage, flush_seconds=1_000), None, lambda: (last, b""), lambda: False, lambda: None)
+    log = StoredLog(
+        replace(spec.storage, flush_seconds=1_000), None, lambda: (last, b""), lambda: False, lambda: None, ""
+    )
     leader = SimpleNamespace(tail=last, prepared=SimpleNamespace(done=True))
     clock, sessions = SimpleNamespace(elapsed=time.monotonic_ns), SimpleNamespace(machine=None, size=0)
     state = SimpleNamespace(clock=clock, sessions=sessions, now=lambda: 0)
