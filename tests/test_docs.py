@@ -143,5 +143,5 @@ def test_every_file_that_is_linked_is_there() -> None:
 def test_the_reference_names_everything() -> None:
     python, command = ((ROOT / "docs/reference" / page).read_text() for page in ("python.md", "command.md"))
     assert sorted(re.findall(r"(?m)^\.\. auto\w+:: rayrdma\.(\w+)(?:\(\))?$", python)) == sorted(rayrdma.__all__)
-    shown = re.findall(r"(?m)^\$ rayrdma (\w+) --help$", command)
-    assert sorted(shown) == sorted(offered.__name__ for offered in OFFERED)
+    shown = re.findall(r"(?m)^\$ rayrdma ([\w-]+) --help$", command)
+    assert sorted(shown) == sorted(offered.__name__.replace("_", "-") for offered in OFFERED)
