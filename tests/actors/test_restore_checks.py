@@ -268,7 +268,8 @@ def test_a_state_that_was_spoiled_unnoticed_has_a_way_back(cluster, monkeypatch,
         cluster.call("spoil", "unloadable")
         cluster.replica.checkpoint()
         assert "Volatile.rows[1]" in background.failures(cluster.spec.origin)[checkpoints.SNAPSHOT_JOB]
-    assert "since Volatile.spoil, Volatile.rows[1]" in (trouble := cluster.troubles()["ledger"])
+    trouble = cluster.troubles()["ledger"]
+    assert "since Volatile.spoil, Volatile.rows[1]" in trouble
     _, *backup = shlex.split(trouble.split("`")[1].replace("FILE", file := str(tmp_path / "backup")))
     assert cluster.command(*backup) == cluster.command("restore", file, "ledger", "--replace") == 0
     assert cluster.rows() == [3]
