@@ -17,6 +17,7 @@ from rayrdma.actors.head import get, head
 from rayrdma.actors.machines import NAMESPACE, connection, named, naming_lost, on, this_machine
 from rayrdma.actors.objects.callers import Callers
 from rayrdma.actors.objects.class_code import NO_CODE
+from rayrdma.actors.objects.exit_snapshots import snapshot_at_exit
 from rayrdma.actors.objects.far_folder import FarFolder, callers_of, close_callers_of_stopped_actors
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.gateways import Gateways, find_again
@@ -273,6 +274,7 @@ def make(name: str, spec: ObjectSpec, get_if_exists: bool, meant_to_end: bool = 
             raise
     if spec.storage is not None:
         tell_where(name, info.spec.storage, spec.storage)
+        snapshot_at_exit(name)
     elif new and spec.namespace is not None and not meant_to_end:  # who gives it no name does not want it back
         tell_that_it_ends(name)
     return info
