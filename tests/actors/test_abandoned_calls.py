@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 from ray.exceptions import GetTimeoutError
 
+from rayrdma.actors.objects.abandoned import AbandonedCommands
 from rayrdma.actors.objects.callers import Callers
 from rayrdma.actors.objects.handle import Handle
 from rayrdma.actors.objects.log_client import LogClient, packed, result
@@ -110,6 +111,18 @@ def test_an_abandoned_call_never_executes_after_a_later_one(journal: Any, abando
     journal._log.stalled = False
     seen = LATER_CALLS[later](journal)
     assert journal._log.deliver_stalled() == seen
+
+
+@pytest.mark.parametrize("abandon", [time_out, interrupt, cancel, cancel_wait])
+def test_the_mutant_that_forgets_abandoned_calls_is_caught(
+    journal: Any, abandon: Any, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(AbandonedCommands, "add", lambda self, command: None)
+    journal._log.stalled = True
+    abandon(journal)
+    journal._log.stalled = False
+    assert add_while_session_is_taken(journal) == ["later"]
+    assert journal._log.deliver_stalled() == ["later", "abandoned"]
 
 
 @pytest.mark.parametrize("blocking", [False, True])
