@@ -1,15 +1,18 @@
-"""A shop with a method that is interrupted halfway when it runs on the main thread, as by a signal."""
+"""A shop with a method that can be interrupted halfway, as by a signal."""
 
 import threading
 
 from tests.actors.shop import Shop
 
+pending: list[type[BaseException]] = []
+"""An interrupt here is raised once, by the next `sell_two` on the main thread."""
+
 
 class InterruptedShop(Shop):
-    def sell_two(self, interrupt):
+    def sell_two(self):
         self.sold += 1
-        if threading.current_thread() is threading.main_thread():
-            raise interrupt
+        if pending and threading.current_thread() is threading.main_thread():
+            raise pending.pop()
         self.sold += 1
         return self.sold
 

@@ -26,7 +26,7 @@ from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.actors.objects.status import NO_PART
 from rayrdma.actors.objects.storing import begin_epoch
 from rayrdma.replication.packing import pack
-from tests.actors.interrupted_shop import InterruptedShop
+from tests.actors.interrupted_shop import InterruptedShop, pending
 from tests.actors.leftovers import wait_for
 from tests.actors.test_storing import begin, log_of, spec_of
 
@@ -71,8 +71,9 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.
 def test_an_interrupt_in_a_method_of_a_joined_leader_blocks_no_caller(
     cluster: Cluster, interrupt: type[BaseException], tmp_path: Path
 ) -> None:
+    pending.append(interrupt)
     with pytest.raises(interrupt):
-        result(cluster.joined.call("sell_two", pack([interrupt]), False, TIMEOUT_S))
+        result(cluster.joined.call("sell_two", NOTHING, False, TIMEOUT_S))
     sold = cluster.sell(0)
     assert sold in (1, 3), "the interrupted call is applied entirely or not at all"
     assert result(cluster.joined.call("count", NOTHING, True, TIMEOUT_S)) == sold
@@ -91,7 +92,8 @@ def test_an_interrupt_while_a_follower_catches_up_leaves_no_half_applied_call(cl
     follower._incarnation.rest = lambda seconds: parked.set() or resume.wait()  # only the caller steps it now
     try:
         wait_for(parked.is_set, "the follower's thread to pause")
-        assert result(cluster.remote.call("sell_two", pack([KeyboardInterrupt]), False, TIMEOUT_S)) == 3
+        assert result(cluster.remote.call("sell_two", NOTHING, False, TIMEOUT_S)) == 3
+        pending.append(KeyboardInterrupt)
         with pytest.raises(KeyboardInterrupt):
             joined.call("count", NOTHING, True, TIMEOUT_S)
         assert result(joined.call("count", NOTHING, True, TIMEOUT_S)) == 3
