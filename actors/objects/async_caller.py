@@ -56,13 +56,10 @@ class Asked:
     Attributes:
         tell: is called with the answer.
         sent: how often it may have been sent.
-        answer: the future of the call that this command belongs to.
     """
 
-    def __init__(
-        self, request: ClientRequest, tell: Callable[[Any], None], answer: asyncio.Future[Any] | None = None
-    ) -> None:
-        self.request, self.tell, self.answer, self.sent, self.since = request, tell, answer, 0, time.monotonic()
+    def __init__(self, request: ClientRequest, tell: Callable[[Any], None]) -> None:
+        self.request, self.tell, self.sent, self.since = request, tell, 0, time.monotonic()
 
 
 class AsyncCaller:
@@ -88,7 +85,8 @@ class AsyncCaller:
         self._session = self._last = self._asked = self._answered = 0
         self._held: list[Call] = []
         self._preparing = False  # whether a session is being opened, or abandoned commands are being settled
-        self._abandoned_up_to = 0  # the last number of this session that was abandoned and is still in flight
+        self._request_of: dict[asyncio.Future[Any], int] = {}  # the numbers of the requests of commands in flight
+        self._abandoned_up_to = 0  # the last abandoned request that is still in flight
         self._slow: dict[int, tuple[TcpCaller, float]] = {}  # connections that owe a response, and until when
         self._keep_until = 0.0  # the same for the present connection
         self._under_way: dict[int, Asked] = {}  # in their order
@@ -111,13 +109,13 @@ class AsyncCaller:
         The commands before it are recorded too. Whoever settles it must send them, because this loop may be blocked.
         """
         answer.cancel()
-        commands = self._commands()
-        last = next((command.number for asked, command in commands if asked.answer is answer), 0)
-        for asked, command in commands:
-            if self._abandoned_up_to < command.number <= last:
+        last = self._request_of.get(answer, 0)
+        for number in range(max(self._abandoned_up_to + 1, next(iter(self._under_way), last + 1)), last + 1):
+            asked = self._under_way.get(number)
+            if asked and type(command := asked.request.request) is Command and command.session == self._session:
                 asked.sent += 1
                 self._abandoned.add(command)
-        self._abandoned_up_to = max(self._abandoned_up_to, last)
+                self._abandoned_up_to = number
 
     def _commands(self) -> list[tuple[Asked, Command]]:
         """Return the commands of the present session that are in flight."""
@@ -168,14 +166,16 @@ class AsyncCaller:
         numbers = (each.number for each in requests if isinstance(each, Command) and each.session == self._session)
         command = Command(self._session, self._last, next(numbers, self._last), call.method, call.arguments)
         self._asked += 1
-        asked = Asked(ClientRequest(self._asked, command), lambda answer: self._tell(call, asked, answer), call.answer)
+        asked = Asked(ClientRequest(self._asked, command), lambda answer: self._tell(call, asked, answer))
+        self._request_of[call.answer] = self._asked
         self._enqueue(asked)
 
     def _tell(self, call: Call, asked: Asked, answer: Any) -> None:
         command = asked.request.request
         assert isinstance(command, Command)
+        number = self._request_of.pop(call.answer)
         if isinstance(answer, RequestRefused):  # the next ones wait for its number
-            self._enqueue(Asked(ClientRequest(asked.request.number, nothing(command)), partial(self._filled, command)))
+            self._enqueue(Asked(ClientRequest(number, nothing(command)), partial(self._filled, command, number)))
         elif isinstance(answer, UnknownSession):
             if command.session == self._session:
                 self._session = self._abandoned_up_to = 0
@@ -183,21 +183,21 @@ class AsyncCaller:
                 return self._submit(call)
             self._prepare()
         elif not isinstance(answer, BaseException):
-            self._completed(command)
+            self._completed(command, number)
         _settle(call.answer, answer)
 
-    def _filled(self, command: Command, answer: Any) -> None:
+    def _filled(self, command: Command, number: int, answer: Any) -> None:
         """Handle the response to the no-op that takes the number of a refused command."""
         if isinstance(answer, RequestRefused) and command.session == self._session:
             self._end_session(UsageError(answer.why))  # the gap stays, so later commands would wait for ever
             self._prepare()
         elif not isinstance(answer, BaseException):
-            self._completed(command)
+            self._completed(command, number)
 
-    def _completed(self, command: Command) -> None:
+    def _completed(self, command: Command, number: int) -> None:
         if self._abandoned_up_to and command.session == self._session:
             self._abandoned.discard(command)
-            if command.number >= self._abandoned_up_to:
+            if number >= self._abandoned_up_to:
                 self._abandoned_up_to = 0
                 self._prepare()
 

@@ -116,9 +116,10 @@ class RemoteCalls:
             return gateways.watched(take.remote(ENCODE((ReadCall(method, arguments), names)), *apart))
         with self._turn:
             self._forget_disconnected(gateways.connection)
-            if len(self._under_way) >= self._look_at:
+            idle = time.monotonic() > self._called + SESSION_CHECK_AFTER_S
+            if idle or len(self._under_way) >= self._look_at:
                 self._forget_answered()
-            if not self._under_way and time.monotonic() > self._called + SESSION_CHECK_AFTER_S:
+            if idle and not self._under_way:
                 self._resume_session()
             self._last = number = self._last + 1
             try:
