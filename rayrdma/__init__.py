@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from rayrdma.actors.head import HeadLost
     from rayrdma.actors.objects.barriers import Barrier
     from rayrdma.actors.objects.collections import Agreement, Counter, Dict
+    from rayrdma.actors.objects.dead_letters import DeadLetter
     from rayrdma.actors.objects.group import Group, Membership
     from rayrdma.actors.objects.joined import Joined
     from rayrdma.actors.objects.leases import Election, Lock, Semaphore
@@ -55,6 +56,7 @@ _MODULES = {
     "actors.objects.barriers": "Barrier",
     "actors.objects.leases": "Election Lock Semaphore",
     "actors.objects.collections": "Agreement Counter Dict",
+    "actors.objects.dead_letters": "DeadLetter",
     "actors.objects.queues": "Queue",
     "actors.objects.replicated": "Handle ReplicatedClass get_actor read replicated",
     "actors.objects.status": "MailStatus PoolStatus ReplicaStatus Status",
@@ -91,6 +93,7 @@ __all__ = [
     "ClockSkew",
     "Counter",
     "Crash",
+    "DeadLetter",
     "Dict",
     "Election",
     "EnvironmentProblem",

@@ -12,7 +12,7 @@ from typing import Any
 import msgspec
 
 from rayrdma.actors.objects.abandoned import AbandonedCommands
-from rayrdma.actors.objects.log_client import MOST_PATIENCE, TICK, nothing, packed, read_reply, returned
+from rayrdma.actors.objects.log_client import MOST_PATIENCE, TICK, nothing, read_reply
 from rayrdma.actors.objects.log_folder import Folder
 from rayrdma.replication.entries import Command, Open
 from rayrdma.replication.serving import ClientRequest, Redirect, Response
@@ -89,13 +89,11 @@ class LoopWaiter:
         arguments: bytes,
         event: WaitCall,
         until: float,
-        undo: str = "",
-        issued: list[Command] | None = None,
+        issued: list[Command],
     ) -> Any:
         """Return the response to a call that is delayed until the result of ``event`` changes, or until a time.
 
         Args:
-            undo: the method that takes back what the call returned, if this was cancelled just then.
             issued: receives each command before it is sent, so that a cancelled caller can look up its outcome.
         """
         while self._abandoned.pending:
@@ -107,17 +105,11 @@ class LoopWaiter:
                     return opened
                 self._session, self._last = opened.session, 0
             command = self._next(method, arguments)
-            if issued is not None:
-                issued.append(command)
+            issued.append(command)
             try:
                 answer = await self._hold(command, event, until)
-            except BaseException as error:
+            except BaseException:
                 self._abandoned.add(nothing(command))  # which also closes the gap in the session
-                if issued is not None or not isinstance(error, asyncio.CancelledError):
-                    raise
-                given = returned(await self._surely(nothing(command)))
-                if given and undo:
-                    await self._surely(self._next(undo, packed((given,), {})))
                 raise
             if isinstance(answer, RequestRefused | UnknownSession):  # its number may still have to be used
                 self._session = 0
@@ -138,9 +130,3 @@ class LoopWaiter:
                 if self._folder.whole:
                     return answer
         return await self._client.ask(command)
-
-    async def _surely(self, command: Command) -> Any:
-        """The answer, also if this is cancelled meanwhile: else what it is about would be lost."""
-        while True:
-            with contextlib.suppress(asyncio.CancelledError):
-                return await self._client.ask(command)

@@ -12,12 +12,13 @@ from typing import Unpack
 
 import ray
 
+from rayrdma.actors.objects.claims import Claim
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.ready_made import Options, ReadyMade, end_of, until_true
-from rayrdma.actors.objects.renewals import Renewals
+from rayrdma.actors.objects.renewals import Renewal, Renewals
 from rayrdma.actors.objects.replicated import read
 from rayrdma.model.errors import whole
-from rayrdma.replication.machine import expect_no_step, now
+from rayrdma.replication.machine import expect_no_step, lease_seconds_left, now
 
 PRESENCE = 3.0
 """Seconds after its last sign of life for which somebody counts who waits at a barrier."""
@@ -83,8 +84,15 @@ class Gate:
             self.unheard = {who: (round, place) for place, (who, _) in self.waiting.items()}
             self.round, self.waiting, self.acts = round + 1, {}, ""
 
+    def leave(self, party: str) -> None:
+        """Stop counting a party whose wait was interrupted."""
+        self._retain(lambda who, _: who != party)
+
     def _expire(self) -> None:
-        self.waiting = {place: there for place, there in self.waiting.items() if there[1] > now()}
+        self._retain(lambda _, until: lease_seconds_left(until, PRESENCE) > 0)
+
+    def _retain(self, stays: Callable[[str, float], bool]) -> None:
+        self.waiting = {place: there for place, there in self.waiting.items() if stays(*there)}
         if self.acts not in {who for who, _ in self.waiting.values()}:
             self.acts = ""
 
@@ -142,7 +150,8 @@ class Barrier(ReadyMade):
     def wait(self, timeout: float | None = None) -> int:
         """Wait until all parties do: a number from 0 to ``parties`` - 1, another one for each.
 
-        A task whose process is killed meanwhile, and that Ray runs again, is the same party.
+        A task whose process is killed meanwhile, and that Ray runs again, is the same party. A party whose wait is
+        interrupted by an exception no longer counts.
 
         Raises:
             BrokenBarrierError: somebody waited for longer than its ``timeout``, in seconds; or there was an `abort` or
@@ -152,26 +161,35 @@ class Barrier(ReadyMade):
         task, end = _this_task(), end_of(self._timeout if timeout is None else timeout)
         party = task or uuid.uuid4().hex
         acts = () if self._action is None else (True,)
-        round, place = self._ask("arrive", party, *acts)
-        opened, event = False, until_true("is_open", round, in_turn=False)
-        while not opened:
-            if self._action is not None and self._ask("is_to_act", party):
-                self._act(self._action, party, round, place)
-            at = min(end, time.monotonic() + PRESENCE / 3)
-            opened, place = self._call_when(event, at, "hear", party, round, place, *acts)
-            if not opened and time.monotonic() >= end:
-                opened = self._ask("give_up", round)
-                if not opened:
-                    raise BrokenBarrierError
-        return int(place)
+        claim = Claim(self._actor, lambda _: self._ask("leave", party), repeatable=True)
+        place: int
+        try:
+            round, place = claim.call("arrive", party, *acts)
+            opened, event = False, until_true("is_open", round, in_turn=False)
+            while not opened:
+                if self._action is not None and self._ask("is_to_act", party):
+                    self._act(self._action, party, round, place)
+                at = min(end, time.monotonic() + PRESENCE / 3)
+                opened, place = claim.call("hear", party, round, place, *acts, event=event, until=at)
+                if not opened and time.monotonic() >= end:
+                    opened = self._ask("give_up", round)
+                    if not opened:
+                        raise BrokenBarrierError
+            return place
+        except BaseException:
+            claim.roll_back()
+            raise
 
     def _act(self, action: Callable[[], object], party: str, round: int, place: int) -> None:
-        def stay(party: str, _: float) -> bool:
-            return self._ask("stay", party, round, place, True) is None
+        def stay(party: str, seconds: float) -> bool:
+            try:
+                return self._heartbeat(seconds, "stay", party, round, place, True) is not None
+            except BrokenBarrierError:
+                return False
 
         presence = Renewals()
-        presence.begin(party, PRESENCE, stay)
         try:
+            presence.begin(party, Renewal(self._actor._info.spec.origin, PRESENCE, stay))
             action()
         except BaseException:
             self.abort()

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import ItemsView, Iterator, Mapping, MutableMapping, ValuesView
+from collections.abc import Callable, ItemsView, Iterator, Mapping, MutableMapping, ValuesView
 from typing import Any, ClassVar
+
+from rayrdma.actors.objects.claims import Claim
 
 # Stored objects have the classes of queues under the name of this module.
 from rayrdma.actors.objects.queues import Items as Items
@@ -126,6 +128,18 @@ class Entries:
         """Remove the last one."""
         return self.entries.popitem()
 
+    def delete(self, key: Any) -> None:
+        """Remove a key without returning its value, which the caller may be unable to unpickle."""
+        del self.entries[key]
+
+    def put_back(self, key: Any, value: Any) -> None:
+        """Undo `pop`, unless the key has been set again."""
+        self.entries.setdefault(key, value)
+
+    def put_back_item(self, item: tuple[Any, Any]) -> None:
+        """Undo `popitem`, unless the key has been set again."""
+        self.put_back(*item)
+
     def clear(self) -> None:
         """Remove all."""
         self.entries.clear()
@@ -150,7 +164,7 @@ class Dict(ReadyMade, MutableMapping[Any, Any]):
         self._ask("update", {key: value})
 
     def __delitem__(self, key: Any) -> None:
-        self._ask("pop", key)
+        self._ask("delete", key)
 
     def __iter__(self) -> Iterator[Any]:
         return iter(self.copy())
@@ -191,18 +205,26 @@ class Dict(ReadyMade, MutableMapping[Any, Any]):
         return self._ask("setdefault", key, default)
 
     def pop(self, key: Any, *default: Any) -> Any:
-        """As that of a dict."""
+        """Remove a key and return its value. If the value does not reach the caller, the entry is put back."""
         try:
-            return self._ask("pop", key)
+            return self._remove(lambda value: self._ask("put_back", key, value), "pop", key)
         except KeyError:
             if not default:
                 raise
             return default[0]
 
     def popitem(self) -> tuple[Any, Any]:
-        """As that of a dict."""
-        item: tuple[Any, Any] = self._ask("popitem")
+        """Remove and return the last entry. If the entry does not reach the caller, it is put back."""
+        item: tuple[Any, Any] = self._remove(lambda item: self._ask("put_back_item", item), "popitem")
         return item
+
+    def _remove(self, undo: Callable[[Any], object], method: str, *args: Any) -> Any:
+        claim = Claim(self._actor, undo)
+        try:
+            return claim.call(method, *args)
+        except BaseException:
+            claim.roll_back()
+            raise
 
     def clear(self) -> None:
         """As that of a dict."""

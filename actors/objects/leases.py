@@ -1,7 +1,7 @@
-"""Locks and their like: whoever holds one says again and again that it lives, and is taken back from who does not.
+"""Locks, semaphores and elections. A holder renews its lease in the background, and loses the permit if it stops.
 
-So somebody may lose it without knowing. Whoever gets it gets a *fencing token*, a number that only grows: what is
-written elsewhere under the lock should carry it, and be refused where a higher one was seen.
+A holder may lose its permit without noticing. Each grant therefore has a *fencing token* that is higher than all
+earlier ones. Writes made under the lock should carry the token, and their receiver should reject lower tokens.
 """
 
 from __future__ import annotations
@@ -11,74 +11,142 @@ import socket
 import threading
 import time
 import uuid
+from collections.abc import Iterator
 from datetime import datetime
+from functools import lru_cache
+from operator import itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple, Unpack
 
+from rayrdma.actors.objects.claims import Claim, Cleanup
 from rayrdma.actors.objects.forks import forks
-from rayrdma.actors.objects.ready_made import Options, ReadyMade, end_of, expect_lease, until_true
+from rayrdma.actors.objects.ready_made import UNKNOWN_LEASE_S, Options, ReadyMade, end_of, expect_lease, until_true
 from rayrdma.actors.objects.renewals import Renewals
 from rayrdma.actors.objects.replicated import read
 from rayrdma.model.errors import UsageError, whole
-from rayrdma.replication.machine import expect_no_step, now
+from rayrdma.replication.machine import expect_no_step, lease_seconds_left, now
+
+
+class Grant(NamedTuple):
+    """A permit that is held.
+
+    Attributes:
+        until: when its lease ends, by `now`, unless there is an outage.
+        since: when the holder got it.
+        says: the holder's description of itself.
+        seconds: the duration of its lease.
+        previous: the holder that it was taken over from, with that holder's grant.
+    """
+
+    token: int
+    until: float
+    since: float
+    says: Any
+    seconds: float = UNKNOWN_LEASE_S
+    previous: tuple[str, Grant] | None = None
 
 
 class Leases:
-    """The state: who holds a permit, with which token, until when, since when, and what it says of itself."""
+    """The state of `Lock`, `Semaphore` and `Election`.
+
+    Tokens count up by one. The first grant in each log raises the counter to the log's time in microseconds, which the
+    counter cannot overtake. So tokens keep rising when the state is an old backup, or has been created again.
+
+    Attributes:
+        last: the last token.
+        birth: the id of the log that issued it.
+        held: by holder.
+    """
 
     def __init__(self, permits: int) -> None:
         self.permits = permits
-        self.last = int(now() * 1e6)  # whoever had this name before gave fewer tokens than microseconds have passed
-        self.held: dict[str, tuple[int, float, float, Any]] = {}
+        self.last = 0
+        self.held: dict[str, Grant] = {}
+        self.birth = ""
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state, birth=state.get("birth", ""))
+        self.held = {holder: Grant(*grant) for holder, grant in self.held.items()}
+
+    def acquire_fenced(self, birth: str, holder: str, seconds: float, says: Any, seen: int) -> tuple[int, float]:
+        """Grant a permit as `acquire` does, with a token above all that earlier logs may have issued.
+
+        A stored actor acknowledges this command only once it is stored, whatever its ``flush_seconds``.
+
+        Args:
+            birth: the id of the log that executes this command.
+            seen: the highest token that the caller has received under this name. It matters if the clock was set back.
+        """
+        self._expire()
+        if holder in self.held:  # The call is repeated after a restore.
+            self.renew(holder, seconds)
+            return self.held[holder].token, 0.0
+        if birth != self.birth:
+            self.birth, self.last = birth, max(self.last, int(now() * 1e6))
+        self.last = max(self.last, seen)
+        return self.acquire(holder, seconds, says)
 
     def acquire(self, holder: str, seconds: float, says: Any) -> tuple[int, float]:
-        """A permit for so long: its token, or 0 if there is none; and seconds after which there may be one."""
+        """Grant a permit for ``seconds``. Return its token, or else 0 and the seconds until a lease may expire."""
         self._expire()
         if len(self.held) >= self.permits:
-            return 0, min(until for _, until, *_ in self.held.values()) - now()
-        self.last += 1
-        self.held[holder] = self.last, now() + seconds, now(), says
+            return 0, min(lease_seconds_left(*lease) for lease in self._leases())
+        self.last = (self.last or int(now() * 1e6)) + 1
+        self.held[holder] = Grant(self.last, now() + seconds, now(), says, seconds)
         return self.last, 0.0
 
     @read
     def is_free(self) -> bool:
-        """Whether a permit was given back. Of those whose time is over a read can not know."""
+        """Return whether a permit is free. A read has no time, so expired leases count as held."""
         return len(self.held) < self.permits
 
     def renew(self, holder: str, seconds: float) -> bool:
-        """Hold it for so long from now on: whether that was held."""
+        """Extend a lease to ``seconds`` from now, and return whether it was held."""
         self._expire()
         if holder not in self.held:
             return False
-        token, _, *rest = self.held[holder]
-        self.held[holder] = token, now() + seconds, *rest
+        self.held[holder] = self.held[holder]._replace(until=now() + seconds, seconds=seconds)
         return True
 
     def release(self, holder: str) -> bool:
-        """Give it back: whether that was held."""
+        """Release a permit, and return whether it was held."""
         self._expire()
         return self.held.pop(holder, None) is not None
 
     def take_over(self, token: int, holder: str, seconds: float, says: Any = None) -> bool:
-        """Let another holder have the permit of this token: whether that was held."""
+        """Transfer the permit with this token to another holder, and return whether it was held."""
         self._expire()
-        for before, (given, *_) in self.held.items():
-            if given == token:
+        for before, grant in self.held.items():
+            if grant.token == token:
                 del self.held[before]
-                self.held[holder] = token, now() + seconds, now(), says
+                previous = before, grant._replace(previous=None)
+                self.held[holder] = Grant(token, now() + seconds, now(), says, seconds, previous)
                 return True
         return False
 
-    def holders(self) -> list[tuple[float, Any]]:
-        """Since when somebody holds one, and what he says of himself."""
+    def hand_back(self, holder: str) -> None:
+        """Undo `take_over`. The previous holder gets a new lease, because it could not renew meanwhile."""
         self._expire()
-        return [(since, says) for _, _, since, says in self.held.values()]
+        if (grant := self.held.pop(holder, None)) is not None and grant.previous is not None:
+            before, grant = grant.previous
+            self.held[before] = grant._replace(until=now() + grant.seconds)
 
-    def _held_until(self) -> float:
-        return max((until for _, until, *_ in self.held.values()), default=0.0)
+    def holders(self) -> list[tuple[float, Any]]:
+        """Return when each holder got its permit, and its description."""
+        self._expire()
+        return [(grant.since, grant.says) for grant in self.held.values()]
+
+    def _leases(self) -> Iterator[tuple[float, float]]:
+        return ((grant.until, grant.seconds) for grant in self.held.values())
 
     def _expire(self) -> None:
-        self.held = {holder: held for holder, held in self.held.items() if held[1] > now()}
+        self.held = {name: held for name, held in self.held.items() if lease_seconds_left(held.until, held.seconds) > 0}
+
+
+@lru_cache(maxsize=4096)
+def _highest_token(name: str) -> list[int]:
+    """Return the cell with the highest token that this process has received under a name."""
+    return [0]
 
 
 IS_FREE = until_true("is_free")
@@ -136,36 +204,69 @@ class Leased(ReadyMade):
         forks.tell(self)
 
     def _ask(self, method: str, *args: Any) -> Any:
-        expect_no_step("use a lease, which belongs to a process")
+        _check_outside()
         return super()._ask(method, *args)
 
     def _take(self, says: Any, timeout: float | None) -> int:
-        holder, end = uuid.uuid4().hex, end_of(timeout)
-        token, seconds = self._ask("acquire", holder, self.lease, says)
-        while not token and time.monotonic() < end:
-            at = min(end, time.monotonic() + seconds)
-            token, seconds = self._call_when(IS_FREE, at, "acquire", holder, self.lease, says)
-        if token:
-            self._keep(holder)
-        return int(token)
+        """Wait for a permit. Return its token, or 0 after the timeout."""
+        _check_outside()
+        permit, end, seen = self._new_permit(), end_of(timeout), _highest_token(self._actor._info.name)
+        claim = Claim(
+            self._actor, lambda _: self._ask("release", permit.holder), itemgetter(0), repeatable=True, with_birth=True
+        )
+        call = "acquire_fenced", permit.holder, self.lease, says, seen[0]
+        token: int
+        try:
+            token, seconds = claim.call(*call)
+            while not token and time.monotonic() < end:
+                token, seconds = claim.call(*call, event=IS_FREE, until=min(end, time.monotonic() + seconds))
+            if token:
+                seen[0] = max(seen[0], token)
+                self._keep(permit)
+            return token
+        except BaseException:
+            self._forget(permit)
+            claim.roll_back()
+            raise
 
-    def _keep(self, holder: str) -> None:
-        """Hold it until it is given back, or this process ends."""
-        self._held.append(Permit(holder, threading.get_ident(), self._hold(holder, self.lease)))
+    def _new_permit(self) -> Permit:
+        return Permit(uuid.uuid4().hex, threading.get_ident(), self._renewals())
+
+    def _keep(self, permit: Permit) -> None:
+        """Hold a permit until it is released or this process ends."""
+        with self._changing:
+            self._held.append(permit)
+        permit.renewals.begin(permit.holder, self._renewal(self.lease))
+
+    def _forget(self, *permits: Permit) -> None:
+        for permit in permits:
+            permit.renewals.end(permit.holder)
+        with self._changing:
+            self._held = [permit for permit in self._held if permit not in permits]
 
     def _give_back(self, count: int = 1) -> None:
-        with self._changing:
-            if len(self._held) < count:
-                raise RuntimeError(f"this process does not hold {'it' if count == 1 else f'{count} of them'}")
-            # Those of this thread, which may have lost them while another one has got its own.
-            mine = sorted(self._held, key=lambda permit: permit.thread == threading.get_ident())[-count:]
-            self._held = [permit for permit in self._held if permit not in mine]
-        for permit in mine:
-            permit.renewals.end(permit.holder)
-        if [permit for permit in mine if not self._ask("release", permit.holder)]:
+        mine: list[Permit] = []
+
+        def release() -> list[bool]:
+            self._forget(*mine)
+            return [self._ask("release", permit.holder) for permit in mine]
+
+        try:
+            with self._changing:
+                if len(self._held) < count:
+                    raise RuntimeError(f"this process does not hold {'it' if count == 1 else f'{count} of them'}")
+                # Prefer this thread's permits: they may have expired while another thread acquired its own.
+                mine = sorted(self._held, key=lambda permit: permit.thread == threading.get_ident())[-count:]
+                self._held = [permit for permit in self._held if permit not in mine]
+            held = release()
+        except BaseException:
+            if mine:
+                Cleanup(self._actor, release).wait()
+            raise
+        if not all(held):
             raise RuntimeError(
-                f"it was taken over by another process, or taken back {self.lease:g} s after the last sign of life of "
-                "this one"
+                f"it was taken over by another process, or taken back {self.lease:g} s after this process last renewed "
+                "its lease"
             )
 
 
@@ -192,7 +293,10 @@ class Semaphore(Leased):
         self.value = value
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> int:
-        """Wait up to ``timeout`` seconds, or for ever: the fencing token, or 0 if others hold it."""
+        """Acquire a permit and return its fencing token, or 0 if none is free within ``timeout`` seconds.
+
+        If the call is interrupted by an exception, no permit stays acquired.
+        """
         if not blocking and timeout not in (None, -1):
             raise ValueError("can't specify a timeout for a non-blocking call")
         return self._take(_this_process(), timeout if blocking else 0)
@@ -203,10 +307,17 @@ class Semaphore(Leased):
         Raises:
             RuntimeError: nobody holds it with that token any more.
         """
-        holder = uuid.uuid4().hex
-        if not self._ask("take_over", token, holder, self.lease, _this_process()):
-            raise RuntimeError(f"nobody holds it with the token {token} any more")
-        self._keep(holder)
+        _check_outside()
+        permit = self._new_permit()
+        claim = Claim(self._actor, lambda _: self._ask("hand_back", permit.holder), bool)
+        try:
+            if not claim.call("take_over", token, permit.holder, self.lease, _this_process()):
+                raise RuntimeError(f"nobody holds it with the token {token} any more")
+            self._keep(permit)
+        except BaseException:
+            self._forget(permit)
+            claim.roll_back()
+            raise
 
     def release(self, n: int = 1) -> None:
         """Give it back, as often as ``n`` says.
@@ -290,6 +401,10 @@ class Election(Leased):
 
     def _state(self) -> str:
         return f"leader={_leader(self._glance('holders'))!r}"
+
+
+def _check_outside() -> None:
+    expect_no_step("use a lease, which belongs to a process")
 
 
 def _leader(holders: list[tuple[float, Any]]) -> Any:

@@ -1,8 +1,7 @@
-"""A queue, whose items outlive all processes, and come back from those that die with one."""
+"""A replicated queue. An item that is being worked on returns to the queue if its worker fails."""
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
 import math
 import time
@@ -10,99 +9,198 @@ import uuid
 from collections import deque
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any, ClassVar, Unpack
+from typing import Any, ClassVar, NamedTuple, Unpack
 
+from ray.exceptions import RaySystemError
 from ray.util.queue import Empty, Full
 
-from rayrdma.actors.objects.log_client import packed, result, returned
-from rayrdma.actors.objects.ready_made import Options, ReadyMade, end_of, expect_lease, until_true
-from rayrdma.actors.objects.replicated import Handle, read
-from rayrdma.model.errors import whole
-from rayrdma.replication.machine import expect_no_step, is_inside, now
+from rayrdma.actors.objects.background import describe
+from rayrdma.actors.objects.claims import Claim, Cleanup
+from rayrdma.actors.objects.dead_letters import DeadLetter, ids_of
+from rayrdma.actors.objects.ready_made import UNKNOWN_LEASE_S, Options, ReadyMade, end_of, expect_lease, until_true
+from rayrdma.actors.objects.replicated import read
+from rayrdma.model.errors import EnvironmentProblem, UsageError, whole
+from rayrdma.replication.machine import expect_no_step, lease_seconds_left, now
+from rayrdma.replication.packing import LACKING
 from rayrdma.replication.waits import WaitCall
+
+DECODE_ERRORS = *LACKING, EnvironmentProblem, RaySystemError
+"""What a call may raise if its result cannot be unpickled."""
+
+
+class Retried(NamedTuple):
+    """Stands in the queue for an item that has failed before."""
+
+    item: Any
+    attempts: int
+
+
+class Loan(NamedTuple):
+    """An item that a worker has taken.
+
+    Attributes:
+        until: when its lease ends, by `now`, unless there is an outage.
+        seconds: the duration of its lease.
+        attempts: that failed before this one.
+        max_attempts: after which it becomes a dead letter; 0 if there is no limit.
+    """
+
+    item: Any
+    until: float
+    seconds: float = UNKNOWN_LEASE_S
+    attempts: int = 0
+    max_attempts: int = 0
 
 
 class Items:
-    """The state of `Queue`."""
+    """The state of `Queue`.
+
+    Attributes:
+        lent: by holder.
+        dead: the dead letters by id, oldest first: the item, its attempts, its last error and the time of that.
+    """
 
     def __init__(self, most: int) -> None:
         self.most = most
         self.items: deque[Any] = deque()
-        self.lent: dict[str, tuple[Any, float]] = {}  # by their holders: an item, and until when
+        self.lent: dict[str, Loan] = {}
+        self.dead: dict[int, tuple[Any, int, str, float]] = {}
+        self.last_dead_id = 0
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        Items.__init__(self, state["most"])
+        vars(self).update(state)
+        self.lent = {holder: Loan(*loan) for holder, loan in self.lent.items()}
 
     def put(self, items: list[Any]) -> bool:
-        """Take all of them, if there is room: whether there was."""
+        """Append all items or none, and return whether they fit."""
         if 0 < self.most < self.size() + len(items):
             return False
         self.items.extend(items)
         return True
 
     def push(self, item: Any) -> None:
-        """Take the item of a message, also beyond the most: its sender can not wait for room."""
+        """Append the item of a message even if the queue is full, because its sender cannot wait."""
         self.items.append(item)
 
     def get(self, count: int) -> list[Any]:
-        """Give so many, or none if there are not so many."""
+        """Remove and return ``count`` items, or none if there are fewer."""
         self._take_back()
-        return [self.items.popleft() for _ in range(count if count <= len(self.items) else 0)]
+        return [self._pop()[0] for _ in range(count if count <= len(self.items) else 0)]
 
     def give_back(self, items: list[Any]) -> None:
-        """Put those first that nobody wants who took them."""
+        """Undo `get`."""
         self.items.extendleft(reversed(items))
 
-    def lend(self, holder: str, seconds: float) -> list[Any]:
-        """Give one, if there is any, which comes back if its holder does not say in time that it lives."""
+    def lend(self, holder: str, seconds: float, max_attempts: int = 0) -> list[Any]:
+        """Lend the first item for ``seconds``. Return a list with that item, or an empty one."""
         self._take_back()
-        if not self.items:
+        if holder in self.lent:  # The call is repeated after a restore.
+            self.renew(holder, seconds)
+        elif self.items:
+            item, attempts = self._pop()
+            self.lent[holder] = Loan(item, now() + seconds, seconds, attempts, max_attempts)
+        else:
             return []
-        self.lent[holder] = self.items.popleft(), now() + seconds
-        return [self.lent[holder][0]]
+        return [self.lent[holder].item]
+
+    def cancel_loan(self, holder: str) -> None:
+        """Undo `lend`, without counting an attempt."""
+        if (loan := self.lent.pop(holder, None)) is not None:
+            self._return(loan.item, loan.attempts)
 
     def renew(self, holder: str, seconds: float) -> bool:
-        """Lend it for so long from now on: whether it still was."""
+        """Extend a loan to ``seconds`` from now, and return whether it still existed."""
         self._take_back()
         if holder in self.lent:
-            self.lent[holder] = self.lent[holder][0], now() + seconds
+            self.lent[holder] = self.lent[holder]._replace(until=now() + seconds, seconds=seconds)
         return holder in self.lent
 
-    def done(self, holder: str, well: bool) -> bool:
-        """End a loan: whether there still was one. The item comes back if it was not done well."""
+    def done(self, holder: str, well: bool, error: str = "") -> bool:
+        """End a loan, and return whether it still existed. Unless it went ``well``, it counts as a failed attempt."""
         self._take_back()
         if holder not in self.lent:
             return False
-        item, _ = self.lent.pop(holder)
+        loan = self.lent.pop(holder)
         if not well:
-            self.items.appendleft(item)
+            self._fail(loan, error)
         return True
 
     def first_back(self) -> float:
-        """Seconds until one comes back, if no holder gives a sign of life."""
-        return min((until for _, until in self.lent.values()), default=math.inf) - now()
+        """Return the seconds until the first lease expires if nobody renews it."""
+        return min((lease_seconds_left(*lease) for lease in self._leases()), default=math.inf)
 
-    def _held_until(self) -> float:
-        return max((until for _, until in self.lent.values()), default=0.0)
+    def list_dead(self, with_items: bool) -> list[tuple[Any, ...]]:
+        """Return the id, attempts, error, time and optionally the item of each dead letter."""
+        self._take_back()
+        return [(id, *facts, item if with_items else None) for id, (item, *facts) in self.dead.items()]
+
+    @read
+    def dead_item(self, id: int) -> list[Any]:
+        """Return a list with the item of a dead letter, or an empty one if there is no such letter."""
+        return [self.dead[id][0]] if id in self.dead else []
+
+    def requeue_dead(self, ids: list[int] | None) -> int | None:
+        """Append these dead letters, or all. Return their number, or None and append none if they do not fit."""
+        ids = self._dead_ids(ids)
+        if ids and not self.put([self.dead[id][0] for id in ids]):
+            return None
+        return self.clear_dead(ids)
+
+    def clear_dead(self, ids: list[int] | None) -> int:
+        """Delete these dead letters, or all, and return their number."""
+        return len([self.dead.pop(id) for id in self._dead_ids(ids)])
+
+    def _dead_ids(self, ids: list[int] | None) -> list[int]:
+        self._take_back()
+        return [*self.dead] if ids is None else sorted(self.dead.keys() & ids)
+
+    def _pop(self) -> tuple[Any, int]:
+        entry = self.items.popleft()
+        return entry if type(entry) is Retried else (entry, 0)
+
+    def _return(self, item: Any, attempts: int) -> None:
+        self.items.appendleft(Retried(item, attempts) if attempts else item)
+
+    def _fail(self, loan: Loan, error: str) -> None:
+        attempts = loan.attempts + bool(loan.max_attempts)
+        if 0 < loan.max_attempts <= attempts:
+            self.last_dead_id += 1
+            self.dead[self.last_dead_id] = loan.item, attempts, error, now()
+        else:
+            self._return(loan.item, attempts)
+
+    def _leases(self) -> Iterator[tuple[float, float]]:
+        return ((loan.until, loan.seconds) for loan in self.lent.values())
 
     def _take_back(self) -> None:
-        late = [holder for holder, (_, until) in self.lent.items() if until <= now()]
-        self.items.extendleft(self.lent.pop(holder)[0] for holder in reversed(late))
+        late = [holder for holder, loan in self.lent.items() if lease_seconds_left(loan.until, loan.seconds) <= 0]
+        for loan in map(self.lent.pop, reversed(late)):
+            self._fail(loan, f"the lease of {loan.seconds:g} s expired: the worker died or stopped renewing it")
 
     @read
     def has_items(self) -> bool:
-        """Whether there is one to get."""
+        """Return whether an item can be taken."""
         return bool(self.items)
 
     @read
+    def has_items_or_loans(self) -> bool:
+        """Return whether an item can be taken now, or when a lease expires."""
+        return bool(self.items) or any(until < math.inf for until, _ in self._leases())
+
+    @read
     def has_room(self) -> bool:
-        """Whether there is room for one more."""
+        """Return whether one more item fits."""
         return not 0 < self.most <= self.size()
 
     @read
     def size(self) -> int:
-        """How many there are, with those that are lent."""
+        """Return the number of items, including those that are lent."""
         return len(self.items) + len(self.lent)
 
 
 HAS_ITEMS, HAS_ROOM = until_true("has_items"), until_true("has_room")
+HAS_ITEMS_OR_LOANS = until_true("has_items_or_loans")
 
 
 class Queue(ReadyMade):
@@ -129,125 +227,163 @@ class Queue(ReadyMade):
             Full: there is none.
         """
         until = _end(block, timeout)
-        done = self._ask("put", [item])
-        while not done:
+        if self._ask("put", [item]):
+            return
+        claim = Claim(self._actor)
+        try:
             expect_time(until, Full)
-            done = self._call_when(HAS_ROOM, until, "put", [item])
+            while not claim.call("put", [item], event=HAS_ROOM, until=until):
+                expect_time(until, Full)
+        except BaseException:
+            claim.roll_back()
+            raise
 
     def get(self, block: bool = True, timeout: float | None = None) -> Any:
-        """Take the first item; wait up to ``timeout`` seconds for one, or for ever.
+        """Remove and return the first item. Wait up to ``timeout`` seconds for one, or indefinitely.
+
+        If the call is interrupted, or the item cannot be unpickled in this process, the item stays in the queue.
 
         Raises:
-            Empty: there is none.
+            Empty: there is no item.
         """
-        until = _end(block, timeout)
-        items = self._take(1)
-        while not items:
-            items = self._take(1, self._next_item(until))
-        return items[0]
+        until, claim = _end(block, timeout), self._claim_items()
+        try:
+            return self._wait_for_item(claim, until, "get", 1)
+        except BaseException:
+            claim.roll_back()
+            raise
 
     @contextlib.contextmanager
-    def take(self, block: bool = True, timeout: float | None = None, lease: float = 10.0) -> Iterator[Any]:
-        """Take the first item for a ``with`` block, at whose end it is done: ``with jobs.take() as job: ...``.
+    def take(
+        self, block: bool = True, timeout: float | None = None, lease: float = 10.0, max_attempts: int | None = None
+    ) -> Iterator[Any]:
+        """Take the first item for a ``with`` block, and remove it when the block ends: ``with jobs.take() as job:``.
 
-        If the block raises, the item is the first one again; so it is if this process dies, ``lease`` seconds later.
+        An attempt fails if the block raises, if the lease expires, or if the item cannot be unpickled in this process.
+        The item then returns to the front of the queue.
 
+        Args:
+            lease: the seconds after which the item returns if this process dies. It is renewed while the block runs.
+            max_attempts: moves the item to the `dead_letters` instead, once it has failed this many times. Only
+                attempts that were made with a ``max_attempts`` count.
         Raises:
-            Empty: there is none.
-            RuntimeError: at the end of the block: this process gave no sign of life for so long that the item was taken
-                back, and another one may have it.
+            Empty: there is no item.
+            RuntimeError: at the end of the block, if the lease has expired. Another worker may have the item.
+            UsageError: ``lease`` or ``max_attempts`` is not a positive number.
         """
         expect_no_step("use a lease, which belongs to a process")
         expect_lease(lease)
-        until, holder = _end(block, timeout), uuid.uuid4().hex
-        items = self._ask("lend", holder, lease)
-        while not items:
-            items = self._call_when(HAS_ITEMS, self._next_item(until), "lend", holder, lease)
-        renewals, well = self._hold(holder, lease), False
-        try:
-            yield items[0]
-            well = True
-        finally:
+        limit, until = _attempt_limit(max_attempts), _end(block, timeout)
+        holder, renewals = uuid.uuid4().hex, self._renewals()
+
+        def undo(_: Any) -> None:
+            if claim.decode_error:
+                self._ask("done", holder, False, claim.decode_error)
+            else:
+                self._ask("cancel_loan", holder)
+
+        def finish() -> Any:
             renewals.end(holder)
-            held = self._ask("done", holder, well)
+            return self._ask("done", holder, not failure, failure)
+
+        claim: Claim = Claim(self._actor, undo, bool, repeatable=True)
+        try:
+            item = self._wait_for_item(claim, until, "lend", holder, lease, limit)
+            renewals.begin(holder, self._renewal(lease))
+        except BaseException:
+            renewals.end(holder)
+            claim.roll_back()
+            raise
+        failure = "the worker was interrupted"
+        try:
+            yield item
+            failure = ""
+        except BaseException as error:
+            failure = _describe(error)
+            raise
+        finally:
+            try:
+                held = finish()
+            except BaseException:
+                Cleanup(self._actor, finish).wait()
+                raise
         if not held:
-            raise RuntimeError(f"the item was taken back, {lease:g} s after the last sign of life of this process")
+            raise RuntimeError(f"the item was taken back, {lease:g} s after this process last renewed its lease")
 
-    def _next_item(self, until: float) -> float:
-        """When to look for an item, though none was put."""
-        expect_time(until, Empty)
-        back: float = self._ask("first_back")
-        return min(until, time.monotonic() + back)
+    def dead_letters(self) -> list[DeadLetter]:
+        """Return the items that have used up the ``max_attempts`` of `take`, oldest first, without removing them."""
+        with contextlib.suppress(*DECODE_ERRORS):  # The calls below find the item that is at fault, or fail as well.
+            return [DeadLetter(*letter) for letter in self._ask("list_dead", True)]
+        letters = []
+        for id, attempts, error, failed_at, _ in self._ask("list_dead", False):
+            try:
+                letters += [DeadLetter(id, attempts, error, failed_at, item) for item in self._ask("dead_item", id)]
+            except DECODE_ERRORS as problem:
+                if isinstance(problem, EnvironmentProblem) and type(problem) is not EnvironmentProblem:
+                    raise  # A subclass, such as ObjectStopped, concerns the queue and not the item.
+                letters.append(DeadLetter(id, attempts, error, failed_at, None, problem))
+        return letters
 
-    def _take(self, count: int, at: float | None = None) -> list[Any]:
-        """Take so many, or none; if a time is given, as soon as there is an item, or else then.
+    def requeue_dead_letters(self, letters: Iterable[DeadLetter | int] | None = None) -> int:
+        """Move dead letters to the back of the queue, with no attempts counted, and return how many were moved.
 
-        Who is interrupted gives back what the log had given him.
+        Args:
+            letters: the letters or their ids; all by default. Letters that no longer exist are skipped.
+        Raises:
+            Full: they do not all fit, so none was moved.
         """
-        if is_inside() or self._actor._info.callers is None:
-            return self._ask("get", count) if at is None else self._call_when(HAS_ITEMS, at, "get", count)  # type: ignore[no-any-return]
+        count: int | None = self._ask("requeue_dead", ids_of(letters))
+        if count is None:
+            raise Full(f"the dead letters do not fit into maxsize={self.maxsize}; requeue fewer at a time")
+        return count
 
-        def take(home: Handle) -> list[Any]:
-            info = home._info
-            assert info.callers is not None
-            with info.callers.one() as caller:
-                event, until = (None, 0.0) if at is None else (info.addressed(HAS_ITEMS), self._sooner(at))
-                try:
-                    return result(caller.command("get" + info.address, packed((count,), {}), None, event, until))  # type: ignore[no-any-return]
-                except KeyboardInterrupt:
-                    if items := returned(caller.settle()):
-                        self._ask("give_back", items)
-                    raise
+    def clear_dead_letters(self, letters: Iterable[DeadLetter | int] | None = None) -> int:
+        """Delete dead letters, and return how many were deleted.
 
-        return self._actor._anywhere(take)
+        Args:
+            letters: the letters or their ids; all by default. Letters that no longer exist are skipped.
+        """
+        count: int = self._ask("clear_dead", ids_of(letters))
+        return count
 
-    async def put_async(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
-        """`put`, for code that awaits. If that is cancelled just then, the item may be there or not."""
-        until = _end(block, timeout)
-        done = await self._actor.put.call_async([item])
-        while not done:
-            expect_time(until, Full)
-            done = await self._call_when_async(HAS_ROOM, until, "put", [item])
+    def _claim_items(self) -> Claim:
+        return Claim(self._actor, lambda items: self._ask("give_back", items), bool)
 
-    async def get_async(self, block: bool = True, timeout: float | None = None) -> Any:
-        """`get`, for code that awaits. Who cancels it takes nothing."""
-        until = _end(block, timeout)
-        items = await self._take_async()
+    def _wait_for_item(self, claim: Claim, until: float, method: str, *args: Any) -> Any:
+        items = claim.call(method, *args)
         while not items:
             expect_time(until, Empty)
-            at = min(until, time.monotonic() + await self._actor.first_back.call_async())
-            items = await self._call_when_async(HAS_ITEMS, at, "get", 1, undo="give_back")
+            event, at = _wake_up(self._ask("first_back"), until)
+            items = claim.call(method, *args, event=event, until=at)
         return items[0]
 
-    async def _take_async(self) -> list[Any]:
-        taking, cancelled = asyncio.ensure_future(self._actor.get.call_async(1)), None
-        while not taking.done():  # however often this is cancelled: else the item would be lost
-            try:
-                await asyncio.shield(taking)
-            except asyncio.CancelledError as error:
-                cancelled = error
-        items: list[Any] = taking.result()
-        if cancelled is None:
-            return items
-        if items:
-            await self._actor.give_back.call_async(items)
-        raise cancelled
+    async def put_async(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
+        """Add an item as `put` does, without blocking the event loop. A cancelled call may or may not have added it."""
+        until = _end(block, timeout)
+        if await self._actor.put.call_async([item]):
+            return
+        claim = Claim(self._actor)
+        try:
+            expect_time(until, Full)
+            while not await claim.call_async("put", [item], event=HAS_ROOM, until=until):
+                expect_time(until, Full)
+        except BaseException as error:
+            await claim.roll_back_async(error)
+            raise
 
-    async def _call_when_async(self, event: WaitCall, until: float, method: str, *args: Any, undo: str = "") -> Any:
-        """`_call_when`, for code that awaits."""
-
-        async def call(home: Handle, again: bool) -> Any:
-            info, at = home._info, self._sooner(until)
-            if info.callers is None:
-                with contextlib.suppress(TimeoutError):
-                    async with asyncio.timeout(None if at == math.inf else at - time.monotonic()):
-                        await info.wait_in_loop(event)
-                return await (self._take_async() if undo else getattr(self._actor, method).call_async(*args))
-            called, undone = method + info.address, undo and undo + info.address
-            with info.callers.one_in_loop() as waiter:
-                return result(await waiter.command(called, packed(args, {}), info.addressed(event), at, undone))
-
-        return await self._actor._anywhere_in_loop(call)
+    async def get_async(self, block: bool = True, timeout: float | None = None) -> Any:
+        """Get an item as `get` does, without blocking the event loop. A cancelled call takes no item."""
+        until, claim = _end(block, timeout), self._claim_items()
+        try:
+            items = await claim.call_async("get", 1)
+            while not items:
+                expect_time(until, Empty)
+                event, at = _wake_up(await self._actor.first_back.call_async(), until)
+                items = await claim.call_async("get", 1, event=event, until=at)
+            return items[0]
+        except BaseException as error:
+            await claim.roll_back_async(error)
+            raise
 
     def put_nowait(self, item: Any) -> None:
         """`put`, if there is room now."""
@@ -278,10 +414,15 @@ class Queue(ReadyMade):
             raise TypeError("Argument 'num_items' must be an int")
         if num_items < 0:
             raise ValueError("'num_items' must be nonnegative")
-        items = self._take(num_items)
-        if len(items) < num_items:
-            raise Empty
-        return items
+        claim = self._claim_items()
+        try:
+            items: list[Any] = claim.call("get", num_items)
+            if len(items) < num_items:
+                raise Empty
+            return items
+        except BaseException:
+            claim.roll_back()
+            raise
 
     def qsize(self) -> int:
         """How many items there are, with those that somebody has by `take`."""
@@ -304,6 +445,30 @@ class Queue(ReadyMade):
 
     def _state(self) -> str:
         return f"items={self._glance('size')}" + (f"/{self.maxsize}" if self.maxsize > 0 else "")
+
+
+def _wake_up(first_back_s: float, until: float) -> tuple[WaitCall, float]:
+    """Return the condition that a consumer waits for, and the time at which it tries again regardless.
+
+    An expiring lease triggers no condition. A consumer that knows of no lease therefore also wakes for the first one.
+    """
+    if first_back_s == math.inf:
+        return HAS_ITEMS_OR_LOANS, until
+    return HAS_ITEMS, min(until, time.monotonic() + first_back_s)
+
+
+def _attempt_limit(max_attempts: Any) -> int:
+    if isinstance(max_attempts, bool):
+        raise UsageError(f"max_attempts is a whole number from 1 on, not {max_attempts!r}")
+    return 0 if max_attempts is None else whole(max_attempts, "max_attempts", least=1)
+
+
+def _describe(error: BaseException) -> str:
+    """Return an exception as one line that can be encoded."""
+    try:
+        return describe(error).encode(errors="backslashreplace").decode()
+    except Exception:  # Its __str__ fails.
+        return type(error).__name__
 
 
 def _end(block: bool, timeout: float | None) -> float:

@@ -1,18 +1,20 @@
-"""What all ready-made objects have: small classes over `replicated`, whose state outlives the processes that hold it.
+"""The base of the primitives: small client classes over a replicated actor that holds their state.
 
-Each is got by its name, or made if there is none; without a name it is a new one. A name is one of the job's
-namespace, or of another one that is given. It can be sent to any process, and lasts until it is stopped.
+A primitive is found by its name, or created if the name is free. Without a name it is always new. It can be sent to any
+process, and lives until it is stopped.
 
-What happens in a call that waits, as `jobs.get()`:
-1. A command takes an item, if there is one.
-2. If not, the replica that leads holds the next one until there is an item: see `rayrdma.replication.waits`.
-3. It carries out one of those commands for each item, in their order, and answers with the item. Who is dead or has
-   given up by then is passed over; who gives up just then gives the item back.
+A blocking call, such as `jobs.get()`, works as follows:
+1. A command takes an item if there is one.
+2. Otherwise the leader holds the next command until there is an item: see `rayrdma.replication.waits`.
+3. The leader executes one held command per item, in order of arrival, and skips callers that have died or given up.
+4. A caller that fails before it has the item returns it: see `rayrdma.actors.objects.claims`.
+
+Stored batches are replayed by the present state classes. A released command must therefore keep its behaviour for the
+arguments that it had, and stay even if clients no longer send it.
 """
 
 from __future__ import annotations
 
-import contextlib
 import inspect
 import math
 import time
@@ -23,20 +25,23 @@ from threading import TIMEOUT_MAX
 from typing import Any, ClassVar, TypedDict, Unpack
 
 import ray
-from ray.exceptions import GetTimeoutError, RayActorError
 
-from rayrdma.actors.objects.log_client import SessionExpired, result
+from rayrdma.actors.objects.log_folder import ObjectStopped
 from rayrdma.actors.objects.pooling import DEFAULT
-from rayrdma.actors.objects.renewals import Renewals, renewals_of
+from rayrdma.actors.objects.renewals import RENEWALS_PER_LEASE, Renewal, Renewals, renewals_of
 from rayrdma.actors.objects.replicated import OWN_PROCESSES, Handle, either_or, replicated
-from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.actors.objects.restoring import GONE, is_final
+from rayrdma.model.errors import UsageError
 from rayrdma.replication.copies import dump
-from rayrdma.replication.machine import expect_no_step
+from rayrdma.replication.epochs import Moved
 from rayrdma.replication.packing import pack
 from rayrdma.replication.waits import WaitCall, digest_of
 
 GLANCE = 1.0
 """Seconds that `repr` waits for the state."""
+MIN_RENEWAL_TIMEOUT_S = 1.0
+UNKNOWN_LEASE_S = 10.0
+"""The duration assumed for a lease that was stored without one. It only selects the outages that extend the lease."""
 NOT_YET = digest_of(dump(False, "the answer"))
 """What those who wait have seen."""
 
@@ -124,43 +129,27 @@ class ReadyMade:
         command, *arguments = self._messages[method](*args, **kwargs)
         return getattr(self._actor, command), tuple(arguments)
 
+    def _renewals(self) -> Renewals:
+        return renewals_of(self._actor._info.spec.birth, self._replicated)
+
+    def _renewal(self, seconds: float) -> Renewal:
+        return Renewal(self._actor._info.spec.origin, seconds, self._renew)
+
     def _renew(self, holder: str, seconds: float) -> bool:
-        """Say that a holder lives: whether it has lost what it held."""
-        if self._actor._info.callers is None and not ray.is_initialized():
-            return True
+        """Renew a lease, and return whether it is still held."""
+        return bool(self._heartbeat(seconds, "renew", holder, seconds))
+
+    def _heartbeat(self, seconds: float, method: str, *args: Any) -> Any:
+        """Call a method that renews a lease of ``seconds``. Return its result, or None if the actor is gone."""
+        info, timeout = self._actor._info, max(seconds / RENEWALS_PER_LEASE, MIN_RENEWAL_TIMEOUT_S)
         try:
-            return not self._ask("renew", holder, seconds)
-        except (RayActorError, EnvironmentProblem):  # the object was stopped
-            return True
-        except SessionExpired:  # it may have been renewed, and will be again
-            return False
-
-    def _call_when(self, event: WaitCall, until: float, method: str, *args: Any) -> Any:
-        """Call a method as soon as something happens, or else at a time: what it returns."""
-        expect_no_step("wait for another object")
-
-        def call(home: Handle) -> Any:
-            info = home._info
-            if info.callers is None:
-                with contextlib.suppress(GetTimeoutError):
-                    info.wait(event, self._sooner(until) - time.monotonic())
-                return self._ask(method, *args)
-            with info.callers.one() as caller:
-                arguments, at = info.spec.pack(args, {}), self._sooner(until)
-                return result(caller.command(method + info.address, arguments, event=info.addressed(event), until=at))
-
-        return self._actor._anywhere(call)
-
-    def _sooner(self, until: float) -> float:
-        """When who waits has to call at the latest: the object must not expire meanwhile."""
-        ttl = self._actor._info.spec.ttl
-        return min(until, time.monotonic() + ttl / 3) if ttl else until
-
-    def _hold(self, holder: str, seconds: float) -> Renewals:
-        """Renew what a holder has from now on, and return what does so."""
-        renewals = renewals_of(self._actor._info.spec.birth, self._replicated)
-        renewals.begin(holder, seconds, self._renew)
-        return renewals
+            if not ray.is_initialized() and info.callers is None:  # A call would start a new Ray.
+                raise ObjectStopped
+            return self._actor._call_directly(method, args, {}, timeout, False, repeatable=True)
+        except (*GONE, Moved) as error:
+            if is_final(info, error):
+                return None
+            raise
 
     def stop(self) -> None:
         """End it, for everybody."""

@@ -1,54 +1,104 @@
-"""Ready-made objects whose state is in this process: the same classes and calls, without Ray and its processes."""
+"""Primitives whose state is in this process: the same classes and calls, without Ray and its processes."""
 
 from __future__ import annotations
 
+import contextlib
+import sys
 import threading
 import time
-from collections.abc import Callable
+import uuid
+from collections.abc import Callable, Iterator
+from itertools import count
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
-from ray.exceptions import GetTimeoutError
 
 from rayrdma.actors.objects import ready_made
+from rayrdma.actors.objects.log_client import packed
 from rayrdma.actors.objects.replicated import ReplicatedClass, replicated
+from rayrdma.replication.entries import Command
 from rayrdma.replication.machine import NEVER, Moment, ObjectMachine
 from rayrdma.replication.packing import pack, unpack
 from rayrdma.replication.waits import WaitCall, digest_of
 
 
 class Nearby:
-    """Stands for a handle."""
+    """A double of a handle, and of the log behind it.
+
+    Attributes:
+        ahead_ns: how far the log's time is ahead of the wall clock.
+        outages: that the log reports to its commands.
+        before: is called with the name of each method before the method is executed.
+    """
 
     def __init__(self, state: Any, reads: dict[str, bool], name: str) -> None:
-        self._machine, self._changed = ObjectMachine(state), threading.Condition()
-        spec = SimpleNamespace(reads=reads, ttl=0, birth=name)
-        self._info = SimpleNamespace(name=name, callers=None, spec=spec, wait=self._wait)
+        self.machine, self._changed = ObjectMachine(state), threading.Condition()
+        self.ahead_ns = 0
+        self.outages: tuple[tuple[int, int], ...] = ()
+        self.before: Callable[[str], object] = lambda method: None
+        self._sessions, self._answers = count(1), dict[int, bytes]()
+        self.client = SimpleNamespace(ask=self._execute_once)
+        birth = uuid.uuid4().hex
+        spec = SimpleNamespace(reads=reads, ttl=0, birth=birth, origin=birth, storage=None, pack=packed)
+        callers = SimpleNamespace(one=lambda: contextlib.nullcontext(self))
+        self._info = SimpleNamespace(name=name, address="", addressed=lambda call: call, callers=callers, spec=spec)
 
-    def _anywhere(self, call: Callable[[Nearby], Any]) -> Any:
+    def _anywhere(self, call: Callable[[Nearby], Any], repeatable: bool = False) -> Any:
         return call(self)
 
     def __getattr__(self, method: str) -> Any:
         return Call(self._call, method)
 
     def _call(self, method: str, *args: Any) -> Any:
-        moment = NEVER if self._info.spec.reads[method] else Moment(time.time_ns(), 0)
-        with self._changed:
-            if moment is not NEVER:
-                self._changed.notify_all()
-            return unpack(self._machine.call(method, pack(args), moment))
+        return unpack(self._execute(method, pack(args)))
 
-    def _wait(self, call: WaitCall, timeout: float) -> bytes:
-        until = time.monotonic() + timeout
-        with self._changed:
-            while digest_of(answer := self._machine.call(call.method, call.arguments, NEVER)) == call.seen:
-                if not self._changed.wait(min(until - time.monotonic(), threading.TIMEOUT_MAX)):
-                    raise GetTimeoutError
-        return answer
+    def _call_directly(self, method: str, args: tuple[Any, ...], *_: Any, repeatable: bool = False) -> Any:
+        return self._call(method, *args)
+
+    def command(
+        self, method: str, arguments: bytes, _: None, event: WaitCall | None, until: float, issued: list[Command]
+    ) -> bytes:
+        """Act as `Caller.command`."""
+        issued.append(command := Command(next(self._sessions), 1, 1, method, arguments))
+        if event is not None:
+            self._wait(event, until)
+        return self._execute_once(command)
+
+    def _execute_once(self, command: Command) -> bytes:
+        return self._execute(command.method, command.arguments, command.session)
+
+    def _execute(self, method: str, arguments: bytes, session: int = 0) -> bytes:
+        self.before(method)
+        with _as_replica(), self._changed:
+            if not session or session not in self._answers:
+                moment = NEVER
+                if not self._info.spec.reads.get(method):
+                    moment = Moment(time.time_ns() + self.ahead_ns, 0, self.outages)
+                    self._changed.notify_all()
+                self._answers[session] = self.machine.call(method, arguments, moment)
+            return self._answers[session]
+
+    def _wait(self, call: WaitCall, until: float) -> None:
+        with _as_replica(), self._changed:
+            self._changed.wait_for(
+                lambda: digest_of(self.machine.call(call.method, call.arguments, NEVER)) != call.seen,
+                min(until - time.monotonic(), threading.TIMEOUT_MAX),
+            )
 
     def stop(self) -> None:
         """Nothing is left behind."""
+
+
+@contextlib.contextmanager
+def _as_replica() -> Iterator[None]:
+    """Suspend a profile function that interrupts the caller. A real replica is in another process."""
+    profile = sys.getprofile()
+    sys.setprofile(None)
+    try:
+        yield
+    finally:
+        sys.setprofile(profile)
 
 
 class Call:

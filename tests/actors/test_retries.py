@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import count
 from typing import Any
 from unittest.mock import patch
@@ -26,6 +28,11 @@ class Clock:
 
     def __call__(self) -> float:
         return self.time
+
+    @contextmanager
+    def used_by(self, module: Any) -> Iterator[None]:
+        with patch.multiple(module, now=self, lease_seconds_left=lambda until, _: until - self.time):
+            yield
 
 
 class Party:
@@ -60,7 +67,7 @@ class Party:
 )
 def test_a_party_that_runs_again_counts_once(parties: int, acts: bool, steps: list[tuple[int, str]]) -> None:
     clock = Clock()
-    with patch.object(barriers, "now", clock):
+    with clock.used_by(barriers):
         gate = Gate(parties)
         tasks = [Party(f"task {number}", gate, acts) for number in range(parties)]
         for number, what in steps:
@@ -96,7 +103,7 @@ def test_who_was_killed_hears_that_the_barrier_has_opened() -> None:
 @given(st.lists(st.sampled_from(["put", "lend", "get", "well", "badly", "renew", "die", "pause"])))
 def test_an_item_comes_back_unless_it_is_done(steps: list[str]) -> None:
     clock, numbers = Clock(), count()
-    with patch.object(queues, "now", clock):
+    with clock.used_by(queues):
         queue = Items(0)
         left: deque[int] = deque()
         holders: dict[str, Any] = {}
@@ -139,7 +146,7 @@ def test_an_item_comes_back_unless_it_is_done(steps: list[str]) -> None:
 
 def test_tokens_never_fall() -> None:
     clock = Clock()
-    with patch.object(leases, "now", clock):
+    with clock.used_by(leases):
         last = 0
         for _ in range(3):  # made anew each time, as after the end of its Ray
             made = Leases(1)
@@ -152,7 +159,7 @@ def test_tokens_never_fall() -> None:
 
 def test_a_permit_has_one_holder() -> None:
     clock = Clock()
-    with patch.object(leases, "now", clock):
+    with clock.used_by(leases):
         permits = Leases(1)
         token, _ = permits.acquire("driver", 10, None)
         assert permits.take_over(token, "task", 10)
