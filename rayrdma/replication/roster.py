@@ -310,11 +310,5 @@ class Roster(Members):
 
 def lease_seconds_held(value: Any, moment: Moment) -> float:
     """Return the seconds until the last lease of a primitive ends, or 0 if it has none."""
-    leases: Callable[[], Iterable[tuple[float, float]]] = getattr(value, "_leases", lambda: [(held_until(value), 10.0)])
+    leases: Callable[[], Iterable[tuple[float, float]]] = getattr(value, "_leases", tuple)
     return max((moment.lease_seconds_left(until, seconds) for until, seconds in leases()), default=0.0)
-
-
-def held_until(value: Any) -> float:
-    """Until when somebody holds a lease of a ready-made object, in seconds since 1970."""
-    until: Callable[[], float] = getattr(value, "_held_until", float)
-    return until()
