@@ -208,6 +208,7 @@ def read_epoch(epoch: int) -> Steps[Stored | None]:
             needed = [name for name, pieces in tails.items() if not 0 < _last_slot(pieces) <= slot]
             batches, sure, streams = yield from _read_streams(needed)
             sure = max(sure, 0 if sign is None else sign.stored)
+            sure = max(sure, *snapshots.values())  # a damaged snapshot may have been the only copy of its last slots
             last = slot
             while last + 1 in batches:
                 last += 1

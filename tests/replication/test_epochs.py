@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Generator
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 from types import SimpleNamespace
@@ -245,8 +246,23 @@ def damaged_snapshot(module: Any) -> None:
         drive(storage, module.keep(1, slot, b"all"))
         drive(storage, journal.tidy())
     storage.files[module.snapshot_name(1, 3)] = [None]
-    _, stored = drive(storage, module.claim("next"))
-    assert stored.slot + len(stored.batches) == 3, "D1: one damaged file is enough to lose what was told"
+    try:
+        _, stored = drive(storage, module.claim("next"))
+    except module.Incomplete:
+        raise AssertionError("D1: one damaged file is enough to lose what was acknowledged") from None
+    assert stored.slot + len(stored.batches) == 3
+
+
+def damaged_only_copy(module: Any) -> None:
+    """A leader has stored a snapshot instead of batches, and that snapshot is damaged."""
+    storage, journal = Storage(), module.Journal(1, "a")
+    drive(storage, module.keep(1, 0, b""))
+    drive(storage, journal.begin(3))
+    drive(storage, journal.jump(3, b"all"))
+    storage.files[module.snapshot_name(1, 3)] = [None]
+    with suppress(module.Incomplete):
+        drive(storage, module.claim("next"))
+        raise AssertionError("D1: slots 1 to 3 were rolled back silently")
 
 
 def begun() -> tuple[Storage, epochs.Journal]:
@@ -358,6 +374,10 @@ def test_one_damaged_snapshot_is_no_loss() -> None:
     damaged_snapshot(epochs)
 
 
+def test_a_damaged_snapshot_that_no_batches_replace_is_refused() -> None:
+    damaged_only_copy(epochs)
+
+
 MISTAKES = read_patches(Path(__file__).with_name("epochs.diff"))
 
 
@@ -372,5 +392,6 @@ def attack(module: Any) -> None:
     late_addition(module)
     late_garbage_collection(module)
     damaged_snapshot(module)
+    damaged_only_copy(module)
     for seed in count():
         World(seed, module).run()
