@@ -27,7 +27,7 @@ from typing import Any
 import cloudpickle
 import msgspec
 
-from rayrdma.actors.objects.shipped_values import captured_digest, with_own_identity
+from rayrdma.actors.objects.shipped_values import captured_digest, dumps_current, with_own_identity
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication import pickling
@@ -92,12 +92,15 @@ read_code = msgspec.msgpack.Decoder(ClassCode).decode
 _read_modules = msgspec.msgpack.Decoder(dict[str, ModuleSource]).decode
 
 
-def code_of(kind: type, methods: Mapping[str, bool], value: Any = None, others: Iterable[str] = ()) -> ClassCode:
+def code_of(
+    kind: type, methods: Mapping[str, bool], value: Any = None, others: Iterable[str] = (), current: bool = False
+) -> ClassCode:
     """The present version of a class, as this process has it.
 
     Args:
         value: an object of it. Modules of whatever is in it travel along, too.
         others: more modules that the object may need.
+        current: whether to pickle the class by `dumps_current`.
     Raises:
         EnvironmentProblem: a module's file was changed after this process had imported it.
     """
@@ -106,12 +109,12 @@ def code_of(kind: type, methods: Mapping[str, bool], value: Any = None, others: 
         if _loaded_without_source(name, own):
             cloudpickle.register_pickle_by_value(sys.modules[name])
     modules: dict[str, ModuleSource] = {}
-    packed = cloudpickle.dumps(kind)
+    packed = dumps_current(kind) if current else cloudpickle.dumps(kind)
     _gather([*_named_in(packed, own), kind.__module__, *written.imports], own, modules)
     meaning = {name: _meaning(_tree(source.text)) for name, source in sorted(modules.items())}
     _gather([*_named_in(pickling.dumps(value), own), *others], own, modules)
     version = blake2b(ENCODE((kind.__qualname__, meaning, written.meaning)), digest_size=8).hexdigest()
-    sources, captured = zlib.compress(ENCODE(modules)), captured_digest(kind, packed)
+    sources, captured = zlib.compress(ENCODE(modules)), captured_digest(kind, packed, current)
     if value is None:  # else the first state has a copy of the class, which must load as the same one
         packed = with_own_identity(kind, packed, sources)
     return ClassCode(version, packed, dict(methods), sources, captured, _migration(kind))
@@ -126,7 +129,7 @@ def upgraded_code(kind: type, methods: Mapping[str, bool], before: ClassCode) ->
         EnvironmentProblem: as `code_of` does.
     """
     old = before.modules
-    code = code_of(kind, methods, others=old)
+    code = code_of(kind, methods, others=old, current=True)
     if code.version != before.version or before.migration not in (None, code.migration):
         return code
     texts = [(old[name].text, source.text) for name, source in code.modules.items() if name in old]

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import dis
 import sys
+from functools import update_wrapper
 from hashlib import blake2b
 from types import CodeType, FunctionType, ModuleType
 from typing import Any, TypeVar
 
 import cloudpickle
 
+from rayrdma.replication import pickling
 from rayrdma.replication.conversion import has_module
 from rayrdma.replication.digest import digest, open_part
 
@@ -25,18 +27,46 @@ _INCIDENTAL = frozenset({
 """Attributes that may differ between equal classes, functions and modules."""
 
 
-def captured_digest(kind: type, pickled: bytes) -> str:
+def captured_digest(kind: type, pickled: bytes, current: bool) -> str:
     """Return a digest of all that is shipped by value with a class; empty if the class is shipped by name.
 
     Args:
         pickled: the class.
+        current: whether that is by `dumps_current`.
     """
     if not _is_by_value(kind):
         return ""
     try:
-        return f"{digest(kind, _open):016x}"
+        return f"{digest(kind, (lambda part: _open(_current(part))) if current else _open):016x}"
     except Exception:  # a value that only cloudpickle can take apart: an upgrade too many is better than one too few
         return blake2b(pickled, digest_size=8).hexdigest()
+
+
+def dumps_current(kind: type) -> bytes:
+    """Pickle a class of a script or notebook with the values that its globals have now.
+
+    Whenever this process loads an instance of such a class, cloudpickle replaces the methods with copies that have a
+    frozen copy of the globals. A plain pickle would ship those.
+    """
+    return pickling.dumps(kind, pickler=_CurrentPickler)
+
+
+class _CurrentPickler(pickling.CloudPickler):
+    def reducer_override(self, part: Any) -> Any:
+        return super().reducer_override(_current(part))
+
+
+def _current(part: Any) -> Any:
+    """Return a loaded copy of a function of this process's script bound to the script's globals; else the part."""
+    script = vars(sys.modules["__main__"])
+    if not isinstance(part, FunctionType) or (frozen := part.__globals__) is script:
+        return part
+    same_script = frozen.get("__name__") == "__main__" and frozen.get("__file__") == script.get("__file__")
+    if not (same_script and _global_names(part.__code__) & frozen.keys() <= script.keys()):
+        return part
+    bound = update_wrapper(FunctionType(part.__code__, script, None, part.__defaults__, part.__closure__), part)
+    bound.__kwdefaults__, bound.__dict__ = part.__kwdefaults__, part.__dict__  # type: ignore[attr-defined]
+    return bound
 
 
 def with_own_identity(kind: type, pickled: bytes, modules: bytes) -> bytes:

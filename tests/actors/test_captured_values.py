@@ -146,6 +146,34 @@ def test_a_new_value_reaches_the_actor_and_does_not_repeat_the_migration(tmp_pat
     assert run(tmp_path, PYTHONPATH=os.getcwd()) == ["(1, 300) (1, 300) 3 None", "(2, 300) (2, 300) 3 None"]
 
 
+SAME_PROCESS = """
+from rayrdma.actors.objects.class_code import code_of, upgraded_code
+from rayrdma.replication.copies import expect_copies
+import cloudpickle
+
+FEE = 1
+
+class Item:
+    def price(self, *, times=1):
+        return times * FEE
+
+class Till:
+    def fees(self):
+        return FEE, Item().price()
+
+expect_copies(Till())  # as when an actor is created
+code = code_of(Till, {}, Till())
+print(upgraded_code(Till, {}, code))
+globals()["FEE"] = 2
+print(cloudpickle.loads(upgraded_code(Till, {}, code).kind)().fees())
+"""
+
+
+def test_a_global_counts_that_changes_in_the_process_that_created_the_actor(tmp_path):
+    (tmp_path / "script.py").write_text(SAME_PROCESS)
+    assert run(tmp_path) == ["None", "(2, 2)"]
+
+
 STATE_MODULE = """
 from pathlib import Path
 from rayrdma.actors.objects.class_code import code_of, read_code, upgraded_code

@@ -111,6 +111,44 @@ def test_a_dataclass_may_not_lose_a_field_by_an_upgrade() -> None:
     assert str(told).startswith("Item.tags is new, and would be missing in each Item that there is; ")
 
 
+@pytest.mark.live
+@pytest.mark.parametrize("shares", [None, "tills"])
+def test_a_captured_value_is_upgraded_and_a_waiting_timer_must_fit(on_ray: str, shares: str | None) -> None:
+    def with_fees(fees: dict[str, int]) -> Any:
+        class Till:
+            def fee(self) -> int:
+                return fees["card"]
+
+            def later(self) -> str:
+                return rayrdma.send(self.fee, after=3600)
+
+            def cancel(self, name: str) -> bool:
+                return rayrdma.cancel(name)
+
+        return Till
+
+    class Strict:
+        def fee(self, way: str) -> int:
+            return 3
+
+    till = rayrdma.replicated(shares=shares)(with_fees({"card": 1})).remote()
+    try:
+        assert till.fee() == 1
+        till.upgrade(with_fees({"card": 2}))
+        assert till.fee() == 2
+        timer = till.later()
+        with pytest.raises(UsageError, match=r"still waits for Strict\.fee, .*'way'.* cancel it first$"):
+            till.upgrade(Strict)
+        assert till.cancel(timer)
+        if shares is None:
+            with till.join() as local:
+                assert local.fee() == 2
+        till.upgrade(Strict)
+        assert till.fee("card") == 3
+    finally:
+        till.stop()
+
+
 class Renewing(Counts):
     def upgrade(self, name: str) -> str:
         return name
