@@ -74,7 +74,7 @@ class StoredLog(threading.Thread):
 
     Args:
         outbox: sends the results.
-        snapshot: returns the last applied slot, and the state after it as it is stored.
+        snapshot: returns the last applied slot, and the state after it as it is stored; None if the replica has ended.
         keeps: returns whether this is the replica that stores the snapshots of a busy actor.
         moved: is called if another cluster has claimed the actor.
         actor_id: under which background failures are reported.
@@ -86,7 +86,7 @@ class StoredLog(threading.Thread):
         self,
         storage: Storage,
         outbox: LocalSocket,
-        snapshot: Callable[[], tuple[int, bytes]],
+        snapshot: Callable[[], tuple[int, bytes] | None],
         keeps: Callable[[], bool],
         moved: Callable[[], None],
         actor_id: str,
@@ -269,6 +269,8 @@ class StoredLog(threading.Thread):
             if self.trouble:
                 self.trouble = ""
                 background.resolve(self._actor_id, JOB)
+            if not self._closed:
+                self._tell(held, leader)
         except Moved:
             self._flush = 0.0  # so every later result waits, for ever
             self._moved()
@@ -277,9 +279,6 @@ class StoredLog(threading.Thread):
             self._fail(error)
             with self._lock:
                 self._held = held + self._held
-        else:
-            if not self._closed:
-                self._tell(held, leader)
 
     def _fail(self, error: Exception) -> None:
         """Report an error of the storage, and discard the journal."""

@@ -529,9 +529,6 @@ def test_that_objects_end_is_said_once(on_ray: str, caplog: pytest.LogCaptureFix
 
 
 @pytest.mark.live
-@pytest.mark.xfail(
-    raises=GetTimeoutError, strict=False, reason="once in some thirty runs it never ended; why is unknown"
-)
 def test_the_next_cluster_has_what_a_group_agreed_on(stored_job: None) -> None:
     lamp = rayrdma.Region("lamp", registers=1, permission=rayrdma.everyone(1))
     trainers = partial(rayrdma.Group, "trainers", processes=1, regions=[lamp], store_registers=True)
