@@ -11,7 +11,6 @@ as when /dev/shm is full, is retried each second. The status shows the cause mea
 
 from __future__ import annotations
 
-import contextlib
 import math
 import os
 import threading
@@ -42,7 +41,7 @@ from rayrdma.actors.objects.status import (
 )
 from rayrdma.actors.objects.stored_log import StoredLog
 from rayrdma.actors.objects.storing import stored_snapshot
-from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Region
 from rayrdma.model.tasks import Task
 from rayrdma.replication.entries import Command, Open
@@ -139,11 +138,11 @@ class LocalReplica:
             storage, outbox, self._snapshot, lambda: folder.nearest() == process, folder.leave, self._spec.origin
         )
 
-    def _snapshot(self) -> tuple[int, bytes]:
-        """The last slot that was applied, and the object after it as it is stored."""
+    def _snapshot(self) -> tuple[int, bytes] | None:
+        """Return the last applied slot and the state after it as it is stored, or None if the incarnation is over."""
         with self._turn:
             if not self._incarnation.running:  # its state may hold half of a call
-                raise EnvironmentProblem("the replica is restarting")
+                return None
             state = self._incarnation.replica.state
             return state.applied, stored_snapshot(self._spec, state.sessions.snapshot())
 
@@ -195,8 +194,8 @@ class LocalReplica:
                     self._left.set()
                 elif self._folder.moved:
                     return
-                elif not incarnation.omega.is_alive():
-                    raise EnvironmentProblem("the heartbeat thread has died; its traceback is in the process's log")
+                else:
+                    self._check_threads(incarnation)
                 if now > stable_at:
                     background.resolve(self._spec.origin, RUN_JOB)
                 next_check = time.monotonic() + LOOK
@@ -207,6 +206,13 @@ class LocalReplica:
                 if self._folder.whole:  # on several nodes a poll costs a message
                     self._serve(incarnation)
                     incarnation.process.look_now()
+
+    def _check_threads(self, incarnation: Incarnation) -> None:
+        """Raise EnvironmentProblem if a thread that an incarnation needs has died."""
+        for thread in incarnation.omega, incarnation.stored:
+            # The storage thread ends on purpose when another cluster takes the actor over.
+            if thread is not None and not thread.is_alive() and not self._folder.left:
+                raise EnvironmentProblem(f"thread {thread.name!r} has died; its traceback is in the process's log")
 
     def _report(self, error: Exception) -> None:
         """Report the error that ended an incarnation, and pause so that a persistent one does not cause a busy loop."""
@@ -472,7 +478,7 @@ class LocalReplica:
             if member in machine.awake:
                 machine.pack(machine.awake[member])
         elif now > self._measures and (sessions.size < MEASURED or not self.leads):
-            with contextlib.suppress(UsageError):  # a method put something into it that can not be copied
+            with background.attempt(self._spec.origin, "state measurement"):  # fails if the state cannot be pickled
                 sessions.measure()
             self._measures = time.monotonic() + 100 * (time.monotonic() - now)
 

@@ -146,9 +146,11 @@ def test_an_error_between_two_steps_does_not_end_the_replica(cluster: Cluster) -
     assert cluster.sell(1) == 2
 
 
-def test_a_replica_whose_heartbeats_have_stopped_restarts(cluster: Cluster) -> None:
+@pytest.mark.parametrize("cluster", ["stored"], indirect=True)
+@pytest.mark.parametrize("thread", ["heartbeat", "storage"])
+def test_a_replica_restarts_if_one_of_its_threads_has_ended(cluster: Cluster, thread: str) -> None:
     before = cluster.leader._incarnation
-    before.omega.stop()
+    (before.omega.stop if thread == "heartbeat" else before.stored.close)()
     wait_for(lambda: cluster.leader._incarnation is not before and cluster.leader.leads, "a restart")
     assert cluster.sell(1) == 2
 
