@@ -15,10 +15,9 @@ import msgspec
 from rayrdma.actors.objects import background
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.log_client import result
-from rayrdma.actors.objects.member_info import TICK
+from rayrdma.actors.objects.member_info import TICK, require_here
 from rayrdma.actors.objects.object_info import ObjectInfo
 from rayrdma.actors.objects.restoring import GONE, is_final, relocate
-from rayrdma.replication.packing import error_in
 from rayrdma.replication.roster import NotHere
 from rayrdma.replication.waits import WaitCall, digest_of
 
@@ -58,13 +57,7 @@ def read_now(info: ObjectInfo, call: WaitCall) -> bytes:
     Raises:
         NotHere: the actor has left its pool, or the pool's leader cannot load it now.
     """
-    return _expect_here(info.wait(call, math.inf))
-
-
-def _expect_here(answer: bytes) -> bytes:
-    if error_in(answer).startswith(NotHere.__name__):  # other results may not load in this process
-        raise NotHere
-    return answer
+    return require_here(info.wait(call, math.inf))
 
 
 def watch(info: ObjectInfo, call: WaitCall, present: bytes, callback: Callable[[Any], None]) -> Callable[[], None]:
@@ -92,8 +85,12 @@ class Changes:
         try:
             while (answer := await self._next()) is not None:
                 self._call = msgspec.structs.replace(self._call, seen=digest_of(answer))
-                with background.attempt(self._actor_id, self._callback_job):
+                try:
                     self._callback(result(answer))
+                except BaseException as error:  # SystemExit would end the thread that all watches share
+                    background.report(self._actor_id, self._callback_job, error)
+                else:
+                    background.resolve(self._actor_id, self._callback_job)
         finally:
             background.resolve(self._actor_id, self._job)
             background.resolve(self._actor_id, self._callback_job)
@@ -124,7 +121,7 @@ class Changes:
         while True:
             info = self._info
             try:
-                return _expect_here(await info.wait_in_loop(call))
+                return require_here(await info.wait_in_loop(call))
             except (NotHere, *GONE) as error:
                 self._info = await asyncio.to_thread(relocate, info, error)
             if self._info is info:  # the pool's leader cannot load it now

@@ -277,13 +277,6 @@ def nothing(command: Command) -> Command:
     return msgspec.structs.replace(command, method="nothing", arguments=b"")  # no method is public that has no object
 
 
-def returned(answer: Any) -> Any:
-    """What a command returned in whose place `nothing` was sent; None: it was not carried out, or raised an error."""
-    with contextlib.suppress(Exception):
-        return result(answer) if isinstance(answer, bytes) else None
-    return None
-
-
 def packed(args: Sequence[Any], kwargs: Mapping[str, Any], stored: bool = False) -> bytes:
     """The arguments of a call as they go into the log, which may be ``stored``.
 

@@ -27,7 +27,7 @@ from rayrdma.actors.objects.status import Status
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.machine import expect_outside
-from rayrdma.replication.packing import pack
+from rayrdma.replication.packing import error_in, pack
 from rayrdma.replication.pool import FIND, STOP, WHERE, MemberFacts
 from rayrdma.replication.roster import NotHere
 from rayrdma.replication.waits import WaitCall
@@ -240,6 +240,13 @@ class MemberCalls:
         with contextlib.suppress(GetTimeoutError, EnvironmentProblem):  # the call will say what is wrong
             return self._info.pool.find(self._info.name, timeout=TICK) is True
         return False
+
+
+def require_here(answer: bytes) -> bytes:
+    """Return a response without loading it, or raise NotHere if that is what it says."""
+    if error_in(answer).startswith(NotHere.__name__):
+        raise NotHere
+    return answer
 
 
 def remote_calls_of(info: ObjectInfo) -> RemoteCalls | MemberCalls:

@@ -22,19 +22,20 @@ from weakref import WeakSet
 
 import msgspec
 import ray
-from ray.exceptions import GetTimeoutError, RayError, RayTaskError, TaskCancelledError
+from ray.exceptions import ActorDiedError, ActorUnschedulableError, GetTimeoutError, RayTaskError, TaskCancelledError
 
-from rayrdma.actors.head import get, head
+from rayrdma.actors.head import HeadLost, get, head
 from rayrdma.actors.machines import connection
 from rayrdma.actors.objects import background
 from rayrdma.actors.objects.callers import Callers
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.log_client import within
+from rayrdma.actors.objects.log_folder import MajorityLost
 from rayrdma.actors.objects.object_info import ObjectInfo
 from rayrdma.model.cached import cached_property
-from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.entries import Command
+from rayrdma.replication.epochs import Moved
 from rayrdma.replication.serving import ReadCall
 from rayrdma.replication.sessions import AskAgain, RequestRefused, UnknownSession
 
@@ -355,11 +356,15 @@ class Watch:
             self._calls.discard(calls)
             self._kept.discard(calls)
             calls.watched = False  # before the look, which sees every call that was made until now
-            # After these errors the actor is gone, and the calls themselves fail.
-            gone = contextlib.suppress(RayError, EnvironmentProblem)
-            with background.attempt(calls.actor_id, "resending of .remote() calls"), gone:
-                if calls.look_after():
-                    self.add(calls)
+            with background.attempt(calls.actor_id, "resending of .remote() calls"):
+                in_flight = True
+                try:
+                    in_flight = calls.look_after()
+                except (ActorDiedError, ActorUnschedulableError, MajorityLost, Moved, HeadLost):
+                    in_flight = False  # the calls themselves fail with this error
+                finally:
+                    if in_flight:
+                        self.add(calls)
 
 
 _watch = Watch()

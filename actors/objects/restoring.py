@@ -20,7 +20,7 @@ from rayrdma.actors.objects.finding import find_or_restore, find_receiver, recei
 from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.log_client import NOTHING
 from rayrdma.actors.objects.log_folder import MajorityLost, ObjectStopped
-from rayrdma.actors.objects.member_info import MemberInfo, pool_of
+from rayrdma.actors.objects.member_info import MemberInfo, MoveFailed, pool_of, require_here
 from rayrdma.actors.objects.names import SEPARATOR
 from rayrdma.actors.objects.object_info import ObjectInfo
 from rayrdma.actors.objects.pooling import leave_for_modules
@@ -69,12 +69,22 @@ def is_final(info: ObjectInfo, error: BaseException) -> bool:
 
 
 def probe(info: ObjectInfo, timeout: float | None) -> None:
-    """Raise one of `GONE` if the processes that this info leads to are lost. This is a read, so it changes nothing."""
-    if (callers := info.callers) is not None:
-        callers.call(CLASS_VERSION + info.address, NOTHING, True, timeout)
-    else:
-        host = info.pool.info if isinstance(info, MemberInfo) else info
-        answer_of(RemoteCalls(host).call(CLASS_VERSION, (), {}), timeout)
+    """Check by a read that the processes which this info leads to exist, and raise one of `GONE` if they are lost.
+
+    Raises:
+        NotHere: the actor has left its pool, so its own processes have to be probed.
+    """
+    method = CLASS_VERSION + info.address
+    try:
+        if (callers := info.callers) is None:
+            host = info.pool.info if isinstance(info, MemberInfo) else info
+            answer_of(RemoteCalls(host).call(method, (), {}), timeout)
+        else:
+            require_here(callers.call(method, NOTHING, True, timeout))
+    except NotHere:
+        with contextlib.suppress(MoveFailed):  # the call that follows raises it
+            if isinstance(info, MemberInfo) and info.follow(timeout) is not info:
+                raise
 
 
 def relocate(info: ObjectInfo, error: Exception, timeout: float | None = None) -> ObjectInfo:
@@ -142,7 +152,7 @@ def _is_being_torn_down(info: ObjectInfo) -> bool:
     """Return whether an actor that Ray still lists has lost its log. Then it is too early to tell if it was stopped."""
     try:
         probe(info, PROBE_TIMEOUT_S)
-    except (*GONE, GetTimeoutError):
+    except (*GONE, GetTimeoutError, NotHere):
         return True
     return False
 

@@ -5,8 +5,9 @@ from __future__ import annotations
 import threading
 import weakref
 
+from rayrdma.actors.objects.background import failures
 from rayrdma.actors.objects.remote_calls import Watch
-from tests.actors.leftovers import wait_until_gone
+from tests.actors.leftovers import wait_for, wait_until_gone
 
 
 class Answered:
@@ -18,6 +19,24 @@ class Answered:
     def look_after(self) -> bool:
         self.looked.set()
         return False
+
+
+class Failing:
+    actor_id, awaits_argument, fails = "failing", False, True
+
+    def look_after(self) -> bool:
+        if self.fails:
+            raise OSError("no descriptor")
+        return False
+
+
+def test_a_failure_is_reported_and_retried_until_it_is_over() -> None:
+    Watch().add(calls := Failing())
+    assert wait_for(lambda: failures("failing"), "the report") == {
+        "resending of .remote() calls": "OSError: no descriptor"
+    }
+    calls.fails = False
+    wait_until_gone(lambda: failures("failing"))
 
 
 def test_it_keeps_nothing_of_a_handle_that_it_has_looked_after() -> None:
