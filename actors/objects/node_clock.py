@@ -6,20 +6,20 @@ import contextlib
 import os
 import threading
 import time
+import weakref
 from functools import partial
 from pathlib import Path
 
-from ray.exceptions import GetTimeoutError
-
-from rayrdma.actors.objects.background import attempt
+from rayrdma.actors.objects.background import attempt, report, resolve
 from rayrdma.actors.objects.log_client import LogClient
 from rayrdma.actors.objects.log_folder import LogFolder
-from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.log_clock import LogClock
 from rayrdma.replication.packing import NO_ARGUMENTS, unpack
 from rayrdma.replication.serving import LOG_TIME, ReadCall
 
+SYNC_JOB = "clock synchronization"
 SYNC_TIMEOUT_SECONDS = 30.0
+SYNC_RETRY_SECONDS = 1.0
 
 elapsed_ns = partial(time.clock_gettime_ns, time.CLOCK_BOOTTIME)
 """Unlike `time.monotonic_ns`, this keeps counting while the node is suspended."""
@@ -38,19 +38,31 @@ def log_clock(directory: Path, actor_id: str) -> LogClock:
         offset_ns = None
     clock = LogClock(time.time_ns, elapsed_ns, offset_ns, partial(_save_offset, path, actor_id))
     if not (folder := LogFolder(directory.name)).whole:
-        threading.Thread(target=synchronize, args=(clock, folder), name="clock sync", daemon=True).start()
+        arguments = weakref.ref(clock), folder, actor_id
+        threading.Thread(target=synchronize, args=arguments, name="clock sync", daemon=True).start()
     return clock
 
 
-def synchronize(clock: LogClock, folder: LogFolder) -> None:
-    """Ask the leader for the log time. Old batches cannot show it: an idle log looks like a clock that is ahead."""
-    request = ReadCall(LOG_TIME, NO_ARGUMENTS)
-    # If there is no leader, or the actor was stopped, there is no other time to adopt.
-    expected = GetTimeoutError, EnvironmentProblem, FileNotFoundError
-    with contextlib.closing(LogClient(folder)) as client, contextlib.suppress(*expected):
-        for _ in range(2):  # the second result is more precise, as the leader has been found
-            asked_at = clock.elapsed()
-            clock.synchronize(unpack(client.ask(request, SYNC_TIMEOUT_SECONDS)), asked_at)
+def synchronize(clock: weakref.ref[LogClock], folder: LogFolder, actor_id: str) -> None:
+    """Ask the leader for the log time, until it responds or the replica has ended.
+
+    Old batches cannot show that time: an idle log looks like a clock that is ahead.
+    """
+    request, pending = ReadCall(LOG_TIME, NO_ARGUMENTS), 2  # the second result is more precise: the leader is known
+    with contextlib.closing(LogClient(folder)) as client:
+        while pending and clock() is not None and not (folder.removed or folder.vacated):
+            asked_at = elapsed_ns()
+            try:
+                log_time = unpack(client.ask(request, SYNC_TIMEOUT_SECONDS))
+            except Exception as error:
+                if not folder.removed:
+                    report(actor_id, SYNC_JOB, error)
+                    time.sleep(SYNC_RETRY_SECONDS)
+            else:
+                pending -= 1
+                if (live := clock()) is not None:
+                    live.synchronize(log_time, asked_at)
+    resolve(actor_id, SYNC_JOB)
 
 
 def _save_offset(path: Path, actor_id: str, offset_ns: int) -> None:

@@ -6,6 +6,7 @@ import os
 import signal
 import threading
 import time
+import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
 from dataclasses import replace
@@ -16,6 +17,8 @@ import pytest
 from ray.exceptions import ActorDiedError, GetTimeoutError
 
 import rayrdma
+from rayrdma.actors.objects import node_clock
+from rayrdma.actors.objects.background import failures
 from rayrdma.actors.objects.class_code import code_of
 from rayrdma.actors.objects.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.local_replica import LocalReplica
@@ -74,10 +77,17 @@ def test_a_replica_that_starts_after_a_clock_step_continues_the_log_time(set_clo
             assert before < call("when") < before + PATIENCE
 
 
-def test_a_replica_on_a_node_with_another_clock_adopts_the_leaders_time():
+def test_a_replica_on_a_node_with_another_clock_adopts_the_leaders_time(monkeypatch):
+    monkeypatch.setattr(node_clock, "SYNC_TIMEOUT_SECONDS", 0.5)
+    monkeypatch.setattr(node_clock, "SYNC_RETRY_SECONDS", 0.01)
     clock = LogClock(lambda: time.time_ns() + DAY * SECOND, elapsed_ns)
-    with log_of(spec := lease_spec()) as folder, serving(folder, spec):
-        synchronize(clock, folder)
+    with log_of(spec := lease_spec()) as folder:
+        arguments = weakref.ref(clock), folder, "skewed"
+        (asking := threading.Thread(target=synchronize, args=arguments, daemon=True)).start()
+        wait_for(lambda: failures("skewed"), "the missing leader to be reported")
+        with serving(folder, spec):
+            asking.join(PATIENCE)
+    assert not failures("skewed")
     assert abs(clock.read(0)[0] - time.time_ns()) < PATIENCE * SECOND
 
 
