@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import hmac
+import logging
 import select
 import socket
 import termios
@@ -39,8 +40,13 @@ STRANGERS = 256
 """The maximum number of unauthenticated connections. One more closes the oldest."""
 BACKLOG_RETRY_SECONDS = 0.01
 """How often the server retries connecting to a local process whose backlog is full."""
+ACCEPT_PAUSE_SECONDS = 0.1
+"""How long the server accepts nothing after it has failed to, for example for lack of file descriptors."""
+MAX_LOGGED_CAUSES = 100
 EVENTS = 32
 """So many connections are heard of at a time; the others come next."""
+
+logger = logging.getLogger(__name__)
 
 
 class _Line:
@@ -118,6 +124,8 @@ class TcpServer(threading.Thread):
         self._strangers: dict[int, _Guest] = {}  # not authenticated yet
         self._callers: dict[int, _Guest] = {}  # by the descriptors of their callers
         self._queued: dict[_Guest, int] = {}  # those that wait for a place in a backlog, with the process
+        self._accept_at: float | None = None  # set while accepting is paused
+        self._logged: set[str] = set()
         self._events = select.epoll()
         self._events.register(self._listens, select.EPOLLIN)
         self.start()
@@ -126,7 +134,8 @@ class TcpServer(threading.Thread):
         """Serve, for as long as this process lives."""
         retry_at = 0.0
         while True:
-            for descriptor, _ in self._events.poll(BACKLOG_RETRY_SECONDS if self._queued else -1, EVENTS):
+            timeout = BACKLOG_RETRY_SECONDS if self._queued or self._accept_at is not None else -1
+            for descriptor, _ in self._events.poll(timeout, EVENTS):
                 if guest := self._guests.get(descriptor):
                     self._serve(guest, self._take)
                 elif guest := self._callers.get(descriptor):
@@ -136,25 +145,44 @@ class TcpServer(threading.Thread):
             if self._queued and time.monotonic() >= retry_at:
                 self._connect_queued()
                 retry_at = time.monotonic() + BACKLOG_RETRY_SECONDS
+            if self._accept_at is not None and time.monotonic() >= self._accept_at:
+                self._accept_at = None
+                self._events.modify(self._listens, select.EPOLLIN)
 
     def _let_in(self) -> None:
-        with contextlib.suppress(OSError):  # it has gone again
+        try:
             wire = AcceptedWire(self._listens.accept()[0], self._key)
             guest, descriptor = _Guest(wire), wire.socket.fileno()
             self._events.register(descriptor, guest.waits_for)
-            self._guests[descriptor] = self._strangers[descriptor] = guest
-            if len(self._strangers) > STRANGERS:
-                self._forget(next(iter(self._strangers.values())))
+        except (BlockingIOError, ConnectionError):  # the client has already gone
+            return
+        except (OSError, MemoryError) as error:  # the listener stays readable, so polling it would spin
+            self._log_once("cannot accept a connection", error)
+            self._accept_at = time.monotonic() + ACCEPT_PAUSE_SECONDS
+            self._events.modify(self._listens, 0)
+            return
+        self._guests[descriptor] = self._strangers[descriptor] = guest
+        if len(self._strangers) > STRANGERS:
+            self._forget(next(iter(self._strangers.values())))
+
+    def _log_once(self, what: str, error: Exception) -> None:
+        message = f"{what}: {type(error).__name__}: {error}"
+        if message not in self._logged and len(self._logged) < MAX_LOGGED_CAUSES:
+            self._logged.add(message)
+            logger.warning("the TCP server %s", message, exc_info=None if isinstance(error, OSError) else error)
 
     def _serve(self, guest: _Guest, serve: Callable[[_Guest], None]) -> None:
-        """Who makes no sense has to connect again, and who wants a memory that is not there, or not yet."""
+        """Handle one event of a guest. Any error closes only that guest's connection, and the guest reconnects."""
         try:
             serve(guest)
+            if guest.waits_for != guest.wire.events:
+                guest.waits_for = guest.wire.events
+                self._events.modify(guest.wire.socket, guest.waits_for)
         except (LookupError, ValueError, TypeError, OSError, EnvironmentProblem, *UNREADABLE):
-            return self._forget(guest)
-        if guest.waits_for != guest.wire.events:
-            guest.waits_for = guest.wire.events
-            self._events.modify(guest.wire.socket, guest.waits_for)
+            self._forget(guest)  # expected: it has gone, sent garbage, or wants a memory that is not here
+        except Exception as error:
+            self._log_once("dropped a connection", error)
+            self._forget(guest)
 
     def _take(self, guest: _Guest) -> None:
         while (message := guest.wire.receive()) is not None:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import errno
+import socket
 import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
@@ -13,7 +15,7 @@ import pytest
 from rayrdma.model.regions import ENCODE
 from rayrdma.transports import local_socket
 from rayrdma.transports.local_socket import LocalSocket, LocalSocketClient
-from rayrdma.transports.tcp import TcpCaller, TcpEnd
+from rayrdma.transports.tcp import ACCEPT_PAUSE_SECONDS, TcpCaller, TcpEnd
 from tests.transports.test_tcp import frame, serve
 
 CALLERS = 200
@@ -42,10 +44,13 @@ class Node:
         self._memory = TcpEnd(self._address, 0, process=1, life=0)
         self._callers: list[TcpCaller] = []
 
+    def connect(self) -> TcpCaller:
+        self._callers.append(TcpCaller(self._address, 0))
+        return self._callers[-1]
+
     def call(self, message: object) -> TcpCaller:
         """Connect a new caller and hand its whole request to the server."""
-        caller = TcpCaller(self._address, 0)
-        self._callers.append(caller)
+        caller = self.connect()
         caller.send(message)  # type: ignore[arg-type]
 
         def sent() -> bool:
@@ -121,3 +126,40 @@ def test_a_local_client_does_not_wait_for_a_full_backlog_to_drain(node: Node, wa
     with contextlib.ExitStack() as clients, pytest.raises(BlockingIOError):  # noqa: PT012
         for _ in range(CALLERS):
             clients.callback(LocalSocketClient(node.path, wait).close)
+
+
+def test_a_server_without_descriptors_keeps_serving_and_accepts_again_later(
+    node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    attempts: list[float] = []
+
+    def fail(listener: socket.socket) -> None:
+        attempts.append(time.monotonic())
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    node.check_memory_responds()
+    caller = node.connect()
+    with monkeypatch.context() as patch:
+        patch.setattr(socket.socket, "accept", fail)
+        caller.send("late")  # type: ignore[arg-type]
+        poll_until(lambda: len(attempts) >= 2, "a second attempt")
+        node.check_memory_responds()
+    assert node.response(caller) == ENCODE("late")
+    assert attempts[1] - attempts[0] >= ACCEPT_PAUSE_SECONDS
+    assert caplog.messages == ["the TCP server cannot accept a connection: OSError: [Errno 24] Too many open files"]
+
+
+def test_an_unexpected_error_ends_one_connection_and_not_the_server(
+    node: Node, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    def fail(*_: object) -> None:
+        raise MemoryError("no buffer")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(LocalSocketClient, "enqueue", fail)
+        caller = node.connect()
+        caller.send("request")  # type: ignore[arg-type]
+        poll_until(lambda: caller.receive(0) or caplog.messages, "the error")
+        node.check_memory_responds()
+    assert node.response(caller) == ENCODE("request")
+    assert caplog.messages == ["the TCP server dropped a connection: MemoryError: no buffer"]
