@@ -183,7 +183,11 @@ class Courier(threading.Thread):
         if ("", ITSELF) in self._queue:  # other receivers may keep all threads
             self._queue.appendleft(("", ITSELF))
         while len(self._served) < THREADS + (("", ITSELF) in turns) and (taken := self._take()) is not None:
-            threading.Thread(target=self._work, args=(taken,), name="courier", daemon=True).start()
+            try:
+                threading.Thread(target=self._work, args=(taken,), name="courier", daemon=True).start()
+            except RuntimeError:  # the process has no thread to spare; the next round tries again
+                del self._served[taken]
+                raise
         return min(seconds, later - now, LOOK)
 
     def _take(self) -> Route | None:
