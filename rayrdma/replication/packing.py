@@ -94,6 +94,13 @@ def _exception(said: Raised) -> Exception:
     return error if isinstance(error, Exception) else MethodError(said.text)
 
 
+def make_portable(error: BaseException) -> None:
+    """Make an exception that is about to be raised to Ray survive Ray's pickler, as it survives ours."""
+    with suppress(UsageError):  # Ray reports that it cannot be pickled
+        data = dump(error, "it")
+        vars(error)["__reduce_ex__"] = lambda protocol: (load, (data,))
+
+
 def may_import(data: bytes) -> bool:
     """Whether it may take a module to load something."""
     return data[:1] == PICKLED and data.find(pickle.STACK_GLOBAL) >= 0
