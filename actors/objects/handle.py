@@ -486,8 +486,8 @@ class Method:
         """Have ``callback`` called with each new answer to this call, until you call what this returns.
 
         That is on a thread that must not be kept long. Of changes that follow each other at once, it may hear the last.
-        The watch continues when the actor is restored or leaves its pool. If the actor is stopped or replaced by a
-        backup, the watch ends with a warning on the ``rayrdma`` logger.
+        The watch continues when the actor is restored or leaves its pool. If the actor is stopped, for example to
+        restore a backup, the watch ends with a warning on the ``rayrdma`` logger.
 
         Raises:
             UsageError: the method is not one that only reads.

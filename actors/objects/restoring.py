@@ -94,7 +94,7 @@ def relocate(info: ObjectInfo, error: Exception, timeout: float | None = None) -
     raised again if the actor's own method raised it, or if the actor is lost and cannot be restored.
 
     Raises:
-        ObjectStopped: the actor was stopped, or replaced by a backup.
+        ObjectStopped: the actor was stopped.
         Moved: another cluster has taken it over.
         GetTimeoutError: it is still leaving its pool after the timeout.
     """
