@@ -120,11 +120,12 @@ class Gateways:
         """
         unavailable: Unavailable | None = None
         found: dict[Rank, Gateway] = {}
-        asked = {self.manager.describe.remote(FORMAT): self.manager}
+        # If this version cannot load the actor's class, Ray accepts only keyword arguments.
+        asked = {self.manager.describe.remote(format=FORMAT): self.manager}
         if head().answers():  # else those will do that are known: no call needs the head
             self._others = [actor for name, actor in gateways_of(self.name).items() if name != self.name]
         for actor in self._others:  # Ray tells the user of each call that it makes again, and one that ends is no loss
-            asked[actor.describe.options(max_task_retries=0).remote(FORMAT)] = actor
+            asked[actor.describe.options(max_task_retries=0).remote(format=FORMAT)] = actor
         until = None if patience is None else time.monotonic() + patience
         while asked and not (found and self._is_best(min(found))):
             answered, _ = ray.wait(list(asked), timeout=1.0 if until is None else max(0.0, until - time.monotonic()))

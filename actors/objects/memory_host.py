@@ -15,6 +15,7 @@ from rayrdma.actors.objects.log_folder import LogFolder, MachineShares, Majority
 from rayrdma.actors.objects.notes import Watchdog, add_strike
 from rayrdma.actors.objects.status import Failure, local_failures
 from rayrdma.actors.omega import heartbeat_region
+from rayrdma.actors.ray_private import pickle_by_name
 from rayrdma.model.operations import READ_REGION
 from rayrdma.model.regions import Region
 from rayrdma.replication.entries import NOTES, LogShape, MemorySet, SnapshotHeader
@@ -146,3 +147,4 @@ def _tell_all(pool: str, name: str, strike: bytes) -> None:
 
 ObjectMemoryActor = ray.remote(num_cpus=0, max_restarts=-1, max_task_retries=-1)(ObjectMemoryHost)
 """`ObjectMemoryHost` as a Ray actor."""
+pickle_by_name(ObjectMemoryActor, "ObjectMemoryActor")

@@ -42,6 +42,7 @@ from rayrdma.actors.objects.status import NO_PART, Metrics, Status
 from rayrdma.actors.objects.storage_options import note_taken
 from rayrdma.actors.objects.storing import begin_epoch, end_epoch, show_life
 from rayrdma.actors.objects.ttl import end_after_ttl
+from rayrdma.actors.ray_private import pickle_by_name
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.quorums import majority
 from rayrdma.replication.entries import MemorySet
@@ -384,3 +385,4 @@ def _spawn(name: str, job: Callable[[], None]) -> None:
 
 ObjectManagerActor = ray.remote(**TAKES_CALLS)(ObjectManager)
 """`ObjectManager` as a Ray actor."""
+pickle_by_name(ObjectManagerActor, "ObjectManagerActor")

@@ -17,6 +17,7 @@ from rayrdma.actors.objects.gateway import CALLS, SHORT_LIFE, TAKES_CALLS, Gatew
 from rayrdma.actors.objects.local_replica import RESTART_DELAY_S, RESTART_JOB
 from rayrdma.actors.objects.log_folder import LogFolder, explaining_no_room
 from rayrdma.actors.objects.object_spec import ObjectSpec, Unavailable, expect_spec
+from rayrdma.actors.ray_private import pickle_by_name
 from rayrdma.version import FORMAT
 
 MMAP_THRESHOLD, THRESHOLD = -3, 1 << 20
@@ -90,6 +91,7 @@ def _fetch_spec(name: str) -> ObjectSpec:
 
 ReplicaActor = ray.remote(**TAKES_CALLS)(ReplicaHost)
 """`ReplicaHost` as a Ray actor."""
+pickle_by_name(ReplicaActor, "ReplicaActor")
 
 
 def replica_places(name: str, spec: ObjectSpec, machines: Mapping[int, str], manager: str) -> dict[str, str]:
