@@ -32,7 +32,7 @@ from rayrdma.actors.objects.news import News
 from rayrdma.actors.objects.object_info import ObjectInfo, make
 from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.actors.objects.stored_object import Description, Snapshot
-from rayrdma.actors.objects.stored_pool import exported, read_export
+from rayrdma.actors.objects.stored_pool import exported, is_stored, read_export
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.replication.epochs import Moved
 from rayrdma.replication.pool import AT_ONCE, CHORES, CLOSE, EXPORT, MOVE, MOVED, STUCK, TIDY, WHERE, Chores
@@ -168,10 +168,12 @@ def move_out(spec_of: SpecOf, pool: PoolInfo, origin: str, why: str) -> None:
     storage = None if storage is None else storage.of(record.name, about.settings)
     spec = spec_of(record.kind, begins.first, begins.code, about.settings, storage, record.namespace)
     name = record.name.removeprefix(f"{record.namespace}{SEPARATOR}") if record.namespace else record.name
+    moved_before = storage is not None and is_stored(storage.place)
     info = make(name, replace(spec, origin=origin, moved=record.leaves), True, meant_to_end=True)
     if info.spec.origin != origin:
         raise EnvironmentProblem("another object has its name; stop one of them")
     if pool.ask(MOVED, origin, cloudpickle.dumps(info)):
         logger.warning("%r has processes of its own from now on: %s", record.name, record.leaves)
-    else:  # it was stopped meanwhile
+    elif not moved_before and info.spec.birth == spec.birth:
+        # It was stopped meanwhile. One that another mover made may only have been lost, and forgotten by the pool.
         info.stop()
