@@ -46,6 +46,7 @@ from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.entries import Command
 from rayrdma.replication.machine import OtherCode
+from rayrdma.replication.packing import make_portable
 from rayrdma.replication.roster import NotHere
 from rayrdma.replication.serving import ReadCall
 from rayrdma.replication.sessions import AskAgain
@@ -165,7 +166,7 @@ class Gateway:
         if answer is None:
             answer = self._client().ask(request, turn=math.inf)
         self._seconds.observe(time.perf_counter() - began)
-        return result(answer)
+        return _result(answer)
 
     # Ray repeats a call that came too early, and has a thread for the other one meanwhile.
     @method(concurrency_group=CALLS, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
@@ -180,12 +181,12 @@ class Gateway:
         answer = self._turns.answer(request) if isinstance(request, Command) else self._ask_now(request)
         self._seconds.observe(time.perf_counter() - began)
         try:
-            return result(answer)
+            return _result(answer)
         except NotHere as moved:
             if not (isinstance(request, Command) and "@" in request.method):
                 raise
             ticket = moved.ticket
-        return result(self._forwarder.answer(request, ticket))
+        return _result(self._forwarder.answer(request, ticket))
 
     @cached_property
     def _forwarder(self) -> Forwarder:
@@ -367,6 +368,15 @@ class Gateway:
             )
         client: LogClient = self._clients.mine
         return client
+
+
+def _result(answer: Any) -> Any:
+    """Return what the method returned, or raise its exception in a form that Ray can send to the caller."""
+    try:
+        return result(answer)
+    except Exception as error:
+        make_portable(error)
+        raise
 
 
 def no_memory(part: int, process: int) -> Serves:
