@@ -9,6 +9,7 @@ A directory can be replaced right after it was checked, so files and sockets are
 
 from __future__ import annotations
 
+import errno
 import os
 import socket
 import stat
@@ -56,12 +57,18 @@ def is_private(path: Path) -> bool:
 
 
 def open_trusted(path: str | Path, flags: int) -> int:
-    """Open a file as `os.open` does, without following a link or waiting for a pipe. Usable as an ``opener``.
+    """Open a file as `os.open` does, but without waiting for a pipe. Usable as an ``opener``.
 
     Raises:
-        UntrustedPath: the file belongs to an untrusted user.
+        UntrustedPath: the file, or the link that ``path`` names, belongs to an untrusted user.
     """
-    descriptor = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)
+    try:
+        descriptor = os.open(path, flags | os.O_NOFOLLOW | os.O_NONBLOCK, 0o600)
+    except OSError as error:
+        if error.errno != errno.ELOOP or not stat.S_ISLNK((link := os.lstat(path)).st_mode):
+            raise
+        _check_user(path, link.st_uid)  # a link of our own, such as /proc/self/fd/3, is followed
+        descriptor = os.open(path, flags | os.O_NONBLOCK, 0o600)
     try:
         _check_user(path, os.fstat(descriptor).st_uid)
     except BaseException:

@@ -47,14 +47,17 @@ def test_a_directory_that_is_open_to_others_is_refused(tmp_path: Path, mode: int
     assert not is_private(tmp_path)
 
 
-def test_links_are_not_followed(tmp_path: Path) -> None:
+def test_only_a_trusted_link_to_a_file_is_followed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "file").touch()
     (tmp_path / "directory-link").symlink_to(tmp_path)
     (tmp_path / "file-link").symlink_to(tmp_path / "file")
     with pytest.raises(UntrustedPath, match="is a link or a file"):
         read_private(tmp_path / "directory-link" / "file")
-    with pytest.raises(OSError, match="symbolic links"):
-        read_private(tmp_path / "file-link")
+    assert read_private(tmp_path / "file-link") == b""
+    (tmp_path / "file").unlink()  # so that only the link can be the reason for a refusal
+    become_another_user(monkeypatch)
+    with pytest.raises(UntrustedPath, match=f"file-link {FOREIGN}"):
+        ownership.open_trusted(tmp_path / "file-link", os.O_RDONLY)
 
 
 def test_another_users_directory_is_refused_until_that_user_is_trusted(
