@@ -73,7 +73,11 @@ class Renewals:
             self._held[holder] = renewal
             if not self._scheduling:
                 self._scheduling = True
-                start_new_thread(self._schedule, ())  # Thread.start would wait until the thread runs.
+                try:
+                    start_new_thread(self._schedule, ())  # Thread.start would wait until the thread runs.
+                except RuntimeError:  # The process is out of threads.
+                    self._scheduling = False
+                    raise
             elif renewal.seconds < self._shortest_s and self._wake.locked():
                 self._wake.release()
 
@@ -108,7 +112,10 @@ class Renewals:
                     count = min(max(1, started), len(self._due), MAX_THREADS - self._threads)
                     self._threads += count
                 for _ in range(count):
-                    start_new_thread(self._work, ())
+                    try:
+                        start_new_thread(self._work, ())
+                    except RuntimeError:  # The process is out of threads, so this one renews.
+                        self._work()
                 started += count
             completed = self._completed
             time.sleep(STALL_S)

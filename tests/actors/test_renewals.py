@@ -13,6 +13,7 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.objects import background
+from rayrdma.actors.objects import renewals as renewals_module
 from rayrdma.actors.objects.barriers import PRESENCE, Gate
 from rayrdma.actors.objects.leases import Leases
 from rayrdma.actors.objects.log_folder import ObjectStopped
@@ -52,6 +53,25 @@ def test_a_blocked_renewal_does_not_hold_up_the_others(blocked: int) -> None:
             renewals.end(holder)
         unblock.set()
     wait_until(lambda: not renewals._scheduling and not renewals._threads)
+
+
+def test_leases_are_renewed_in_a_process_that_is_out_of_threads(monkeypatch: pytest.MonkeyPatch) -> None:
+    renewals, calls, free_threads, start = Renewals(), [], [], renewals_module.start_new_thread
+    renewal = Renewal("actor", 0.03, lambda holder, _: calls.append(holder) is None)
+
+    def start_if_free(*args: Any) -> None:
+        if not free_threads:
+            raise RuntimeError("can't start new thread")
+        start(*args)
+        free_threads.clear()
+
+    monkeypatch.setattr(renewals_module, "start_new_thread", start_if_free)
+    with pytest.raises(RuntimeError, match="can't start new thread"):
+        renewals.begin("me", renewal)
+    free_threads.append("for the scheduler")
+    renewals.begin("me", renewal)
+    wait_until(lambda: len(calls) >= 3)
+    renewals.end("me")
 
 
 @pytest.mark.parametrize("error", [EnvironmentProblem("the disk is full"), ZeroDivisionError("a bug")])
