@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import pickle
 import shutil
 from collections import deque
@@ -17,6 +18,8 @@ from rayrdma.actors.objects.backups import back_up, restore
 from rayrdma.actors.objects.leases import Leases
 from rayrdma.actors.objects.member_info import MemberInfo
 from rayrdma.actors.objects.queues import Items
+from rayrdma.mutants.diff import read_patches
+from rayrdma.mutants.mutant import mutate
 from rayrdma.replication.machine import Moment, ObjectMachine
 from rayrdma.replication.packing import pack, unpack
 
@@ -41,11 +44,15 @@ def token_of(lock: rayrdma.Lock) -> int:
 
 @pytest.mark.parametrize("restored_at", [100.0, 2.0], ids=["later", "with the clock set back"])
 def test_tokens_rise_after_a_backup_is_restored(restored_at: float) -> None:
-    machine = ObjectMachine(Leases(1))
+    check_restored_backup(Leases, restored_at)
+
+
+def check_restored_backup(kind: type, restored_at: float = 100.0) -> None:
+    machine = ObjectMachine(kind(1))
     tokens = [token_at(machine, seconds, "first log") for seconds in (1, 2)]
-    backup = machine.snapshot()
+    backup = copy.deepcopy(vars(machine.value))
     tokens += [token_at(machine, seconds, "first log") for seconds in range(3, 50)]
-    machine.restore(backup)
+    vars(machine.value).update(backup)
     assert token_at(machine, restored_at, "second log") > max(tokens)  # A log never starts before its state's time.
 
 
@@ -57,8 +64,20 @@ def test_tokens_do_not_depend_on_the_clock_of_the_creator(monkeypatch: pytest.Mo
 
 
 def test_tokens_rise_in_a_log_whose_time_is_behind() -> None:
-    machine = ObjectMachine(Leases(1))
+    check_log_that_is_behind(Leases)
+
+
+def check_log_that_is_behind(kind: type) -> None:
+    machine = ObjectMachine(kind(1))
     assert token_at(machine, 100, "pool") < token_at(machine, 1, "a log of its own")
+
+
+@pytest.mark.parametrize("mutant", read_patches(Path(__file__).with_name("leases.diff")), ids=lambda each: each.name)
+def test_a_mutant_is_caught(mutant: Any) -> None:
+    checks = {"restored": check_restored_backup, "behind": check_log_that_is_behind}
+    kind = mutate(leases, mutant.name, mutant.edits, {})["Leases"]
+    with pytest.raises(AssertionError, match=r"assert \d+ [<>] \d+"):
+        checks[mutant.told_by](kind)
 
 
 def test_a_process_gets_higher_tokens_from_a_new_lock_after_the_clock_was_set_back(near: None) -> None:

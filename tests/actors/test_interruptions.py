@@ -150,6 +150,28 @@ def fail_once(actor: Any, method: str, error: type[BaseException] = TimeLimit) -
     actor.before = before
 
 
+def lose_a_response(jobs: rayrdma.Queue) -> list[Any]:
+    """Interrupt `get` after its command was executed and before its response has arrived."""
+    jobs.put_nowait_batch([1, 2])
+    command = jobs._actor.command
+
+    def interrupted_command(*args: Any, **kwargs: Any) -> None:
+        del jobs._actor.command
+        command(*args, **kwargs)
+        raise TimeLimit
+
+    jobs._actor.command = interrupted_command
+    with pytest.raises(TimeLimit):
+        jobs.get()
+    return contents(jobs)
+
+
+def test_a_rollback_looks_up_a_response_that_did_not_arrive(near: None, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert lose_a_response(rayrdma.Queue()) == [1, 2]
+    monkeypatch.setattr(claims._InFlight, "settle", lambda _: None)
+    assert lose_a_response(rayrdma.Queue()) == [2], "the mutant that skips the lookup goes unnoticed"
+
+
 def test_a_finished_item_is_removed_even_if_the_acknowledgement_is_interrupted(near: None) -> None:
     jobs = rayrdma.Queue()
     jobs.put("job")
@@ -252,4 +274,9 @@ def test_real_primitives_lose_nothing(
             patch.setenv(UNREADABLE_IN, str(os.getpid()))
             with pytest.raises(ModuleNotFoundError, match="was not consumed"):
                 asyncio.run(jobs.get_async(timeout=60))
+            with pytest.raises(ModuleNotFoundError, match="was not consumed"), jobs.take(max_attempts=1):
+                pass
+            (letter,) = jobs.dead_letters()
+            assert "item=<cannot be unpickled>" in repr(letter)
+            assert jobs.requeue_dead_letters([letter]) == 1
         assert jobs.get_nowait() == Fragile(1)

@@ -56,8 +56,9 @@ def test_one_that_an_earlier_release_has_made_has_the_methods_of_today(on_ray: s
     with pytest.MonkeyPatch.context() as earlier:
         earlier.setattr("rayrdma.actors.objects.replicated.methods_of", lambda kind: {"get": False, "put": False})
         older = rayrdma.Queue(name="jobs", shares=None)
-        with pytest.raises(AttributeError, match="has no method 'size'"):
-            older.qsize()
+        assert "size" not in older._actor._info.spec.reads
+        assert older.qsize() == 0
+        assert older.dead_letters() == []
     assert rayrdma.Queue(name="jobs").qsize() == 0
     older.stop()
 
