@@ -14,7 +14,7 @@ from rayrdma.actors.machines import actors_of, raylet, this_machine, was_here
 from rayrdma.actors.objects.log_folder import LogFolder, MachineShares, MajorityLost
 from rayrdma.actors.objects.notes import Watchdog, add_strike
 from rayrdma.actors.objects.status import Failure, local_failures
-from rayrdma.actors.omega import heartbeat_region
+from rayrdma.actors.omega import heartbeat_region, is_ending
 from rayrdma.actors.ray_private import pickle_by_name
 from rayrdma.model.operations import READ_REGION
 from rayrdma.model.regions import Region
@@ -43,6 +43,8 @@ class ObjectMemoryHost:
     def __init__(self, name: str, shape: LogShape, processes: int, own: Sequence[Region], pool: str) -> None:
         self._folder = folder = LogFolder(name)
         if was_here():
+            if folder.removed:  # it only tells the manager so, which then replaces it
+                return
             folder.expect()
         folder.make(shape, processes, until=raylet())
         self._own = own
@@ -66,9 +68,12 @@ class ObjectMemoryHost:
         """Return the background jobs that are failing in this process."""
         return local_failures(self._folder.path.name)
 
-    def has(self, memories: Sequence[int]) -> bool:
-        """Return whether these memories are still here. They are not if /dev/shm was emptied."""
-        return not self._folder.removed and self._folder.here(memories) == list(memories)
+    def was_emptied(self, memories: Sequence[int]) -> bool:
+        """Return whether these memories were removed, although the log still needs them and this node is alive."""
+        folder = self._folder.anew()
+        if folder.here(memories) == list(memories) or is_ending(raylet()):  # the directory ends with its node
+            return False
+        return folder.removed or not folder.settled or folder.present.memories[0] <= memories[0]
 
     def strike(self, name: str, strike: bytes) -> None:
         """Another machine has a strike against a member of the pool."""

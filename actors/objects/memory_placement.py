@@ -142,11 +142,16 @@ class MemoryPlacement:
     def find_emptied(self) -> None:
         """Find the nodes whose /dev/shm was emptied. Their memories are lost, as if the nodes had died."""
         self._emptied &= {share.machine for share in self.shares}
-        calls = {self._host(one.host, one.machine).has.remote(one.memories): one for one in self._alive(self.shares)}
+        hosts = actors_of(self._name, r"/memory-\d+")
+        calls = {
+            host.was_emptied.remote(share.memories): share
+            for share in self._alive(self.shares)
+            if (host := hosts.get(f"{self._name}/memory-{share.host}")) is not None
+        }
         ready, _ = ray.wait(list(calls), num_returns=len(calls), timeout=CHECK_TIMEOUT_S) if calls else ([], [])
         for call in ready:
             with contextlib.suppress(RayActorError, ActorUnschedulableError):  # its node is being lost
-                if not ray.get(call):
+                if ray.get(call):
                     self._emptied.add(machine := calls[call].machine)
                     logger.error(
                         "The memories of %r on %s were removed from /dev/shm. If systemd removes them at logout, set "

@@ -42,6 +42,7 @@ from rayrdma.actors.objects.status import NO_PART, Metrics, Status
 from rayrdma.actors.objects.storage_options import note_taken
 from rayrdma.actors.objects.storing import begin_epoch, end_epoch, show_life
 from rayrdma.actors.objects.ttl import end_after_ttl
+from rayrdma.actors.omega import is_ending
 from rayrdma.actors.ray_private import pickle_by_name
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.quorums import majority
@@ -274,18 +275,22 @@ class ObjectManager(Gateway):
 
     def _mend(self, placement: MemoryPlacement) -> None:
         """Do what the loss or the drain of a machine asks for."""
+        removed = self._folder.removed  # before the check below, because a node's end removes it too
+        if _is_orphaned():
+            return
         placement.find_emptied()
         if placement.left() < majority(self._spec.memories):
-            if not (removed := self._folder.removed):
+            if not removed:
                 self._folder.lose()
             placement.lose()
             if removed or self._spec.storage is not None:  # if it is stored, its next caller restores it
                 self._release()
-            return None
-        if self._folder.removed:  # the other nodes have the log, and a restart recreates the directory
-            return self._exit(restart=True)
+            return
+        if removed:  # the other nodes have the log, and a restart recreates the directory
+            self._exit(restart=True)
+            return
         if not self._spec.replicas:  # a group stays where its registers are
-            return None
+            return
         if this_machine() in (leaving := draining()):
             if any(share.machine not in leaving for share in placement.shares):
                 self._exit(restart=True)  # Ray starts it on one that stays
@@ -309,7 +314,7 @@ class ObjectManager(Gateway):
 
     def _is_lost(self) -> bool:
         """Return whether another cluster has taken the actor over, or its memories were removed from /dev/shm."""
-        return self._has_lost_memories() or self._folder.left
+        return (self._has_lost_memories() and not _is_orphaned()) or self._folder.left
 
     def _release(self) -> None:
         """End the processes of a lost actor and release its name. If it is stored, its next caller restores it."""
@@ -377,6 +382,11 @@ class ObjectManager(Gateway):
             refusal = self._report_shutdown(error)
             _spawn("shutdown", self._end)
             raise refusal from None
+
+
+def _is_orphaned() -> bool:
+    """Return whether Ray has ended on this node. This process may outlive it, and must leave its successor alone."""
+    return is_ending(raylet())
 
 
 def _spawn(name: str, job: Callable[[], None]) -> None:
