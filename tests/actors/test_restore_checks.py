@@ -5,7 +5,6 @@ from __future__ import annotations
 import json
 import os
 import shlex
-import shutil
 import subprocess
 import sys
 from contextlib import contextmanager
@@ -16,7 +15,9 @@ from pathlib import Path
 from uuid import uuid4
 
 import pytest
+import ray
 
+import rayrdma
 from rayrdma.actors.objects import background, checkpoints
 from rayrdma.actors.objects.backups import stored_objects
 from rayrdma.actors.objects.class_code import NO_CODE, code_of
@@ -296,15 +297,24 @@ def test_ls_imports_nothing_from_the_working_directory(cluster, tmp_path):
 
 
 @pytest.mark.live
-def test_a_program_that_owns_its_ray_leaves_nothing_to_replay(private, tmp_path):
+def test_a_program_that_owns_its_ray_leaves_nothing_to_replay(authenticated, tmp_path):
     program = """if True:
-        import rayrdma
+        import ray, rayrdma
         from tests.actors.volatile import Volatile
+        ray.init("local", include_dashboard=False, num_cpus=1)
         for name, pool in ("ledger", None), ("pooled", "test"):
             rayrdma.replicated(shares=pool)(Volatile).options(name=name).remote().add(1)
     """
-    environment = {name: value for name, value in os.environ.items() if name != "RAY_ADDRESS"}
-    environment |= {"RAYRDMA_STORAGE_PATH": str(tmp_path), "RAY_TMPDIR": str(private[1])}
+    environment = os.environ | {"RAYRDMA_STORAGE_PATH": str(tmp_path), "RAY_TMPDIR": str(authenticated)}
     subprocess.run([sys.executable, "-c", program], cwd=Path(__file__).parents[2], env=environment, check=True)
-    shutil.rmtree(private[1] / "ray")
     assert [read_last(place_of(tmp_path, name)).batches for name in ("ledger", PREFIX + "test")] == [(), ()]
+
+
+@pytest.mark.live
+@pytest.mark.parametrize("pool", [None, "test"])
+def test_an_exception_with_its_own_constructor_arrives_through_ray(on_ray, pool):
+    ledger = rayrdma.replicated(shares=pool)(Volatile).remote()
+    with pytest.raises(Declined, match="visa: no money") as raised:
+        ray.get(ledger.charge.remote("visa"))
+    assert raised.value.card == "visa"
+    ledger.stop()

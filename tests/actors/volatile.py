@@ -47,6 +47,9 @@ class Volatile:
     def decline(self):
         self.rows.append(Declined("visa", "no money"))
 
+    def charge(self, card):
+        raise Declined(card, "no money")
+
     def spoil(self, how):
         self.rows.append(threading.Lock() if how == "unpicklable" else Unloadable())
 
