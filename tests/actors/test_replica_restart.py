@@ -67,15 +67,22 @@ def cluster(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.
 
 
 @pytest.mark.parametrize("cluster", ["stored", "in memory"], indirect=True)
-@pytest.mark.parametrize("interrupt", [KeyboardInterrupt, SystemExit])
+@pytest.mark.parametrize(
+    ("interrupt", "phase"), [(KeyboardInterrupt, "apply"), (SystemExit, "apply"), (KeyboardInterrupt, "try_call")]
+)
 def test_an_interrupt_in_a_method_of_a_joined_leader_blocks_no_caller(
-    cluster: Cluster, interrupt: type[BaseException], tmp_path: Path
+    cluster: Cluster, interrupt: type[BaseException], phase: str, tmp_path: Path
 ) -> None:
+    if phase == "apply":  # the leader tries only the first calls of a method on a copy
+        for _ in range(20):
+            cluster.joined.call("sell_two", NOTHING, False, TIMEOUT_S)
+    before = cluster.sell(0)
     pending.append(interrupt)
-    with pytest.raises(interrupt):
+    with pytest.raises(interrupt) as raised:
         result(cluster.joined.call("sell_two", NOTHING, False, TIMEOUT_S))
+    assert phase in [frame.name for frame in raised.traceback]
     sold = cluster.sell(0)
-    assert sold in (1, 3), "the interrupted call is applied entirely or not at all"
+    assert sold in (before, before + 2), "the interrupted call is applied entirely or not at all"
     assert result(cluster.joined.call("count", NOTHING, True, TIMEOUT_S)) == sold
     assert result(cluster.joined.call("sell", pack([10]), False, TIMEOUT_S)) == sold + 10
     wait_for(lambda: cluster.leader.leads, "the replica to lead again")
