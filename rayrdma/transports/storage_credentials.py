@@ -10,10 +10,14 @@ from collections.abc import Callable, Sequence
 from typing import NamedTuple
 from urllib.parse import quote, unquote
 
+from rayrdma.model.errors import UsageError
+
 MAX_CREDENTIALS = 4
 """Credentials that are remembered for one storage. During a key rotation, jobs use different ones."""
-# A password may contain an unescaped "/", "?" or "@". A number after the colon is a port.
-_USER_INFO = re.compile(r"([^:/]+://)([^:/?@]*):(?!\d+(?:[/?]|$))([^@]*(?:@[^/?@]*(?=@))*)@")
+# A password may contain an unescaped "/", "?" or "@". A number after the colon is a port, unless it follows a bucket.
+_USER_INFO = re.compile(r"(s3://|gs://|[^:/]+://(?![^:/?@]*:\d+(?:[/?]|$)))([^:/?@]*):([^@]*(?:@[^/?@]*(?=@))*)@")
+_MISPLACED = re.compile(r"(?!file:)\w+(?:://[^/?\[]*:(?!\d+(?:[/?]|$))|(?::/*|//)[^/?]*:(?!\d+/)[^?]*@)")
+"""A colon that is no port, or what looks like credentials after a malformed scheme."""
 _SECRET_OPTION = re.compile(r"secret|key|token|password|sig|credential", re.IGNORECASE)
 _AZURE_SCHEMES = "abfs://", "abfss://"
 _AZURE_OPTION = re.compile(r"\w+_authority|credential_kind|enable_tls|background_writes|tenant_id|client_id")
@@ -70,6 +74,15 @@ def split_credentials(uri: str) -> tuple[str, Credentials]:
     if secret:
         uri = f"{path}?{'&'.join(public)}" if public else path
     return uri, Credentials(user_info, "&".join(secret))
+
+
+def check_no_credentials(path: str) -> None:
+    """Check that a path has nothing left that looks like credentials. The error does not repeat the path."""
+    if _MISPLACED.match(path):
+        raise UsageError(
+            "the storage path seems to hold credentials, but is malformed; write it as s3://key:secret@bucket/folder, "
+            "with special characters in the key and the secret percent-encoded"
+        )
 
 
 def storage_key(uri: str) -> str:

@@ -12,7 +12,7 @@ from pathlib import Path
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.epochs import Epochs
 
-from .storage_credentials import keyring, split_credentials
+from .storage_credentials import check_no_credentials, keyring, split_credentials
 from .storage_files import files_in, local_path
 
 _PLACE = re.compile(r"[A-Za-z0-9-]*-[0-9a-f]{12}")
@@ -28,10 +28,12 @@ def absolute(storage_path: str | Path) -> str:
     """
     path = str(storage_path)
     if not path or "://" in path:
-        return keyring.take(path)
+        check_no_credentials(path := keyring.take(path))
+        return path
     if re.match(r"\w+:/", path):  # it would be a folder of this machine, and its user believes that it is a bucket
         shown = without_keys(path.replace(":/", "://", 1)).replace("://", ":/", 1)
         raise UsageError(f"{shown} lacks a slash after the colon, as a URI does that went through Path; give a str")
+    check_no_credentials(path)
     try:
         folder = Path(path).expanduser().absolute()
     except RuntimeError as error:

@@ -9,7 +9,7 @@ from typing import Any
 
 import pytest
 
-from rayrdma.model.errors import RayrdmaError
+from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.replication.epochs import Epochs
 from rayrdma.transports import storage_bucket
 from rayrdma.transports.storage import SnapshotFolder
@@ -87,3 +87,26 @@ def test_a_rotated_key_replaces_one_that_is_refused(monkeypatch: pytest.MonkeyPa
     shared += Credentials("mistyped:key"), Credentials("new:secret")
     assert files.carry_out(Epochs()) == []
     assert keyring.preferred(place_of("s3://bucket/a", "shop")) == Credentials("new:secret")
+
+
+@pytest.mark.parametrize(
+    "form", ["s3://me@corp.com:{}@b/f", "s3:///key:{}@b/f", "s3://key:{}/b/f", "s3:key:{}@b/f", "s3//key:{}@b/f"]
+)
+def test_a_malformed_uri_is_refused_without_its_secret(form):
+    with pytest.raises(UsageError, match="seems to hold credentials") as refusal:
+        place_of(form.format("hunter2"), "shop")
+    assert "hunter2" not in str(refusal.value)
+
+
+@pytest.mark.parametrize(
+    ("uri", "public"),
+    [
+        ("s3://key:7/hunter2@b/f", "s3://b/f"),
+        ("s3://b/run:1@2", "s3://b/run:1@2"),
+        ("hdfs://host:8020/user/a@b", "hdfs://host:8020/user/a@b"),
+        ("hdfs://[::1]:8020/f", "hdfs://[::1]:8020/f"),
+        ("file:///a:b@c", "file:///a:b@c"),
+    ],
+)
+def test_colons_and_at_signs_are_told_apart(uri, public):
+    assert place_of(uri, "shop").rpartition("/")[0] == public
