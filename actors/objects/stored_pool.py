@@ -221,7 +221,7 @@ def _verified(stored: Stored, name: str, accept: str = "", without: Sequence[str
         try:
             pool, replayed = _replayed(stored, withheld, is_accepted)
         except ReplayDiffers as error:  # a neighbour has called an actor that is withheld
-            raise SystemExit(f"{str(error).rpartition('; ')[0]}; {remedy(name)}") from error
+            raise SystemExit(f"{error.difference}; {remedy(name)}") from error
         differences = replayed.differences()
         refused = {origin: each for origin, each in differences.items() if not is_accepted(pool.records.get(origin))}
         if not refused:
@@ -253,14 +253,14 @@ def _replayed(
     pool.packs = False
     pool.notes.suspects = dict.fromkeys(withheld, "its replay differs")
     replayed = start_replay(pool, POOL_SHAPE, snapshot)
-    for record in pool.records.values():
+    unavailable = [record for record in pool.records.values() if record.deferred]
+    for record in unavailable:
         if record.outcomes and is_accepted(record):
-            logger.warning(
-                "accepted for %r: the %d calls that an earlier restore withheld", record.name, len(record.deferred)
-            )
-            record.outcomes = b""
+            _accept_withheld(pool, record)
     apply_batches(replayed, stored, snapshot)
     pool.notes.suspects = {}
+    for record in unavailable:  # the time in which an actor refused its calls does not count against its ttl
+        record.used = max(record.used, replayed.time)
     if other_python:  # later snapshots say that they are of this version, so no code of the other one may be left
         begin_step(LOADING, STEP_TIMEOUT_S)
         for origin, record in pool.records.items():
@@ -274,6 +274,16 @@ def _replayed(
     return pool, replayed
 
 
+def _accept_withheld(pool: Pool, record: MemberRecord) -> None:
+    """Accept the calls that an earlier restore has withheld from an actor, and log how they differ."""
+    try:
+        pool.wake(record.origin)
+    except OtherCode as error:
+        if isinstance(error, ReplayDiffers):
+            logger.warning("accepted for %r: %s", record.name, error.difference.partition("not restored: ")[2])
+        pool.accept_replay(record)
+
+
 def alone(pool: Pool, name: str, settings: Settings | None) -> tuple[Description, Snapshot] | None:
     """A member as an object of its own is stored; None: there is no such member.
 
@@ -283,7 +293,12 @@ def alone(pool: Pool, name: str, settings: Settings | None) -> tuple[Description
     if (record := pool.named(name)) is None:
         return None
     record.leaves = ""
-    member = pool.wake(record.origin)
+    try:
+        member = pool.wake(record.origin)
+    except ReplayDiffers as error:
+        raise EnvironmentProblem(
+            f"{error.difference}; back up its pool, which `rayrdma ls` lists"
+        ) from error
     assert member is not None
     member.use_modules()
     first = join_snapshot(b"", member.packed(), member.mail.snapshot())

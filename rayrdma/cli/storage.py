@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from rich.console import Console
 
-from rayrdma.model.errors import UsageError
+from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.results.terminal import grid
 
 from .options import AsJson
@@ -29,6 +29,7 @@ Name = Annotated[str, typer.Argument(help="Of an object, as `rayrdma ls` shows i
 def ls(
     path: Annotated[str, typer.Argument(envvar=VARIABLE, help="The storage path: a folder or a bucket.")],
     as_json: AsJson = False,
+    check: Annotated[bool, typer.Option("--check", help="Exit with code 69 if an actor cannot be opened.")] = False,
 ) -> int:
     """List the actors in a folder or bucket, and report each one that cannot be opened here.
 
@@ -51,8 +52,8 @@ def ls(
         if len(found) > ROWS:
             console.print(f"there are {len(found):,} in all; --json has each")
 
-    put(stored_objects(path), as_json, show)
-    return 0
+    put(found := stored_objects(path), as_json, show)
+    return EnvironmentProblem.exit_code if check and any(stored.trouble for stored in found) else 0
 
 
 def backup(
@@ -94,9 +95,10 @@ def restore(
 def accept_replay(name: Name, storage_path: StoragePath) -> int:
     """Keep the state that replaying an actor's stored calls gives here, although it differs from the acknowledged one.
 
-    The actor, or its pool, must not be running. Back it up first: the backup keeps the original calls.
+    The actor, or its pool, must not be running. Back up that actor or pool first, to keep the original calls.
     """
     from rayrdma.actors.objects import replay_acceptance
 
     replay_acceptance.accept_replay(storage_path, name)
+    typer.echo(f"{name!r} is stored with the state that its replay gives here")
     return 0

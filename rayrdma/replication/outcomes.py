@@ -27,6 +27,7 @@ from .packing import error_in
 MAX_RESULT_BYTES = 256
 """A result up to this size is stored. Of a larger one, the outcome only says that the call returned."""
 MAX_ERROR_CHARS = 200
+_REMEDY = "if a library has changed"
 
 State = Callable[[], int]
 """Returns the digest of an actor's state now."""
@@ -52,6 +53,11 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
 
 class ReplayDiffers(OtherCode):
     """A stored command does not do what it did when it was acknowledged."""
+
+    @property
+    def difference(self) -> str:
+        """The message without its remedy."""
+        return str(self).partition(_REMEDY)[0].rstrip("; ")
 
 
 def outcome_of(method: str, result: bytes, state: int = 0) -> Outcome:
@@ -100,7 +106,7 @@ class Comparison:
         found = _compare_results(method, stored, result)
         if stored.state and stored.format == FORMAT:
             if state_digest(state) != stored.state:
-                found = found or "leaves another state than when it was acknowledged"
+                found = found or "produces a different state than it did originally"
             elif isolated and not self._permanent:
                 self.difference = found = ""
         if found:
@@ -122,7 +128,7 @@ def _compare_results(method: str, stored: Outcome, result: bytes) -> str:
     error = first_error(method, result)
     now = f"raises {error}" if error else "succeeds" if method.startswith(MAIL) else f"returns {_shown(result)}"
     then = f"raised {stored.error}" if stored.error else f"returned {_shown(stored.result)}" * bool(stored.result)
-    return f"{now}, but it {then or 'succeeded'} when it was acknowledged"
+    return f"{now}, but it {then or 'succeeded'} originally"
 
 
 def _equal(stored: bytes, replayed: bytes) -> bool:
@@ -160,7 +166,10 @@ def call_name(kind: str, method: str) -> str:
 def remedy(name: str) -> str:
     """Return what the user can do about a replay that differs."""
     accept = shlex.join(("rayrdma", "accept-replay", name))
-    return f"restore it with the libraries that it ran with, or keep the different state with `{accept}`"
+    return (
+        f"{_REMEDY}, restore the actor once with the old one; if the method is not deterministic, use "
+        f"rayrdma.now() and rayrdma.random() in it, and keep the different state with `{accept}`"
+    )
 
 
 def run_deferred(member: Member) -> None:

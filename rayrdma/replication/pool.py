@@ -307,7 +307,7 @@ class Pool(Roster):
         """Return the log time at which the next ttl is over, unless there is another outage."""
         first = math.inf
         for record in self.records.values():
-            if record.ttl and (end := record.used + record.ttl * 1e9) < first:
+            if record.ttl and not record.deferred and (end := record.used + record.ttl * 1e9) < first:
                 first = min(first, end + downtime_ns(moment.outages, record.used))
         return first
 

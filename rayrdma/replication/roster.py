@@ -266,6 +266,11 @@ class Roster(Members):
         self._turns.append(origin)
         return member
 
+    def accept_replay(self, record: MemberRecord) -> None:
+        """Let a member's deferred calls be executed whatever their outcomes are."""
+        record.outcomes = b""
+        self._disputed.pop(record.origin, None)
+
     def pack(self, member: Member) -> None:
         """Bring a member's record up to date, whatever its state has in it."""
         origin = member.record.origin
@@ -293,12 +298,12 @@ class Roster(Members):
             self._turns.append(origin)
 
     def is_over(self, record: MemberRecord, moment: Moment) -> bool:
-        """Return whether a member's ttl is over. Waiting messages and held leases keep it alive."""
+        """Return whether a member's ttl is over. Waiting messages, held leases and deferred calls keep it alive."""
         if not 0 < record.ttl * 1e9 <= moment.time_ns - record.used or record.ttl * 1e9 > moment.service_ns(
             record.used
         ):
             return False
-        if record.leaves or record.origin in self.read_lately:
+        if record.leaves or record.deferred or record.origin in self.read_lately:
             return False
         if record.origin in self.mails and self.mails[record.origin].waiting:
             return False

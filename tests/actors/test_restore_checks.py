@@ -7,6 +7,7 @@ import os
 import shlex
 import subprocess
 import sys
+import time
 from contextlib import contextmanager
 from dataclasses import replace
 from functools import partial
@@ -34,6 +35,7 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication import pickling
 from rayrdma.replication.entries import Command
+from rayrdma.replication.machine import Moment
 from rayrdma.replication.member_record import MemberRecord, PooledClass, key_of
 from rayrdma.replication.members import pack_state
 from rayrdma.replication.packing import pack
@@ -51,6 +53,8 @@ IDS = {"ledger": "0" * 16, "neighbour": "1" * 16}
 
 class Cluster:
     """The actor ``ledger`` in one cluster after another. In a pool, it has a neighbour."""
+
+    ttl = 0.0
 
     def __init__(self, path, pooled):
         self.path, self.pooled = str(path), pooled
@@ -85,7 +89,7 @@ class Cluster:
         pooled = ENCODE(PooledClass(ENCODE(self.code), self.code.version, METHODS))
         for name, origin in IDS.items():
             record = MemberRecord(
-                name, origin, "Volatile", "", False, 1 << 20, 0.0, key_of(pooled), True, pack_state(Volatile())
+                name, origin, "Volatile", "", False, 1 << 20, self.ttl, key_of(pooled), True, pack_state(Volatile())
             )
             self.ask(MAKE, ENCODE(record), pooled)
 
@@ -122,11 +126,11 @@ pooled_only = pytest.mark.parametrize("cluster", ["pooled"], indirect=True)
 @pytest.mark.parametrize(
     ("library", "difference", "accepted"),
     [
-        ("gone", "raises AttributeError: the library has no such function, but it returned None when", []),
-        ("2", "leaves another state than when it was acknowledged", [6, 8]),
+        ("gone", "raises AttributeError: the library has no such function, but it returned None originally", []),
+        ("2", "produces a different state than it did originally", [6, 8]),
     ],
 )
-def test_a_replay_that_differs_is_refused_until_it_is_accepted(cluster, monkeypatch, library, difference, accepted):
+def test_a_replay_that_differs_is_refused_until_accepted(cluster, monkeypatch, caplog, library, difference, accepted):
     with cluster.run():
         cluster.call("scale", 3)
         cluster.call("scale", 4)
@@ -135,7 +139,9 @@ def test_a_replay_that_differs_is_refused_until_it_is_accepted(cluster, monkeypa
     with pytest.raises(EnvironmentProblem, match=message):
         cluster.rows()
     assert [(name, difference in why) for name, why in cluster.troubles().items()] == [("ledger", True)]
+    assert main(["ls", "--check", cluster.path]) == 69
     assert cluster.command("accept-replay", "ledger") == 0
+    assert [difference in line for line in caplog.messages if line.startswith("accepted for 'ledger'")] == [True]
     assert cluster.rows() == accepted
 
 
@@ -157,7 +163,7 @@ def test_a_backup_keeps_the_outcomes(cluster, monkeypatch, tmp_path):
     monkeypatch.setenv(LIBRARY, "2")
     copy = Cluster(tmp_path, cluster.pooled)
     assert copy.command("restore", file, cluster.name) == 0
-    with pytest.raises(EnvironmentProblem, match="leaves another state"):
+    with pytest.raises(EnvironmentProblem, match="produces a different state"):
         copy.rows()
 
 
@@ -188,6 +194,17 @@ def test_the_neighbours_of_an_actor_that_differs_continue(cluster, monkeypatch):
     monkeypatch.setenv(LIBRARY, "gone")
     with cluster.run():
         assert cluster.call("rows_now", of="neighbour") == ["kept"]
+
+
+@pooled_only
+def test_the_ttl_of_an_actor_that_is_withheld_does_not_run(cluster, monkeypatch):
+    cluster.ttl = 3_600
+    with cluster.run():
+        cluster.call("scale", 3)
+    monkeypatch.setenv(LIBRARY, "2")
+    with cluster.run(), cluster.replica._turn:
+        pool, later = cluster.replica._incarnation.machine, Moment(time.time_ns() + 7_200 * 10**9, 0)
+        assert [record.name for record in pool.records.values() if pool.is_over(record, later)] == ["neighbour"]
 
 
 @pooled_only
