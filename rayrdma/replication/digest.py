@@ -91,11 +91,13 @@ def open_part(part: Any) -> tuple[str, Any]:
         return "name", [part.__name__]
     numpy = sys.modules.get("numpy")
     if numpy and kind is numpy.ndarray:  # its layout in memory changes with a copy
-        return "array", [part.dtype, part.shape, part.tolist() if part.dtype.hasobject else part.tobytes()]
+        return "array", [part.dtype, part.shape, _elements(part)]
     reduced = dispatch_table[kind](part) if kind in dispatch_table else part.__reduce_ex__(4)
     if isinstance(reduced, str):
         return "name", [reduced]
     function, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
+    if isinstance(part, set | frozenset) and arguments == ([*part],):  # a subclass, with its items in hash order
+        arguments = (frozenset(part),)
     if type(state) is dict and not (cached := cached_names(kind)).isdisjoint(state):
         state = {name: value for name, value in state.items() if name not in cached}
     return "object", [
@@ -106,3 +108,13 @@ def open_part(part: Any) -> tuple[str, Any]:
         *(items or ()),
         *chain.from_iterable(pairs or ()),
     ]
+
+
+def _elements(array: Any) -> Any:
+    """Return the content of a NumPy array without its padding bytes, which are arbitrary."""
+    dtype = array.dtype
+    if dtype.hasobject:
+        return array.tolist()
+    if dtype.names:
+        return [array[name] for name in dtype.names]
+    return (array.astype(str) if dtype.char in "gG" else array).tobytes()  # long doubles

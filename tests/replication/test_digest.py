@@ -138,3 +138,23 @@ def test_what_is_shared_at_every_level_is_looked_at_once() -> None:
     for level in range(200):
         state = (level, state, state)
     assert digest(state) == digest(pickle.loads(pickle.dumps(state)))
+
+
+class Tags(set):
+    pass
+
+
+def test_the_order_in_a_subclass_of_set_does_not_count() -> None:
+    assert [*Tags([1, 9])] != [*Tags([9, 1])]
+    assert digest(Tags([1, 9])) == digest(Tags([9, 1])) != digest(Tags([1, 8]))
+
+
+def test_the_padding_in_an_array_does_not_count() -> None:
+    import numpy
+
+    dtype = numpy.dtype([("flag", "u1"), ("value", "f8")], align=True)
+    zeroed, dirty = (numpy.full(2 * dtype.itemsize, byte, "u1").view(dtype) for byte in (0, 255))
+    dirty["flag"] = dirty["value"] = 0
+    assert digest(zeroed) == digest(dirty)
+    dirty["value"] = 1
+    assert digest(zeroed) != digest(dirty)
