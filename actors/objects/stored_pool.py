@@ -296,9 +296,7 @@ def alone(pool: Pool, name: str, settings: Settings | None) -> tuple[Description
     try:
         member = pool.wake(record.origin)
     except ReplayDiffers as error:
-        raise EnvironmentProblem(
-            f"{error.difference}; back up its pool, which `rayrdma ls` lists"
-        ) from error
+        raise EnvironmentProblem(f"{error.difference}; back up its pool, which `rayrdma ls` lists") from error
     assert member is not None
     member.use_modules()
     first = join_snapshot(b"", member.packed(), member.mail.snapshot())

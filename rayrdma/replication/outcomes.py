@@ -85,8 +85,9 @@ def first_error(method: str, result: bytes) -> str:
 class Comparison:
     """Compares the replayed commands of one actor with their stored outcomes.
 
-    If a state digest matches, earlier differences have left no trace in the actor, and are dropped. So a method that
-    only returns the time or a process id does not prevent a restore.
+    If a state digest matches, earlier differences have left no trace in the actor, and are dropped. If the result of
+    that very call differs, its method is known to return something that varies, such as the time, and its later results
+    are not compared.
 
     Attributes:
         difference: the first difference that still counts; empty if there is none.
@@ -95,6 +96,7 @@ class Comparison:
     def __init__(self) -> None:
         self.difference = ""
         self._permanent = False
+        self._varying: set[str] = set()  # methods
 
     def add(self, call: str, method: str, stored: Outcome, result: bytes, state: State, isolated: bool = True) -> None:
         """Compare the next command.
@@ -103,11 +105,15 @@ class Comparison:
             call: its name for people.
             isolated: whether the command can only have changed this actor.
         """
+        if method in self._varying:
+            stored = msgspec.structs.replace(stored, result=b"")
         found = _compare_results(method, stored, result)
         if stored.state and stored.format == FORMAT:
             if state_digest(state) != stored.state:
                 found = found or "produces a different state than it did originally"
             elif isolated and not self._permanent:
+                if found and not first_error(method, result):
+                    self._varying.add(method)
                 self.difference = found = ""
         if found:
             self.difference = self.difference or f"replaying {call} {found}"
@@ -167,8 +173,8 @@ def remedy(name: str) -> str:
     """Return what the user can do about a replay that differs."""
     accept = shlex.join(("rayrdma", "accept-replay", name))
     return (
-        f"{_REMEDY}, restore the actor once with the old one; if the method is not deterministic, use "
-        f"rayrdma.now() and rayrdma.random() in it, and keep the different state with `{accept}`"
+        f"{_REMEDY}, restore the actor once with the old one; if a method is not deterministic or a read changes the "
+        f"state, keep the different state with `{accept}`"
     )
 
 

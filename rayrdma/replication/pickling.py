@@ -10,7 +10,7 @@ from __future__ import annotations
 import copyreg
 import pickle
 from io import BytesIO
-from types import FunctionType
+from types import FunctionType, SimpleNamespace
 from typing import Any, ClassVar
 
 import cloudpickle
@@ -52,6 +52,32 @@ def dumps(value: Any, protocol: int = pickle.HIGHEST_PROTOCOL, pickler: Any = Cl
     file = BytesIO()
     pickler(file, protocol).dump(value)
     return file.getvalue()
+
+
+class _TooLarge(Exception):
+    pass
+
+
+class _Measure(Pickler):
+    def reducer_override(self, part: Any) -> Any:
+        return (len, ("",)) if isinstance(part, type | FunctionType) else super().reducer_override(part)
+
+
+def is_smaller(value: Any, max_bytes: int) -> bool:
+    """Return whether a value pickles to less than this, not counting code. The cost does not grow beyond the limit."""
+    size = 0
+
+    def write(piece: Any) -> None:
+        nonlocal size
+        size += memoryview(piece).nbytes
+        if size >= max_bytes:
+            raise _TooLarge
+
+    try:
+        _Measure(SimpleNamespace(write=write), pickle.HIGHEST_PROTOCOL).dump(value)
+    except _TooLarge:
+        return False
+    return True
 
 
 def load_repairing(data: bytes) -> Any:

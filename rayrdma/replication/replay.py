@@ -24,12 +24,12 @@ from .entries import Batch, Command, read_batch
 from .machine import REFUSE, ObjectMachine
 from .member_record import MemberRecord
 from .outcomes import Comparison, Outcome, call_name, first_error, outcome_of, read_outcomes, state_digest
+from .pickling import is_smaller
 from .pool import TOGETHER, Pool
 from .roster import LONG
 from .sessions import Sessions
 
 MAX_DIGESTED_STATE_BYTES = 1 << 16
-CHEAP_DIGEST_NS = 2_000_000
 DIGEST_TIME_DIVISOR = 50
 """A leader spends at most one part in this many of its time on state digests."""
 MAX_DIGEST_BURST_NS = 20_000_000
@@ -120,7 +120,6 @@ class OutcomeRecorder:
         self._sessions, self._machine, self._leads, self._clock = sessions, machine, leads, clock
         self._outcomes: list[Outcome | None] = []
         self._budget_from = -math.inf  # the budget is a part of the time since then
-        self._cheap_size = 0  # the size is an estimate that grows with every call, even if the state does not
         sessions.on_executed = self._add
 
     def _add(self, method: str, arguments: bytes, result: bytes) -> None:
@@ -134,9 +133,8 @@ class OutcomeRecorder:
         began = self._clock()
         if began < self._budget_from or not self._leads() or not self._is_digestible(call):
             return 0
-        digest = state_digest(partial(_digest, self._machine, call))
+        digest = state_digest(partial(self._digest_if_small, call))
         took = self._clock() - began
-        self._cheap_size = self._sessions.size if took < CHEAP_DIGEST_NS else 0
         unused_since = max(self._budget_from, began - MAX_DIGEST_BURST_NS * DIGEST_TIME_DIVISOR)
         self._budget_from = unused_since + took * DIGEST_TIME_DIVISOR
         return digest
@@ -146,8 +144,14 @@ class OutcomeRecorder:
             awake, suspects = self._machine.awake, self._machine.notes.suspects
             runs_here = all(record.origin in awake and record.origin not in suspects for record, _ in call.members)
             return runs_here and sum(record.size for record, _ in call.members) < MAX_DIGESTED_STATE_BYTES
-        is_primitive = type(self._machine.value).__module__.startswith("rayrdma.")
-        return self._sessions.size - self._cheap_size < MAX_DIGESTED_STATE_BYTES and not is_primitive
+        return not type(self._machine.value).__module__.startswith("rayrdma.")  # as `_digest` leaves out primitives
+
+    def _digest_if_small(self, call: _Call) -> int:
+        machine, limit = self._machine, MAX_DIGESTED_STATE_BYTES
+        # The size is an estimate that grows with the arguments of every call, even if the state does not.
+        if isinstance(machine, ObjectMachine) and self._sessions.size >= limit and not is_smaller(machine.value, limit):
+            return 0
+        return _digest(machine, call)
 
     def stored_batch(self, batch: bytes, took_s: int) -> bytes:
         """Return the batch that has just been applied, with the outcomes of its commands, as it is stored."""

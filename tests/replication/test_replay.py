@@ -29,6 +29,9 @@ class Ledger:
     def show(self):
         return LIBRARY.function()
 
+    def grow(self):
+        self.rows += range(100_000)
+
     def ignore(self, padding):
         pass
 
@@ -48,6 +51,7 @@ def differences(calls, first, later, leads=True, module=replay):
     LIBRARY.function, (sessions, machine), stored = first, started(), []
     recorder = module.OutcomeRecorder(sessions, machine, lambda: leads, lambda: 0)
     for slot, request in enumerate(requests, 1):
+        sessions.size += 100_000 * (getattr(request, "method", "") == "grow")  # as a leader's trial would find
         sessions.apply(slot, batch := Batch(slot, 0, (request,), 0))
         stored.append(recorder.stored_batch(ENCODE(batch), 0))
     LIBRARY.function, replayed = later, module.Replay(*started(), "Ledger")
@@ -63,11 +67,13 @@ CASES = [
     ([KEEP], gone, int, False, "Ledger.keep returns None, but it raised AttributeError"),
     ([SHOW], int, str, False, "Ledger.show returns '', but it returned 0"),
     ([KEEP], int, str, True, "Ledger.keep produces a different state"),
-    ([("ignore", bytes(1_000))] * 100 + [KEEP], int, str, True, "Ledger.keep produces a different state"),
+    ([("ignore", bytes(100_000)), KEEP], int, str, True, "Ledger.keep produces a different state"),
     ([MESSAGE], int, gone, False, "a message to Ledger.keep raises AttributeError: gone, but it succeeded"),
     ([KEEP, SHOW], gone, gone, True, None),
     ([SHOW], lambda: {1, 9}, lambda: {9, 1}, False, None),
     ([SHOW, SHOW], int, str, True, None),
+    ([SHOW, ("grow",), SHOW], int, str, True, None),
+    ([("grow",), SHOW], int, str, True, "Ledger.show returns '', but it returned 0"),
 ]
 
 
