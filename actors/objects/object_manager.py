@@ -161,12 +161,13 @@ class ObjectManager(Gateway):
 
     @contextlib.contextmanager
     def _attempt(self, job: str) -> Iterator[None]:
-        """Run one attempt of a repair job. Errors are reported, unless the actor was stopped meanwhile."""
+        """Run one attempt of a repair job. Errors are reported, unless the actor or its node has just ended."""
         with background.attempt(self._spec.origin, job):
             try:
                 yield
-            except Exception:
-                if not self._stopped.is_set():
+            except Exception as error:
+                is_removed = isinstance(error, FileNotFoundError) and self._folder.removed  # see `_rest` and `_mend`
+                if not (self._stopped.is_set() or is_removed or _is_orphaned()):
                     raise
 
     def _make_memories(self) -> None:
@@ -279,6 +280,8 @@ class ObjectManager(Gateway):
         if _is_orphaned():
             return
         placement.find_emptied()
+        if self._stopped.is_set():  # a stop removes the memories too
+            return
         if placement.left() < majority(self._spec.memories):
             if not removed:
                 self._folder.lose()
