@@ -341,6 +341,7 @@ class Leader:
         batch = self.state.stamp(self.last + 1, (request,))
         data = ENCODE(batch)
         if len(data) > self.requests.room:
+            self.state.clock.withdraw(batch.outage_ns or 0)
             return False
         self.requests.proposed = [answer]
         self.begin(batch, data)

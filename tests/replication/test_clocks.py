@@ -24,7 +24,7 @@ from rayrdma.replication.machine import Moment, ObjectMachine, lease_seconds_lef
 from rayrdma.replication.outages import MAX_OUTAGES, downtime_ns, with_outage
 from rayrdma.replication.packing import pack, unpack
 from rayrdma.replication.serving import LOG_TIME, ClientRequest, ReadCall, Redirect, Response, Server
-from rayrdma.replication.sessions import AskAgain, Sessions
+from rayrdma.replication.sessions import AskAgain, RequestRefused, Sessions
 from rayrdma.simulator.kernel import Kernel
 from rayrdma.simulator.schedule import Constant, Parted
 
@@ -53,6 +53,9 @@ class OneLease:
 
     def when(self):
         return now()
+
+    def ignore(self, data):
+        pass
 
     def draw(self):
         return random().random()
@@ -260,6 +263,27 @@ def test_an_outage_does_not_count_against_a_lease(outage, skew):
     held, lasted = run(script, *OUTAGES[outage], wall_error=lambda replica, seconds: skew * replica)
     assert all(held), held
     assert 2.5 < lasted < 4
+
+
+def test_an_outage_is_reported_by_a_command_that_needs_several_slots():
+    async def script(client):
+        await client.call("grant", 8.0)
+        await client.wait_until(14)
+        await client.call("ignore", bytes(2 * client.shape.entry_bytes))
+        return await client.call("is_held")
+
+    assert run(script, *OUTAGES["pause"])
+
+
+def test_a_command_that_is_refused_as_too_large_starts_no_outage():
+    async def script(client):
+        await client.call("grant", 3.0)
+        huge = Command(client.session, 2, 2, "ignore", pack((bytes(client.shape.command_bytes),)))
+        assert isinstance(await client.ask(huge), RequestRefused)
+        await client.sleep(5)
+        return await client.call("is_held")
+
+    assert run(script) is False
 
 
 def test_an_idle_actor_has_no_outage_and_writes_nothing():
