@@ -486,13 +486,14 @@ class Journal:
         self._inherited: Mapping[str, int] = {}  # an upper bound on the slots of each stream that predecessors left
         self._checkpoint_time, self._bytes_since_checkpoint = -math.inf, 0
 
-    def begin(self, decided: int) -> Steps[None]:
+    def begin(self, decided: int, known: int = 0) -> Steps[None]:
         """K2, K7: find out what is stored, and make it durable. The caller must then store the rest up to ``decided``.
 
         This reads only the end of each stream, so the number of sequential requests does not grow with the streams.
 
         Args:
             decided: the last slot that was decided when this leader took over.
+            known: the ``stored`` of an earlier journal. Without it, each retry after an error would add a file.
         Raises:
             Moved: another cluster has the object.
         """
@@ -507,6 +508,7 @@ class Journal:
                 break
         yield Sync(self.epoch)
         last, (batches, durable) = _reach(slot, tails), _batches_in(tails)
+        durable = max(durable, known)
         # A stream that starts by `decided` is either a predecessor's, or a successor's that never grows (see `store`).
         self._decided, bound = decided, max([decided, *map(_last_slot, tails.values())])
         self._inherited = {name: bound for name, first in _slots(_STREAM, names).items() if first <= decided}
