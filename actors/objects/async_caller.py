@@ -21,6 +21,7 @@ from typing import Any, NamedTuple
 from rayrdma.actors.objects.abandoned import AbandonedCommands
 from rayrdma.actors.objects.log_client import PATIENCE, TICK, more_patience, nothing, read_reply
 from rayrdma.actors.objects.log_folder import Folder
+from rayrdma.actors.objects.threads import in_new_thread
 from rayrdma.actors.omega import is_ending
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.entries import Command, Open
@@ -123,7 +124,9 @@ class AsyncCaller:
         return [(asked, each) for asked, each in requests if type(each) is Command and each.session == self._session]
 
     def _submit(self, call: Call) -> None:
-        if self._held or self._abandoned.pending or not (self._session or call.read):
+        if self._abandoned.pending and call.read is not None and call.read.stale:  # it must work without a leader
+            self._number(call)
+        elif self._held or self._abandoned.pending or not (self._session or call.read):
             self._held.append(call)
             self._prepare()
         else:
@@ -135,7 +138,7 @@ class AsyncCaller:
             return
         self._held = sorted(call for call in self._held if not call.answer.cancelled())
         if self._held and self._abandoned.pending:
-            settling = asyncio.get_running_loop().run_in_executor(None, self._settle_abandoned)
+            settling = in_new_thread(self._settle_abandoned)
             self._preparing = True
             settling.add_done_callback(lambda settled: self._prepared(settled.exception()))
         elif not self._session and any(call.read is None for call in self._held):

@@ -14,6 +14,7 @@ import msgspec
 from rayrdma.actors.objects.abandoned import AbandonedCommands
 from rayrdma.actors.objects.log_client import MOST_PATIENCE, TICK, nothing, read_reply
 from rayrdma.actors.objects.log_folder import Folder
+from rayrdma.actors.objects.threads import in_new_thread
 from rayrdma.replication.entries import Command, Open
 from rayrdma.replication.serving import ClientRequest, Redirect, Response
 from rayrdma.replication.sessions import RequestRefused, UnknownSession
@@ -97,7 +98,7 @@ class LoopWaiter:
             issued: receives each command before it is sent, so that a cancelled caller can look up its outcome.
         """
         while self._abandoned.pending:
-            await asyncio.to_thread(self._settle)
+            await in_new_thread(self._settle)
         while True:
             if not self._session:
                 opened = await self._client.ask(Open(uuid.uuid4().hex))

@@ -40,7 +40,7 @@ from rayrdma.replication.waits import WaitCall
 PATIENCE = 1.0
 """Seconds that Ray's actor has to say why nobody answers."""
 SETTLE_ATTEMPT_S = 0.5
-"""Timeout of one attempt to settle abandoned commands for an event loop, whose shutdown waits for that thread."""
+"""Timeout of one attempt to settle abandoned commands for an event loop. The process's exit waits for that thread."""
 
 
 class Caller:

@@ -30,6 +30,7 @@ from rayrdma.actors.objects.pooling import leave_pool
 from rayrdma.actors.objects.remote_calls import RemoteCalls, answer_of, references
 from rayrdma.actors.objects.restoring import ELSEWHERE, GONE, RECOVERABLE, can_restore, probe, relocate, unknown
 from rayrdma.actors.objects.status import Status
+from rayrdma.actors.objects.threads import in_new_thread
 from rayrdma.actors.objects.upgrading import expect_upgrade, renew
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -189,7 +190,7 @@ class Handle:
             if isinstance(error, LACKING) and not hasattr(error, POOL_LACKS):  # the method raised it
                 raise
             async with self._order.lock():
-                home = await asyncio.to_thread(self._recover, info, error, repeatable)
+                home = await in_new_thread(self._recover, info, error, repeatable)
         finally:
             info.awaited -= 1
         if home is not self and not (info.awaited or self._remote_calls.any_under_way):
@@ -245,8 +246,8 @@ class Handle:
         try:
             async with order.lock():
                 while not repeatable and time.monotonic() > self._called + PAUSE:
-                    with contextlib.suppress(GetTimeoutError):  # short attempts, for a loop's shutdown awaits them
-                        await asyncio.to_thread(self._probe_after_pause, LOOKED)
+                    with contextlib.suppress(GetTimeoutError):  # short attempts, because the exit waits for them
+                        await in_new_thread(self._probe_after_pause, LOOKED)
                         break
         finally:
             order.probing -= 1

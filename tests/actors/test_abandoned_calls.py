@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import math
+import threading
 import uuid
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
 from typing import Any
 
@@ -177,3 +179,34 @@ def test_async_calls_continue_after_the_log_has_refused_everything(journal: Any)
         assert await journal.add.call_async("later") == ["first", "later"]
 
     asyncio.run(asyncio.wait_for(calls(), PATIENCE))
+
+
+def test_a_stale_read_does_not_wait_for_abandoned_calls(journal: Any) -> None:
+    journal._log.stalled = True
+    time_out(journal)
+    assert asyncio.run(journal.get.options(stale=True, timeout=PATIENCE).call_async()) == []
+
+
+@pytest.mark.parametrize("first", ["settle", "settle before a wait", "probe"])
+def test_async_calls_do_not_need_the_default_executor(journal: Any, first: str) -> None:
+    """Its threads may all be waiting for this very call, as in ``asyncio.to_thread(jobs.get)``."""
+    if first == "probe":
+        journal._info.spec.storage = "stored"
+        journal._probe_after_pause = lambda timeout: None
+    else:
+        journal._log.stalled = True
+        time_out(journal)
+        journal._log.stalled = False
+
+    async def calls() -> None:
+        loop, done = asyncio.get_running_loop(), threading.Event()
+        loop.set_default_executor(ThreadPoolExecutor(1))
+        consumer = loop.run_in_executor(None, done.wait)
+        call = add_when_ready(journal, "later") if "wait" in first else journal.add.call_async("later")
+        try:
+            assert await asyncio.wait_for(call, PATIENCE) == ["later"]
+        finally:
+            done.set()
+            await consumer
+
+    asyncio.run(calls())
