@@ -193,7 +193,7 @@ class Leased(ReadyMade):
     def forked(self) -> None:
         """Hold nothing: what the parent holds is the parent's."""
         self._held: list[Permit] = []
-        self._changing = threading.Lock()
+        self._changing = threading.RLock()  # A signal handler or a finalizer may release a permit meanwhile.
 
     def __getstate__(self) -> dict[str, Any]:
         return {name: value for name, value in vars(self).items() if name not in ("_held", "_changing")}
@@ -234,15 +234,15 @@ class Leased(ReadyMade):
 
     def _keep(self, permit: Permit) -> None:
         """Hold a permit until it is released or this process ends."""
-        with self._changing:
-            self._held.append(permit)
         permit.renewals.begin(permit.holder, self._renewal(self.lease))
+        self._held.append(permit)
 
     def _forget(self, *permits: Permit) -> None:
         for permit in permits:
             permit.renewals.end(permit.holder)
-        with self._changing:
-            self._held = [permit for permit in self._held if permit not in permits]
+            with self._changing:
+                if permit in self._held:
+                    self._held.remove(permit)
 
     def _give_back(self, count: int = 1) -> None:
         mine: list[Permit] = []
@@ -256,8 +256,14 @@ class Leased(ReadyMade):
                 if len(self._held) < count:
                     raise RuntimeError(f"this process does not hold {'it' if count == 1 else f'{count} of them'}")
                 # Prefer this thread's permits: they may have expired while another thread acquired its own.
-                mine = sorted(self._held, key=lambda permit: permit.thread == threading.get_ident())[-count:]
-                self._held = [permit for permit in self._held if permit not in mine]
+                for permit in sorted(self._held, key=lambda permit: permit.thread == threading.get_ident())[::-1]:
+                    mine.append(permit)
+                    try:
+                        self._held.remove(permit)
+                    except ValueError:  # A signal handler has just released it.
+                        mine.pop()
+                    if len(mine) == count:
+                        break
             held = release()
         except BaseException:
             if mine:

@@ -56,8 +56,9 @@ class Renewals:
 
     def forked(self) -> None:
         """Reset the state in a forked child, which holds none of its parent's leases."""
-        # Plain locks, because a signal handler that raises inside a Condition's methods can leave it locked.
-        self._lock, self._wake = threading.Lock(), threading.Lock()
+        # No Condition, because a signal handler that raises inside its methods can leave it locked. `_lock` is
+        # reentrant, because a signal handler or a finalizer may release a lease while this thread holds it.
+        self._lock, self._wake = threading.RLock(), threading.Lock()
         self._wake.acquire()
         self._held: dict[str, Renewal] = {}
         self._due: deque[str] = deque()
@@ -91,14 +92,14 @@ class Renewals:
     def _schedule(self) -> None:
         while True:
             with self._lock:
-                if not self._held:
+                if not (held := self._held.copy()):
                     self._scheduling = False
                     return
-                self._shortest_s = min(renewal.seconds for renewal in self._held.values())
+                self._shortest_s = min(renewal.seconds for renewal in held.values())
             self._wake.acquire(timeout=min(self._shortest_s / RENEWALS_PER_LEASE, MAX_INTERVAL_S))
             with self._lock:
                 # A renewal that failed last time may well block again, so it goes last.
-                due = [holder for holder in self._held if holder not in self._pending]
+                due = [holder for holder in self._held.copy() if holder not in self._pending]
                 self._due.extend(sorted(due, key=self._failing.__contains__))
                 self._pending.update(due)
             self._dispatch()
@@ -154,6 +155,6 @@ class Renewals:
     def _resolve(self, holder: str, renewal: Renewal) -> None:
         """Clear the primitive's failure, unless another of its leases still fails."""
         self._failing.discard(holder)
-        failing = (self._held[other].actor_id for other in self._failing if other in self._held)
+        failing = (other.actor_id for other in map(self._held.get, self._failing.copy()) if other is not None)
         if renewal.actor_id not in failing:
             background.resolve(renewal.actor_id, JOB)

@@ -19,6 +19,7 @@ import rayrdma
 from rayrdma.actors.objects import background, claims
 from rayrdma.model.errors import UsageError
 from tests.actors.fragile import UNREADABLE_IN, Fragile
+from tests.actors.leftovers import PATIENCE
 from tests.actors.test_renewals import wait_until
 
 pytest_plugins = ["tests.actors.nearby"]
@@ -139,6 +140,44 @@ def test_an_interrupted_release_completes_or_can_be_repeated(near: None) -> None
     for _ in each_step(lock.release):
         assert lock.locked() == bool(lock._held) == bool(lock._renewals()._held)
         lock.acquire(blocking=False)
+
+
+@pytest.mark.parametrize("operation", ["acquire", "release"])
+def test_a_signal_handler_may_release_a_permit_during_another_call(near: None, operation: str) -> None:
+    permits = rayrdma.Semaphore(3)
+
+    def with_handler(step: int) -> bool:
+        steps = count()
+
+        def profile(frame: FrameType, event: str, _: Any) -> None:
+            ours = frame.f_globals["__name__"].startswith("rayrdma.actors.objects")
+            if ours and event in ("call", "c_return") and next(steps) == step:
+                permits.release()
+
+        sys.setprofile(profile)
+        try:
+            getattr(permits, operation)()
+        finally:
+            sys.setprofile(None)
+        return next(steps) > step
+
+    def at_each_step() -> None:
+        for step in count():
+            while len(permits._held) < 2:
+                permits.acquire()
+            if not with_handler(step):
+                return finished.append(step)
+            held = {permit.holder for permit in permits._held}
+            assert len(held) == (2 if operation == "acquire" else 0)
+            assert held == {*permits._actor.machine.value.held} == {*permits._renewals()._held}
+
+    finished: list[int] = []
+    thread = threading.Thread(target=at_each_step, daemon=True)
+    thread.start()
+    thread.join(PATIENCE)
+    assert finished, "it is deadlocked"
+    assert finished[0] > 5
+    permits.release(len(permits._held))
 
 
 def fail_once(actor: Any, method: str, error: type[BaseException] = TimeLimit) -> None:
