@@ -207,13 +207,21 @@ class Callers:
     @contextlib.contextmanager
     def one(self) -> Iterator[Caller]:
         """One that nobody else uses now."""
-        caller = self._take()
+        caller = self.take()
         try:
             yield caller
         finally:
             self._free.append(caller)
 
-    def _take(self) -> Caller:
+    def release(self, caller: Caller | LoopWaiter) -> None:
+        """Let other calls use a caller again."""
+        if isinstance(caller, Caller):
+            self._free.append(caller)
+        else:
+            self._waiters.append(caller)
+
+    def take(self) -> Caller:
+        """Reserve a caller until `release`."""
         try:
             return self._free.pop()
         except IndexError:
@@ -224,7 +232,7 @@ class Callers:
         self, method: str, arguments: bytes, reads: bool, timeout: float | None = None, stale: bool = False
     ) -> Any:
         """The answer to a call."""
-        caller = self._take()
+        caller = self.take()
         try:
             if reads:
                 return caller.read(method, arguments, timeout, stale)
@@ -259,18 +267,13 @@ class Callers:
         """The same for an event loop, which goes on meanwhile."""
         return await LoopClient(self._folder).ask(call)
 
-    @contextlib.contextmanager
-    def one_in_loop(self) -> Iterator[LoopWaiter]:
-        """One that no other coroutine uses now."""
+    def take_in_loop(self) -> LoopWaiter:
+        """Reserve a caller for a coroutine until `release`."""
         try:
-            waiter = self._waiters.pop()
+            return self._waiters.pop()
         except IndexError:
             self._folder.expect()
-            waiter = LoopWaiter(self._folder, self._abandoned, self._try_to_settle)
-        try:
-            yield waiter
-        finally:
-            self._waiters.append(waiter)
+            return LoopWaiter(self._folder, self._abandoned, self._try_to_settle)
 
     def _expect_replica(self) -> None:
         """Ask Ray's actor why nobody answers.

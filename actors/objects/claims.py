@@ -181,14 +181,17 @@ class Claim:
 
     def _call(self, method: str, args: tuple[Any, ...], event: WaitCall | None, until: float, home: Handle) -> Any:
         info = home._info
-        args, until = (info.spec.birth, *args) if self._with_birth else args, _before_ttl(info, until)
+        if self._with_birth:
+            args = info.spec.birth, *args
+        if event is not None:
+            until = _before_ttl(info, until)
         if (callers := info.callers) is None or references(args, {}):
             if event is not None:
                 with contextlib.suppress(GetTimeoutError):
                     info.wait(event, until - time.monotonic())
             return self._fetch(self._submit(home, method, args))
         arguments, event = info.spec.pack(args, {}), event and info.addressed(event)
-        self._in_flight = flight = _InFlight(callers, callers.one())
+        self._in_flight = flight = _InFlight(callers, callers.take())
         try:
             self._answer = flight.session.command(
                 method + info.address, arguments, None, event, until, issued=flight.issued
@@ -203,7 +206,10 @@ class Claim:
         self, method: str, args: tuple[Any, ...], event: WaitCall | None, until: float, home: Handle, again: bool
     ) -> Any:
         info = home._info
-        args, until = (info.spec.birth, *args) if self._with_birth else args, _before_ttl(info, until)
+        if self._with_birth:
+            args = info.spec.birth, *args
+        if event is not None:
+            until = _before_ttl(info, until)
         if (callers := info.callers) is None or references(args, {}):
             if event is not None:
                 with contextlib.suppress(TimeoutError):
@@ -219,7 +225,7 @@ class Claim:
             self._answer = await asyncio.shield(self._future)
             self._future = None
             return self._decode()
-        self._in_flight = flight = _InFlight(callers, callers.one_in_loop())
+        self._in_flight = flight = _InFlight(callers, callers.take_in_loop())
         try:
             self._answer = await flight.session.command(
                 method, arguments, info.addressed(event), until, issued=flight.issued
@@ -233,7 +239,7 @@ class Claim:
     def _end_flight(self) -> None:
         flight, self._in_flight = self._in_flight, None
         if flight is not None:
-            flight.close()
+            flight.callers.release(flight.session)
 
     def _decode(self) -> Any:
         """Return the result of a direct call, or raise its exception."""
@@ -332,10 +338,9 @@ class _InFlight:
         issued: the commands that may have been sent. Only the last one can have been executed.
     """
 
-    def __init__(self, callers: Callers, reservation: contextlib.AbstractContextManager[Any]) -> None:
-        self._callers, self._reservation = callers, reservation
+    def __init__(self, callers: Callers, session: Any) -> None:
+        self.callers, self.session = callers, session
         self.issued: list[Command] = []
-        self.session = reservation.__enter__()
 
     def settle(self) -> bytes | None:
         """Return the encoded result if the command has succeeded. Otherwise ensure that it is never executed.
@@ -345,15 +350,11 @@ class _InFlight:
         """
         if not self.issued:
             return None
-        with self._callers.one() as caller:
+        with self.callers.one() as caller:
             answer = caller.client.ask(nothing(self.issued[-1]))
         if not isinstance(answer, bytes):
             result(answer)  # Raises the matching error.
         return None if error_in(answer) else answer
-
-    def close(self) -> None:
-        """Let other calls use the session."""
-        self._reservation.__exit__(None, None, None)
 
 
 class _Pickled:

@@ -41,7 +41,7 @@ class Nearby:
         self.client = SimpleNamespace(ask=self._execute_once)
         birth = uuid.uuid4().hex
         spec = SimpleNamespace(reads=reads, ttl=0, birth=birth, origin=birth, storage=None, pack=packed)
-        callers = SimpleNamespace(one=lambda: contextlib.nullcontext(self))
+        callers = SimpleNamespace(one=lambda: contextlib.nullcontext(self), take=lambda: self, release=lambda _: None)
         self._info = SimpleNamespace(name=name, address="", addressed=lambda call: call, callers=callers, spec=spec)
 
     def _anywhere(self, call: Callable[[Nearby], Any], repeatable: bool = False) -> Any:

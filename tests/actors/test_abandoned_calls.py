@@ -81,8 +81,11 @@ def cancel(journal: Any) -> None:
 
 
 async def add_when_ready(journal: Any, entry: str) -> Any:
-    with journal._info.callers.one_in_loop() as waiter:
+    waiter = journal._info.callers.take_in_loop()
+    try:
         return result(await waiter.command("add", packed((entry,), {}), EVENT, math.inf, issued=[]))
+    finally:
+        journal._info.callers.release(waiter)
 
 
 def cancel_wait(journal: Any) -> None:
