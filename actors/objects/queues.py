@@ -174,7 +174,14 @@ class Items:
         return ((loan.until, loan.seconds) for loan in self.lent.values())
 
     def _take_back(self) -> None:
-        late = [holder for holder, loan in self.lent.items() if lease_seconds_left(loan.until, loan.seconds) <= 0]
+        if not self.lent:
+            return
+        present = now()  # Outages only extend a lease, so one comparison rules out most loans.
+        late = [
+            holder
+            for holder, loan in self.lent.items()
+            if loan.until <= present and lease_seconds_left(loan.until, loan.seconds) <= 0
+        ]
         for loan in map(self.lent.pop, reversed(late)):
             self._fail(loan, f"the lease of {loan.seconds:g} s expired: the worker died or stopped renewing it")
 
