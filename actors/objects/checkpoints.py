@@ -78,11 +78,16 @@ class Checkpoints:
         now = time.monotonic()
         if self._thread is not None and self._thread.is_alive():
             return
+        if journal is None:  # the leader has taken this job over
+            background.resolve(self._actor_id, COLLECTION_JOB)
         if journal is not None and (now >= self._collect_after or self._written_bytes > MIN_BYTES_BETWEEN):
             self._written_bytes = 0
             self._start(self._collect_garbage, journal.tidy(time.time(), self._storage.keep))
-        elif now >= self._store_after and self._is_due(journal, state_bytes, now):
-            self._start(self._store)
+        elif self._is_due(journal, state_bytes, now):
+            if now >= self._store_after:
+                self._start(self._store)
+        elif journal is None:
+            background.resolve(self._actor_id, SNAPSHOT_JOB)
 
     def _is_due(self, journal: Journal | None, state_bytes: int, now: float) -> bool:
         threshold = max(MIN_BYTES_BETWEEN, self._size)

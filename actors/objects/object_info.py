@@ -269,8 +269,13 @@ def make(name: str, spec: ObjectSpec, get_if_exists: bool, meant_to_end: bool = 
     if new and info.spec.machines[0] == this_machine():
         try:
             expect_open(info.folder().shares)
-        except EnvironmentProblem:
-            info.stop()  # it would never answer
+        except EnvironmentProblem:  # it would never answer
+            if spec.storage is None:
+                info.stop()
+            else:  # `stop` would delete what has just been restored
+                end(name)
+                ray.kill(info.gateways.manager)
+                drop(spec)
             raise
     if spec.storage is not None:
         tell_where(name, info.spec.storage, spec.storage)

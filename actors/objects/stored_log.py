@@ -287,8 +287,9 @@ class StoredLog(threading.Thread):
 
     def _begin(self, leader: Leader) -> None:
         """Start a journal for a new term, or after an error."""
+        known = max(self._stored, self._journal.stored)
         self._journal, self._term = Journal(self._epoch, uuid.uuid4().hex), leader
-        run(self._files, self._journal.begin(max(leader.tail, self._applied)))
+        run(self._files, self._journal.begin(max(leader.tail, self._applied), known))
         if leader.tail > self._journal.stored and not self._batches:  # this replica has those slots from a snapshot
             self._jump()
 

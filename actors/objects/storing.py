@@ -40,7 +40,7 @@ from rayrdma.replication.epochs import (
 )
 from rayrdma.replication.machine import HUGE, OtherCode, split_snapshot
 from rayrdma.replication.sessions import machine_in
-from rayrdma.transports.storage_files import files_in, run
+from rayrdma.transports.storage_files import StorageProblem, files_in, run
 
 KEPT = 1
 """Earlier epochs that stay."""
@@ -130,10 +130,14 @@ def _with_keep(storage: Storage) -> Storage:
     """Who does not say for how long every state stays deletes none that the object's earlier clusters were to keep."""
     if storage.settings is None or storage.settings.keep is not None:
         return storage
-    with suppress(EnvironmentProblem):  # what says it is damaged
+    try:
         before = read_description(storage.place)
-        if before is not None and before.settings is not None and (kept := before.settings.keep) is not None:
-            return replace(storage, settings=msgspec.structs.replace(storage.settings, keep=kept), keep=kept)
+    except StorageProblem:  # continuing without the retention time would delete the history
+        raise
+    except EnvironmentProblem:  # the description is damaged
+        return storage
+    if before is not None and before.settings is not None and (kept := before.settings.keep) is not None:
+        return replace(storage, settings=msgspec.structs.replace(storage.settings, keep=kept), keep=kept)
     return storage
 
 
