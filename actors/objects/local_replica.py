@@ -303,7 +303,10 @@ class LocalReplica:
         """Return the background jobs of a pool's members that are failing in this process."""
         machine = self._incarnation.machine
         records = machine.records.copy() if isinstance(machine, Pool) else {}
-        return [failure for origin, record in records.items() for failure in local_failures(origin, record.name)]
+        failures = [failure for origin, record in records.items() for failure in local_failures(origin, record.name)]
+        withheld = [record.name for record in records.values() if record.outcomes] if self.leads else []
+        cause = "its stored calls could not be replayed here, so it refuses calls; `rayrdma ls` shows why"
+        return failures + [Failure("restore", cause, os.getpid(), name) for name in withheld]
 
     def _trouble_of(self, sender: str, receiver: Receiver) -> str:
         return self._courier.trouble((sender, receiver)) if self._courier else ""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import math
 import pickle
 import time
@@ -46,6 +47,12 @@ class MoveFailed(EnvironmentProblem):
     """A member has to leave its pool, but has no processes of its own yet."""
 
 
+SLOW_LOOKUP_S = 10.0
+"""Names are unique across pools, so a pool that does not respond delays every lookup. After this time, say so."""
+
+logger = logging.getLogger(__name__)
+
+
 class PoolInfo:
     """A pool, as this process calls it.
 
@@ -70,7 +77,15 @@ class PoolInfo:
 
     def find(self, name: str, short: str = "", timeout: float | None = None) -> MemberInfo | bool:
         """The member of a name, or else whether one of that name was moved: see `Pool`."""
-        found = self.ask(FIND, name, short, timeout=timeout)
+        try:
+            found = self.ask(FIND, name, short, timeout=SLOW_LOOKUP_S if timeout is None else timeout)
+        except GetTimeoutError:
+            if timeout is not None:
+                raise
+            logger.warning(
+                "looking up the name %r waits for the pool %r; `rayrdma status` shows why", name, self.info.name
+            )
+            found = self.ask(FIND, name, short)
         return found if isinstance(found, bool) else self.member(found)
 
     def member(self, facts: bytes) -> MemberInfo:

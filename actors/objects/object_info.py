@@ -10,7 +10,7 @@ from dataclasses import replace
 from typing import Any
 
 import ray
-from ray.exceptions import ActorDiedError, ActorUnschedulableError, GetTimeoutError, RayActorError
+from ray.exceptions import ActorDiedError, ActorUnschedulableError, GetTimeoutError, RayActorError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.head import get, head
@@ -209,6 +209,8 @@ class ObjectInfo:
             drop(self.spec)
             if (storage := self.gateways.spec.storage) is not None:
                 end_epoch(storage)
+        except RayTaskError as error:  # its one line, without Ray's traceback
+            raise error.cause from None
         ray.kill(manager)
         LogFolder(self._home).remove()
         close_callers_of_stopped_actors()
@@ -274,7 +276,9 @@ def make(name: str, spec: ObjectSpec, get_if_exists: bool, meant_to_end: bool = 
                 info.stop()
             else:  # `stop` would delete what has just been restored
                 end(name)
+                folder = info.folder()
                 ray.kill(info.gateways.manager)
+                folder.remove()
                 drop(spec)
             raise
     if spec.storage is not None:

@@ -86,7 +86,7 @@ def test_a_stop_that_cannot_reach_the_storage_is_completed_later(on_ray: str, tm
     shop = shop_in(storage := tmp_path / "storage", replicas=1)
     assert shop.sell(3) == 3
     with moved_away(storage):
-        with pytest.raises(rayrdma.EnvironmentProblem, match="will finish stopping when it can: "):
+        with pytest.raises(rayrdma.EnvironmentProblem, match=r"^[^\n]*will finish stopping when it can: [^\n]*$"):
             shop.stop()
         assert "shop" in named()
     wait_for(lambda: "shop" not in named(), "the stop to complete")
