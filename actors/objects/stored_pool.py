@@ -231,8 +231,11 @@ def _verified(stored: Stored, name: str, accept: str = "", without: Sequence[str
         withheld |= refused.keys()
     for difference in differences.values() if accept else ():
         logger.warning("accepted for %r: %s", accept, difference)
-    for record in filter(is_accepted, pool.records.values()):
-        record.outcomes = b""
+    if (record := pool.named(accept)) is not None:
+        try:
+            pool.wake(record.origin)
+        except OtherCode as error:  # nothing was replayed, so there is nothing to accept
+            raise SystemExit(f"{error}; install what it needs here") from error
     return pool, replayed
 
 
@@ -278,10 +281,11 @@ def _accept_withheld(pool: Pool, record: MemberRecord) -> None:
     """Accept the calls that an earlier restore has withheld from an actor, and log how they differ."""
     try:
         pool.wake(record.origin)
-    except OtherCode as error:
-        if isinstance(error, ReplayDiffers):
-            logger.warning("accepted for %r: %s", record.name, error.difference.partition("not restored: ")[2])
+    except ReplayDiffers as error:
+        logger.warning("accepted for %r: %s", record.name, error.difference.partition("not restored: ")[2])
         pool.accept_replay(record)
+    except OtherCode:  # it cannot be loaded here, so its calls stay withheld, with their outcomes
+        pass
 
 
 def alone(pool: Pool, name: str, settings: Settings | None) -> tuple[Description, Snapshot] | None:

@@ -53,6 +53,13 @@ METHODS = dict.fromkeys((name for name in vars(Volatile) if not name.startswith(
 IDS = {"ledger": "0" * 16, "neighbour": "1" * 16}
 
 
+class ImportedModules(ObjectModules):
+    """Lets a pool run in this process without replacing the modules of the tests."""
+
+    def use(self, code, alone=True):
+        pass
+
+
 class Cluster:
     """The actor ``ledger`` in one cluster after another. In a pool, it has a neighbour."""
 
@@ -74,7 +81,7 @@ class Cluster:
             spec = replace(spec, kind=POOL, first=EMPTY, shape=POOL_SHAPE, code=NO_CODE, present=NO_CODE)
         self.spec = spec = begin_epoch(spec, storage)
         with log_of(spec) as folder:
-            modules = ObjectModules() if self.pooled else USERS
+            modules = ImportedModules() if self.pooled else USERS
             self.replica = LocalReplica(folder, spec, partial(folder.claim_id, process=0), modules=modules)
             try:
                 self._client, self._numbers = LogClient(folder), count(1)
@@ -84,8 +91,6 @@ class Cluster:
                 yield self
             finally:
                 self.replica.leave()
-                if modules in sys.meta_path:
-                    sys.meta_path.remove(modules)
 
     def _make_members(self):
         pooled = ENCODE(PooledClass(ENCODE(self.code), self.code.version, METHODS))
@@ -145,6 +150,15 @@ def test_a_replay_that_differs_is_refused_until_accepted(cluster, monkeypatch, c
     assert cluster.command("accept-replay", "ledger") == 0
     assert [difference in line for line in caplog.messages if line.startswith("accepted for 'ledger'")] == [True]
     assert cluster.rows() == accepted
+
+
+def test_a_replay_cannot_be_accepted_where_the_actor_cannot_be_loaded(cluster, monkeypatch):
+    with cluster.run():
+        cluster.call("scale", 3)
+    monkeypatch.setenv(LIBRARY, "missing")
+    assert cluster.command("accept-replay", "ledger") == 69
+    monkeypatch.setenv(LIBRARY, "2")
+    assert "produces a different state" in cluster.troubles()["ledger"]
 
 
 def test_a_refused_restore_loses_nothing(cluster, monkeypatch):

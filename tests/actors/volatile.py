@@ -4,6 +4,8 @@ import os
 import threading
 
 LIBRARY = "RAYRDMA_TEST_LIBRARY"
+if os.environ.get(LIBRARY) == "missing":
+    raise ModuleNotFoundError("No module named 'library'")
 
 
 def library_factor():
