@@ -47,6 +47,7 @@ from rayrdma.replication.mail import (
 from rayrdma.replication.packing import LACKING, may_import, pack, raised
 from rayrdma.replication.roster import NotHere
 
+MAX_TIMER_RETRY_S = 5.0
 THREADS = 32
 """So many receivers are served at a time."""
 TURN = 1.0
@@ -106,6 +107,7 @@ class Courier(threading.Thread):
         # Receivers as the senders of a namespace mean them, each with the time of its last probe.
         self._found: dict[tuple[Receiver, str | None], tuple[ObjectInfo, float]] = {}
         self._failing: dict[Route, str] = {}  # the background job that is reported for each
+        self._timer_retries: dict[str, tuple[float, float]] = {}  # by sender: when to retry, and the last pause
         self._troubles: dict[Route, Trouble] = {}
         self._served: dict[Route, float] = {}  # since when each has the messages that it has not answered
         self._queue: deque[Route] = deque()  # of those that wait for a thread
@@ -161,17 +163,23 @@ class Courier(threading.Thread):
     def _look(self) -> float:
         """Begin what is due, and return in how many seconds more will be."""
         routes, ringing, seconds = self._replica.mail_due()
-        failed = False
-        for sender in ringing[:RINGS]:
+        began = time.monotonic()
+        self._timer_retries = retries = {
+            each: self._timer_retries[each] for each in ringing if each in self._timer_retries
+        }
+        for sender in [each for each in ringing if retries.get(each, (0.0, 0.0))[0] <= began][:RINGS]:
             try:
                 self._ask_home(sender, FallDue())
+                retries.pop(sender, None)
                 seconds = 0.0
             except Exception as error:
-                seconds = min(seconds, PAUSE)
+                pause = min(2 * retries[sender][1], MAX_TIMER_RETRY_S) if sender in retries else PAUSE
+                retries[sender] = time.monotonic() + pause, pause
                 if self._is_serving(sender) and not isinstance(error, ObjectStopped):
-                    failed = True
                     background.report(self._spec.origin, TIMERS_JOB, error)
-        if not failed:
+        if retries:
+            seconds = min(seconds, max(PAUSE, min(again for again, _ in retries.values()) - time.monotonic()))
+        else:
             background.resolve(self._spec.origin, TIMERS_JOB)
         now, troubles = time.monotonic(), self._troubles.copy()
         for route in (troubles.keys() | self._failing.copy()) - {*routes}:  # no message waits any more

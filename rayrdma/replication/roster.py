@@ -231,6 +231,8 @@ class Roster(Members):
             if tried and not pooled.ready_made and (refusal := member.try_read(called, arguments)):
                 return member.call(REFUSE, refusal, NEVER)
             return member.call(called, arguments, NEVER)
+        except ReplayDiffers as error:
+            return raised(EnvironmentProblem(str(error)))
         except OtherCode:  # as a command it shows what is missing
             return raised(NotHere())
         finally:

@@ -42,6 +42,7 @@ from rayrdma.replication.member_record import MemberRecord, PooledClass, key_of
 from rayrdma.replication.members import pack_state
 from rayrdma.replication.packing import pack
 from rayrdma.replication.pool import EMPTY, MAKE, TOGETHER
+from rayrdma.replication.serving import ReadCall
 from rayrdma.transports import storage_files
 from rayrdma.transports.storage_places import place_of
 from tests.actors.leftovers import wait_for
@@ -49,7 +50,7 @@ from tests.actors.test_storing import log_of
 
 from .volatile import LIBRARY, Declined, Volatile
 
-METHODS = dict.fromkeys((name for name in vars(Volatile) if not name.startswith("_")), False)
+METHODS = dict.fromkeys((name for name in vars(Volatile) if not name.startswith("_")), False) | {"count": True}
 IDS = {"ledger": "0" * 16, "neighbour": "1" * 16}
 
 
@@ -210,6 +211,8 @@ def test_the_neighbours_of_an_actor_that_differs_continue(cluster, monkeypatch):
     monkeypatch.setenv(LIBRARY, "gone")
     with cluster.run():
         assert cluster.call("rows_now", of="neighbour") == ["kept"]
+        with pytest.raises(EnvironmentProblem, match="'ledger' was not restored"):
+            result(cluster._client.ask(ReadCall(f"count@{IDS['ledger']}", pack())))
         assert [(each.job, each.member) for each in cluster.replica.member_failures()] == [("restore", "ledger")]
 
 

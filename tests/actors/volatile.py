@@ -57,3 +57,6 @@ class Volatile:
 
     def rows_now(self):
         return self.rows
+
+    def count(self):
+        return len(self.rows)
