@@ -324,7 +324,8 @@ class StoredLog(threading.Thread):
 
     def _jump(self) -> bool:
         """Store a snapshot in place of the missing batches. Return False if the replica has ended."""
-        if (taken := self._snapshot()) is not None:
+        # A snapshot of a stored slot adds nothing, and that of slot 0 would replace the epoch's first state.
+        if (taken := self._snapshot()) is not None and taken[0] > self._journal.stored:
             run(self._files, self._journal.jump(*taken))
         return taken is not None
 

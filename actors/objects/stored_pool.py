@@ -43,6 +43,7 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.replication.epochs import Epochs, SignOfLife, Stored, read_newest
 from rayrdma.replication.machine import OtherCode, join_snapshot
 from rayrdma.replication.member_record import MemberRecord, PooledClass
+from rayrdma.replication.outages import downtime_ns
 from rayrdma.replication.outcomes import ReplayDiffers, remedy
 from rayrdma.replication.pool import EMPTY, Pool
 from rayrdma.replication.replay import Replay
@@ -195,6 +196,9 @@ def replay_pool(
     warn_unverified(name, replayed)
     for record in filter(None, map(pool.named, without)):
         pool.remove(record.origin)
+    for record in pool.records.values():  # the next epoch starts without these outages
+        if record.ttl:
+            record.used += downtime_ns(replayed.outages, record.used)
     if packs:  # calls that stay in a record would be executed again later, perhaps under other libraries
         begin_step(SAVING, STEP_TIMEOUT_S)
         pool.packs = True

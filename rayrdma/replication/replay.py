@@ -23,6 +23,7 @@ from .copies import load
 from .entries import Batch, Command, read_batch
 from .machine import REFUSE, ObjectMachine
 from .member_record import MemberRecord
+from .outages import Outages
 from .outcomes import Comparison, Outcome, call_name, first_error, outcome_of, read_outcomes, state_digest
 from .pickling import is_smaller
 from .pool import TOGETHER, Pool
@@ -186,6 +187,11 @@ class Replay:
     def time(self) -> int:
         """The log time of the last batch, in nanoseconds."""
         return self._sessions.time
+
+    @property
+    def outages(self) -> Outages:
+        """The most recent outages up to that time."""
+        return self._sessions.outages
 
     def describe(self, batch: Batch) -> str:
         """Return the calls of a batch that is about to be applied, for an error message."""

@@ -228,6 +228,19 @@ def test_the_ttl_of_an_actor_that_is_withheld_does_not_run(cluster, monkeypatch)
 
 
 @pooled_only
+def test_a_downtime_does_not_count_against_a_ttl_after_a_second_restore(cluster, monkeypatch):
+    cluster.ttl, wall = 3_600, time.time_ns
+    with cluster.run():
+        pass
+    monkeypatch.setattr(time, "time_ns", lambda: wall() + 86_400 * 10**9)
+    for _ in range(2):
+        with cluster.run(), cluster.replica._turn:
+            incarnation = cluster.replica._incarnation
+            pool, now = incarnation.machine, incarnation.replica.state.moment()
+            assert [pool.is_over(record, now) for record in pool.records.values()] == [False, False]
+
+
+@pooled_only
 def test_a_transaction_that_differs_refuses_the_pool(cluster, monkeypatch):
     with cluster.run():
         cluster.ask(TOGETHER, [(name, origin, "scale", pack((3,))) for name, origin in IDS.items()])

@@ -614,3 +614,12 @@ def test_nothing_is_lost_when_all_of_ray_stands_still_or_is_killed() -> None:
         kills.run("shm", number, random.Random(number))
     kills.summary()
     assert kills.answers
+
+
+def test_a_failover_during_the_first_slot_keeps_the_first_snapshot(tmp_path: Path) -> None:
+    first, _ = begin(spec_of(tmp_path))
+    log = leading(first, [0])
+    log._batches.clear()
+    log._replica.leader.tail = 1
+    log._go_on()
+    assert (log.trouble, begin(first)[1]) == ("", 0)
