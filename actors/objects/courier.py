@@ -47,7 +47,6 @@ from rayrdma.replication.mail import (
 from rayrdma.replication.packing import LACKING, may_import, pack, raised
 from rayrdma.replication.roster import NotHere
 
-MAX_TIMER_RETRY_S = 5.0
 THREADS = 32
 """So many receivers are served at a time."""
 TURN = 1.0
@@ -173,7 +172,7 @@ class Courier(threading.Thread):
                 retries.pop(sender, None)
                 seconds = 0.0
             except Exception as error:
-                pause = min(2 * retries[sender][1], MAX_TIMER_RETRY_S) if sender in retries else PAUSE
+                pause = min(2 * retries[sender][1], LONGEST_PAUSE) if sender in retries else PAUSE
                 retries[sender] = time.monotonic() + pause, pause
                 if self._is_serving(sender) and not isinstance(error, ObjectStopped):
                     background.report(self._spec.origin, TIMERS_JOB, error)
