@@ -497,7 +497,15 @@ class Method:
         if not info.spec.only_reads(self._name):
             raise UsageError(f"{self._name} may change the object; on_change takes a method with @rayrdma.read")
         call = WaitCall(self._name, packed(args, kwargs), seen=b"")
-        info, present = self._handle._anywhere(lambda home: (home._info, read_now(home._info, call)), repeatable=True)
+        tried: set[ObjectInfo] = set()
+
+        def read(home: Handle) -> tuple[ObjectInfo, bytes]:
+            if (info := home._info) in tried:  # its pool cannot load it; a command loads it, or raises the reason
+                home._call_here(self._name, args, kwargs, None, False, logged=True)
+            tried.add(info)
+            return info, read_now(info, call)
+
+        info, present = self._handle._anywhere(read, repeatable=True)
         return watch(info, call, present, callback)
 
     def remote(self, *args: Any, **kwargs: Any) -> ray.ObjectRef:
