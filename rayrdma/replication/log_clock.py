@@ -83,7 +83,7 @@ class LogClock:
     def stamp(self, last_time: int) -> tuple[int, int]:
         """Return what `read` returns, for a batch that waits for a quorum from now on."""
         now = self.elapsed()
-        if now < self._next_sample and self._is_steady and not self._outage:
+        if now < self._next_sample and self._is_steady and not self._outage and self._storing_since is None:
             self._waiting_since, time = now, now + self._offset
             return time if time > last_time else last_time, 0
         stamp = self.read(last_time)

@@ -12,12 +12,14 @@ Outages: TypeAlias = tuple[tuple[int, int], ...]
 
 MAX_OUTAGES = 16
 """Outages that are remembered. One that is forgotten counts as service, so frequent outages cannot prevent expiry."""
+MAX_GAP_NS = 100_000_000
+"""Outages that are closer than this are one. Each batch during a stall of the storage reports a piece of it."""
 
 
 def with_outage(outages: Outages, start_ns: int, end_ns: int) -> Outages:
     """Return the history with a new outage. If it is full, forget the outage that is shortest for its age."""
     kept = list(outages)
-    if kept and start_ns <= kept[-1][1]:
+    if kept and start_ns <= kept[-1][1] + MAX_GAP_NS:
         start_ns = kept.pop()[0]
     if len(kept) >= MAX_OUTAGES:
         kept.remove(min(kept, key=lambda outage: (outage[1] - outage[0]) / (end_ns - outage[0])))

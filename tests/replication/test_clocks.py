@@ -397,11 +397,12 @@ def test_random_numbers_are_those_of_format_3():
 
 
 def test_the_history_is_bounded_and_keeps_long_and_recent_outages():
-    outages = with_outage((), 0, HOUR)
-    for start in range(HOUR + 10, HOUR + 1000, 10):
-        outages = with_outage(outages, start, start + 1)
+    hour = HOUR * SECOND
+    outages = with_outage((), 0, hour)
+    for start in range(hour + 10 * SECOND, hour + 1000 * SECOND, 10 * SECOND):
+        outages = with_outage(outages, start, start + SECOND)
     assert len(outages) == MAX_OUTAGES
-    assert (outages[0], downtime_ns(outages, HOUR + 900)) == ((0, HOUR), 10)
+    assert (outages[0], downtime_ns(outages, hour + 900 * SECOND)) == ((0, hour), 10 * SECOND)
 
 
 def test_a_stalled_storage_is_an_outage():
@@ -416,6 +417,20 @@ def test_a_stalled_storage_is_an_outage():
             clock.tick()
         clock.end_storing()
     assert clock.stamp(0) == (time, 5 * SECOND - log_clock.MAX_DELAY_NS)
+
+
+def test_batches_during_a_stall_of_the_storage_report_one_outage():
+    time, last, outages = 0, 0, ()
+    clock = LogClock(lambda: time, lambda: time)
+    clock.stamp(0)
+    clock.committed()
+    clock.begin_storing()
+    for step_ns in [SECOND // 4, SECOND // 50] * 100:  # clients retry in bursts
+        time += step_ns
+        last, outage_ns = clock.stamp(last)
+        clock.committed()
+        outages = with_outage(outages, last - outage_ns, last) if outage_ns else outages
+    assert outages == ((log_clock.MAX_DELAY_NS, time),)
 
 
 CAUGHT_BY = {
