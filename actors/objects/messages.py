@@ -100,7 +100,7 @@ def cancel(name: str) -> bool:
 
 def _sender(what: str) -> ObjectMachine:
     if (machine := running(what)) is None:
-        raise UsageError(f"{what} works only in a method that is called through a handle, and so not in __init__")
+        raise UsageError(f"{what} must be called from a method of a replicated actor, other than __init__")
     return machine
 
 

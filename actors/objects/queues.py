@@ -276,7 +276,7 @@ class Queue(ReadyMade):
         Raises:
             Empty: there is no item.
             RuntimeError: at the end of the block, if the lease has expired. Another worker may have the item.
-            UsageError: ``lease`` or ``max_attempts`` is not a positive number.
+            UsageError: ``lease`` is not positive, or ``max_attempts`` is not a positive integer.
         """
         expect_no_step("use a lease, which belongs to a process")
         expect_lease(lease)

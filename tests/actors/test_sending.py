@@ -140,7 +140,7 @@ def test_only_commands_send():
         def __setstate__(self, state):
             rayrdma.cancel("any")
 
-    with pytest.raises(UsageError, match="not in __init__"):
+    with pytest.raises(UsageError, match="other than __init__"):
         rayrdma.send(Diary().note)
     with pytest.raises(UsageError, match="needs a place in the log"):
         unpack(Post().machine.call("do", pack([lambda self: rayrdma.send(self.note)]), NEVER))
