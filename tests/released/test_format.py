@@ -34,7 +34,9 @@ GIVEN: dict[str, list[Any]] = {
     "float": [0.5, 2.0, 60.0],
     "int": [0, 1, 2, 3],
     "list[Any]": [[], ["x"], [1, 2]],
+    "list[int] | None": [None, [1], [1, 2]],
     "str": ["a", "b", "c"],
+    "tuple[Any, Any]": [("a", 1), (1, "b")],
 }
 """Arguments by the types of parameters."""
 STORED = ".epochs", ".backups"
