@@ -18,6 +18,7 @@ MAX_CREDENTIALS = 4
 _USER_INFO = re.compile(r"(s3://|gs://|[^:/]+://(?![^:/?@]*:\d+(?:[/?]|$)))([^:/?@]*):([^@]*(?:@[^/?@]*(?=@))*)@")
 _MISPLACED = re.compile(r"(?!file:)\w+(?:://[^/?\[]*:(?!\d+(?:[/?]|$))|(?::/*|//)[^/?]*:(?!\d+/)[^?]*@)")
 """A colon that is no port, or what looks like credentials after a malformed scheme."""
+_OPTION_IN_PATH = re.compile(r"\w+://[^?]*&\w*(?:secret|key|token|password)\w*=", re.IGNORECASE)
 _SECRET_OPTION = re.compile(r"secret|key|token|password|sig|credential", re.IGNORECASE)
 _AZURE_SCHEMES = "abfs://", "abfss://"
 _AZURE_OPTION = re.compile(r"\w+_authority|credential_kind|enable_tls|background_writes|tenant_id|client_id")
@@ -78,7 +79,7 @@ def split_credentials(uri: str) -> tuple[str, Credentials]:
 
 def check_no_credentials(path: str) -> None:
     """Check that a path has nothing left that looks like credentials. The error does not repeat the path."""
-    if _MISPLACED.match(path):
+    if _MISPLACED.match(path) or _OPTION_IN_PATH.match(path):
         raise UsageError(
             "the storage path seems to hold credentials, but is malformed; write it as s3://key:secret@bucket/folder, "
             "with special characters in the key and the secret percent-encoded"

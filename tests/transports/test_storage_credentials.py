@@ -90,7 +90,15 @@ def test_a_rotated_key_replaces_one_that_is_refused(monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.parametrize(
-    "form", ["s3://me@corp.com:{}@b/f", "s3:///key:{}@b/f", "s3://key:{}/b/f", "s3:key:{}@b/f", "s3//key:{}@b/f"]
+    "form",
+    [
+        "s3://me@corp.com:{}@b/f",
+        "s3:///key:{}@b/f",
+        "s3://key:{}/b/f",
+        "s3:key:{}@b/f",
+        "s3//key:{}@b/f",
+        "s3://b/f&secret_key={}",
+    ],
 )
 def test_a_malformed_uri_is_refused_without_its_secret(form):
     with pytest.raises(UsageError, match="seems to hold credentials") as refusal:
