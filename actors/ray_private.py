@@ -9,7 +9,9 @@ from __future__ import annotations
 
 import contextlib
 import pkgutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
+from contextvars import ContextVar
+from functools import cache, partial
 from typing import Any
 
 import ray
@@ -41,6 +43,10 @@ DRAINING_NODES = "ray._private.state.state.get_draining_nodes"
 GLOBAL_WORKER = "ray._private.worker.global_worker"
 """Without it a driver that runs as root calls over TCP, and cannot join, if Ray runs as another user. And a
 program that has started Ray takes no snapshots when it exits."""
+AUTO_INIT = "ray._private.auto_init_hook.auto_init_ray", "ray._private.client_mode_hook.auto_init_ray"
+"""Without these, a watch or a lease renewal that runs during ``ray.shutdown()`` may start a new Ray."""
+
+_in_background = ContextVar("whether this thread or task must not start a Ray", default=False)
 
 
 def find(path: str) -> Any:
@@ -69,6 +75,28 @@ def replaced(values: Mapping[str, Any]) -> Iterator[None]:
     finally:
         for path, value in usual.items():
             replace(path, value)
+
+
+def never_start_ray() -> None:
+    """Make Ray's functions raise in this thread or task if Ray is not initialized, instead of starting one.
+
+    A background job cannot rule that out by a check, because the program may shut Ray down at any time.
+    """
+    _guard_auto_init()
+    _in_background.set(True)
+
+
+@cache
+def _guard_auto_init() -> None:
+    for path in AUTO_INIT:
+        replace(path, partial(_auto_init, find(path)))
+
+
+def _auto_init(usual: Callable[[], None]) -> None:
+    if not _in_background.get():
+        usual()
+    elif not ray.is_initialized():
+        raise EnvironmentProblem("this process is no longer connected to Ray; call ray.init() to continue")
 
 
 def raylet_socket() -> str | None:

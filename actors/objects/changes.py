@@ -18,6 +18,7 @@ from rayrdma.actors.objects.log_client import result
 from rayrdma.actors.objects.member_info import TICK, require_here
 from rayrdma.actors.objects.object_info import ObjectInfo
 from rayrdma.actors.objects.restoring import GONE, is_final, relocate
+from rayrdma.actors.ray_private import never_start_ray
 from rayrdma.replication.roster import NotHere
 from rayrdma.replication.waits import WaitCall, digest_of
 
@@ -82,6 +83,7 @@ class Changes:
 
     async def run(self) -> None:
         """Deliver changes until the task is cancelled or the actor is gone."""
+        never_start_ray()
         try:
             while (answer := await self._next()) is not None:
                 self._call = msgspec.structs.replace(self._call, seen=digest_of(answer))

@@ -40,6 +40,7 @@ from rayrdma.actors.objects.log_client import nothing, result
 from rayrdma.actors.objects.object_info import ObjectInfo
 from rayrdma.actors.objects.remote_calls import answer_of, references
 from rayrdma.actors.objects.restoring import GONE
+from rayrdma.actors.ray_private import never_start_ray
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.copies import load
 from rayrdma.replication.entries import Command
@@ -87,6 +88,7 @@ class Cleanup:
                 await asyncio.sleep(POLL_INTERVAL_S)
 
     def _run(self) -> None:
+        never_start_ray()
         try:
             refused = self._attempt()
             self._running.release()

@@ -32,6 +32,7 @@ from rayrdma.actors.objects.forks import forks
 from rayrdma.actors.objects.log_client import within
 from rayrdma.actors.objects.log_folder import MajorityLost
 from rayrdma.actors.objects.object_info import ObjectInfo
+from rayrdma.actors.ray_private import never_start_ray
 from rayrdma.model.cached import cached_property
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.entries import Command
@@ -343,6 +344,7 @@ class Watch:
             self._thread.start()
 
     def _run(self) -> None:
+        never_start_ray()
         while self._none.acquire():
             time.sleep(LATE)
             self._look()

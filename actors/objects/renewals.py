@@ -13,6 +13,7 @@ from typing import NamedTuple
 
 from rayrdma.actors.objects import background
 from rayrdma.actors.objects.forks import forks
+from rayrdma.actors.ray_private import never_start_ray
 
 JOB = "lease renewal"
 RENEWALS_PER_LEASE = 3
@@ -122,6 +123,7 @@ class Renewals:
             time.sleep(STALL_S)
 
     def _work(self) -> None:
+        never_start_ray()
         while True:
             with self._lock:
                 if not self._due:

@@ -78,3 +78,29 @@ def test_the_line_has_the_reason(said: str, line: str) -> None:
 def test_an_experiment_decides(on_ray: str, transport: str) -> None:
     result = Experiment("protected-memory-paxos", run=RunConfig("ray", transport, rounds=3, timeout=120)).run()
     assert (result.verdict, result.transports) == ("decided", {transport: 9}), result.reason
+
+
+BACKGROUND = """
+import threading, ray
+from rayrdma.actors.ray_private import never_start_ray
+ray.init = lambda: print("started by", threading.current_thread().name) or exit()
+def job():
+    never_start_ray()
+    for call in ray.nodes, lambda: ray.get_actor("any"):
+        try:
+            call()
+        except Exception as error:
+            print(error)
+thread = threading.Thread(target=job)
+thread.start()
+thread.join()
+ray.get_actor("any")
+"""
+
+
+@pytest.mark.versions
+def test_a_background_job_does_not_start_a_ray() -> None:
+    done = subprocess.run([sys.executable, "-c", BACKGROUND], env=environment(), capture_output=True, text=True)
+    *refusals, last = done.stdout.splitlines()
+    assert (len(refusals), last) == (2, "started by MainThread"), done.stderr
+    assert refusals[1].startswith("this process is no longer connected to Ray")
