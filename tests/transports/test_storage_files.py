@@ -52,7 +52,9 @@ def test_a_piece_that_was_cut_off_or_changed_is_not_there(pieces: list[bytes], d
     whole = len(pieces) - 1
     cut = data.draw(st.integers(len(b"".join(map(piece_of, pieces[:whole]))), len(content) - 1))
     assert pieces_in(content[:cut]) == pieces[:whole]
-    place = data.draw(st.integers(0, len(content) - 1).filter(lambda place: place != len(MAGIC) - 1))  # the version
+    # A piece whose checksum matches is intact, whatever its version byte is.
+    versions = {len(b"".join(map(piece_of, pieces[:index]))) + len(MAGIC) - 1 for index in range(len(pieces))}
+    place = data.draw(st.integers(0, len(content) - 1).filter(lambda place: place not in versions))
     changed = bytearray(content)
     changed[place] ^= 1 << data.draw(st.integers(0, 7))
     found = pieces_in(bytes(changed))
