@@ -45,8 +45,8 @@ def test_both_do_what_the_model_of_a_storage_does(
     assert set(files.carry_out(Epochs())) >= model.carry_out(Epochs())
 
 
-# The checksum alone restores an empty piece, so none is drawn.
-@given(pieces=st.lists(DATA.filter(bool), min_size=1, max_size=5), data=st.data())
+# Data that equals the start of its own length field is read correctly even if it is cut off, so none is drawn.
+@given(pieces=st.lists(DATA.filter(lambda data: any(data[:1])), min_size=1, max_size=5), data=st.data())
 def test_a_piece_that_was_cut_off_or_changed_is_not_there(pieces: list[bytes], data: st.DataObject) -> None:
     content = b"".join(map(piece_of, pieces))
     assert pieces_in(content) == pieces
