@@ -26,6 +26,7 @@ from rayrdma.actors.objects.pool_keeper import PoolKeeper
 from rayrdma.actors.objects.pools import (
     ENDED,
     ENDS,
+    find_in_pool,
     find_member,
     forget,
     give_up,
@@ -57,6 +58,7 @@ def find_or_restore(
     Raises:
         UsageError: no object can have that name.
         ValueError: there is none, as `ray.get_actor` says it.
+        EnvironmentProblem: the result depends on a pool whose storage fails.
     """
     space, short = split(name, namespace)
     name = full_name(space, short)
@@ -124,7 +126,7 @@ def _restore_member(
                 if (running := pool_name(its, storage)) in asked or not is_stored(place):
                     continue
                 if its == shares or running in named() or name in stored_names(place):
-                    found = open_pool(its, storage).find(name, short)
+                    found = find_in_pool(open_pool(its, storage), name, short)
                     if isinstance(found, MemberInfo):
                         return found
             return None

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import logging
 import math
 import pickle
 import time
@@ -47,12 +46,6 @@ class MoveFailed(EnvironmentProblem):
     """A member has to leave its pool, but has no processes of its own yet."""
 
 
-SLOW_LOOKUP_S = 10.0
-"""Names are unique across pools, so a pool that does not respond delays every lookup. After this time, say so."""
-
-logger = logging.getLogger(__name__)
-
-
 class PoolInfo:
     """A pool, as this process calls it.
 
@@ -75,17 +68,9 @@ class PoolInfo:
             return answer_of(self._own.call(method, args, {}), timeout)
         return result(callers.call(method, pack(args), self.info.spec.skips_log(method), timeout))
 
-    def find(self, name: str, short: str = "", timeout: float | None = None) -> MemberInfo | bool:
+    def find(self, name: str, short: str = "", *, timeout: float) -> MemberInfo | bool:
         """The member of a name, or else whether one of that name was moved: see `Pool`."""
-        try:
-            found = self.ask(FIND, name, short, timeout=SLOW_LOOKUP_S if timeout is None else timeout)
-        except GetTimeoutError:
-            if timeout is not None:
-                raise
-            logger.warning(
-                "looking up the name %r waits for the pool %r; `rayrdma status` shows why", name, self.info.name
-            )
-            found = self.ask(FIND, name, short)
+        found = self.ask(FIND, name, short, timeout=timeout)
         return found if isinstance(found, bool) else self.member(found)
 
     def member(self, facts: bytes) -> MemberInfo:

@@ -27,7 +27,13 @@ def overview(name: str | None) -> list[Status]:
     if name is not None and name.startswith(PREFIX) and name not in there:  # as it is called in its storage
         name = next((each for each in there if each.startswith(f"{name}.")), name)
     if name is not None and name not in there:
-        if (member := find_member(name, name, named())) is not None:
+        try:
+            member = find_member(name, name, named(), wait=False)
+        except ray.exceptions.GetTimeoutError:  # a pool that waits for its storage still reports its members
+            if reported := [each for each in overview(None) if each.name == name]:
+                return reported
+            member = find_member(name, name, named())
+        if member is not None:
             return [member.status()]
         raise UsageError(f"there is no object {name!r}; there are {some_names() if there else 'none at all'}")
     found = []

@@ -8,7 +8,7 @@ import time
 from typing import NamedTuple
 
 import ray
-from ray.exceptions import RayActorError
+from ray.exceptions import GetTimeoutError, RayActorError
 
 from rayrdma.actors.machines import named, this_job
 from rayrdma.actors.objects.finding import open_pool, pooled, spec_of
@@ -18,7 +18,7 @@ from rayrdma.actors.objects.names import full_name
 from rayrdma.actors.objects.object_info import ObjectInfo, expect_kind, make, taken
 from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
 from rayrdma.actors.objects.pool_keeper import LACKS, as_alone, move_out
-from rayrdma.actors.objects.pools import ENDED, ENDS, give_up, known_pool, pool_name
+from rayrdma.actors.objects.pools import ENDED, ENDS, FIRST_TIMEOUT_S, give_up, known_pool, pool_name
 from rayrdma.actors.objects.storage_options import tell_that_it_ends, tell_where
 from rayrdma.actors.objects.stored_pool import PREFIX, SHARES
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -64,8 +64,8 @@ def expect_free(name: str) -> None:
 def known_member(shares: str, name: str, storage: Storage | None) -> MemberInfo | None:
     """The member of this full name, if it is in the pool in which this process would make it. That takes one read."""
     if (pool := known_pool(pool_name(shares, storage))) is not None:
-        with contextlib.suppress(*ENDED):
-            return _touched(pool.find(name))
+        with contextlib.suppress(GetTimeoutError, *ENDED):  # the caller falls back to `make_member`
+            return _touched(pool.find(name, timeout=FIRST_TIMEOUT_S))
     return None
 
 

@@ -13,7 +13,6 @@ from dataclasses import replace
 from functools import partial
 from itertools import count
 from pathlib import Path
-from types import SimpleNamespace
 from uuid import uuid4
 
 import pytest
@@ -27,7 +26,6 @@ from rayrdma.actors.objects.elsewhere import begin_step, elsewhere
 from rayrdma.actors.objects.limits import NO_LIMIT, POOL_SHAPE, shape_for
 from rayrdma.actors.objects.local_replica import LocalReplica
 from rayrdma.actors.objects.log_client import LogClient, result
-from rayrdma.actors.objects.member_info import PoolInfo
 from rayrdma.actors.objects.object_modules import USERS, ObjectModules
 from rayrdma.actors.objects.object_spec import ObjectSpec, Storage
 from rayrdma.actors.objects.stored_pool import POOL, PREFIX, USUAL, read_last
@@ -368,16 +366,3 @@ def test_an_exception_with_its_own_constructor_arrives_through_ray(on_ray, pool)
         ray.get(ledger.charge.remote("visa"))
     assert raised.value.card == "visa"
     ledger.stop()
-
-
-def test_a_lookup_that_waits_for_a_pool_says_so(caplog):
-    def ask(method, name, short, timeout=None):
-        if timeout is not None:
-            raise ray.exceptions.GetTimeoutError
-        return False
-
-    pool = SimpleNamespace(ask=ask, info=SimpleNamespace(name="rayrdma.pool.full"))
-    assert PoolInfo.find(pool, "ledger") is False
-    assert caplog.messages == [
-        "looking up the name 'ledger' waits for the pool 'rayrdma.pool.full'; `rayrdma status` shows why"
-    ]
