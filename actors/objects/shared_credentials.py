@@ -15,6 +15,7 @@ from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
 from rayrdma.actors.head import head
 from rayrdma.actors.machines import NAMESPACE, connection
 from rayrdma.actors.objects.forks import forks
+from rayrdma.transports.storage_bucket import take_credentials
 from rayrdma.transports.storage_credentials import Credentials, keyring, merge, split_credentials, storage_key
 
 _decode = msgspec.msgpack.Decoder(tuple[Credentials, ...]).decode
@@ -26,7 +27,7 @@ def share_credentials(storage_path: str | Path | None) -> None:
     """Give the cluster's other processes the credentials of a URI, and those that this process has for it."""
     if not isinstance(storage_path, str) or "://" not in storage_path:
         return
-    storage_path = keyring.take(storage_path)
+    storage_path = take_credentials(storage_path)
     if not (known := keyring.known(storage_path)) or not _has_ray():
         return
     key, sharing = storage_key(storage_path), (connection(), frozenset(known))
@@ -66,5 +67,5 @@ class _PublicPath(str):
 def hide_credentials(storage_path: str | Path | None) -> str | Path | None:
     """Return a storage path that is safe to keep in an object that may be pickled into a snapshot."""
     if isinstance(storage_path, str) and split_credentials(storage_path)[0] != storage_path and "://" in storage_path:
-        return _PublicPath(keyring.take(storage_path))
+        return _PublicPath(take_credentials(storage_path))
     return storage_path

@@ -12,7 +12,7 @@ from typing import Any, TypeVar
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.epochs import Append, Delete, Epochs, Get, List, Operation, Put, Read
 
-from .storage_credentials import Credentials, keyring
+from .storage_credentials import Credentials, is_ambiguous, keyring, split_credentials
 from .storage_errors import cause_of, storage_problem
 from .storage_pieces import decode_file, group_parts, is_stream, part_name, piece_of
 
@@ -28,6 +28,35 @@ def open_file_system(uri: str) -> tuple[Any, str]:
     return fs.FileSystem.from_uri(uri)  # type: ignore[no-any-return]
 
 
+def take_credentials(uri: str) -> str:
+    """Move the credentials of a URI to the keyring, and return the URI without them.
+
+    In ``s3://key:a@b/c@d``, the secret may be ``a`` or ``a@b/c``. The path ``b/c@d`` is public only if it is ``a``, so
+    the bucket must accept that secret first.
+
+    Raises:
+        UsageError: the URI is ambiguous, and the bucket did not accept the shorter secret.
+    """
+    if is_ambiguous(uri):
+        public, credentials = split_credentials(uri)
+        if credentials not in keyring.known(public) and not _opens_bucket(credentials.add_to(public)):
+            raise UsageError(
+                "the storage URI has credentials and a later @, and its bucket could not be opened; "
+                "write every @ in the secret, the path and the options as %40"
+            )
+    return keyring.take(uri)
+
+
+def _opens_bucket(uri: str) -> bool:
+    """Return whether a URI's bucket exists and accepts its credentials. The rest of the path is not sent."""
+    try:
+        files, path = open_file_system(uri)
+        bucket = path.partition("/")[0]  # if it is empty, pyarrow reports a directory without making a request
+        return bool(bucket) and files.get_file_info(bucket).type.name == "Directory"
+    except (OSError, ValueError):  # the error may quote a part of the secret
+        return False
+
+
 def map_concurrently(request: Callable[[str], T], paths: Sequence[str]) -> list[T]:
     """Make one request for each path, several at a time."""
     if len(paths) < 2:
@@ -40,7 +69,7 @@ class Bucket:
     """A prefix in a bucket. Each piece of a stream is an object of its own."""
 
     def __init__(self, uri: str) -> None:
-        self._uri = keyring.take(uri)
+        self._uri = take_credentials(uri)
         self._appended = 0  # numbers the pieces. A stream has one writer, so they are unique and in order.
         self._listed: dict[str, list[str]] = {}  # the objects of each file in the last listing
         self._directories: set[str] = set()  # those that this instance has created

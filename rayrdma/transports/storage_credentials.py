@@ -1,6 +1,7 @@
 """Keeps the credentials of a storage URI apart from the path, which ends up in handles, files, names and errors.
 
-`Keyring.take` splits them off where a URI enters the package. They are added again only to open the bucket.
+`storage_bucket.take_credentials` splits them off where a URI enters the package. They are added again only to open the
+bucket.
 """
 
 from __future__ import annotations
@@ -75,6 +76,12 @@ def split_credentials(uri: str) -> tuple[str, Credentials]:
     if secret:
         uri = f"{path}?{'&'.join(public)}" if public else path
     return uri, Credentials(user_info, "&".join(secret))
+
+
+def is_ambiguous(uri: str) -> bool:
+    """Return whether a URI has credentials and a later ``@``, which may belong to the path or end a longer secret."""
+    match = _USER_INFO.match(uri)
+    return match is not None and "@" in uri[match.end() :]
 
 
 def check_no_credentials(path: str) -> None:

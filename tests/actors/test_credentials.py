@@ -16,7 +16,11 @@ from pyarrow import fs
 import rayrdma
 from rayrdma.actors.objects.names import names
 from rayrdma.cli import main
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.epochs import Get, Put
 from rayrdma.transports.storage_credentials import keyring
+from rayrdma.transports.storage_files import files_in
+from rayrdma.transports.storage_places import absolute
 from tests.actors.leftovers import wait_for
 from tests.actors.test_bucket import USER, Server, server  # noqa: F401 - a fixture
 from tests.actors.test_storing import Shop, begin, lose, spec_of
@@ -92,3 +96,14 @@ def test_backups_and_stored_files_are_for_their_owner_only(tmp_path: Path) -> No
     assert main(["backup", "shop", str(tmp_path / "shop.backup"), "--storage-path", str(tmp_path / "storage")]) == 0
     modes = {(path.is_dir(), stat.S_IMODE(path.stat().st_mode)) for path in tmp_path.rglob("*")}
     assert modes == {(True, 0o700), (False, 0o600)}
+
+
+@pytest.mark.live
+@pytest.mark.skipif(not shutil.which("minio"), reason="needs minio, an S3 server")
+def test_the_bucket_decides_whether_a_later_at_sign_belongs_to_the_path(server: Server) -> None:  # noqa: F811
+    files_in(absolute(server.uri.replace("/shops", "/a@b"))).carry_out(Put("file", b"data"))
+    assert files_in(absolute(server.uri.replace("/shops", "/a%40b"))).carry_out(Get("file")) == [b"data"]
+    for secret in "a@objects/hunter2", "a@missing/hunter2", "a@b/hunter2":
+        with pytest.raises(UsageError, match="has credentials and a later @") as refusal:
+            absolute(server.uri.replace(SECRET, secret))
+        assert "hunter2" not in str(refusal.value)

@@ -8,7 +8,9 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from pyarrow.fs import FileInfo, FileType
 
+from rayrdma.actors.objects.shared_credentials import hide_credentials, share_credentials
 from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.replication.epochs import Epochs
 from rayrdma.transports import storage_bucket
@@ -32,7 +34,7 @@ def empty_keyring(monkeypatch: pytest.MonkeyPatch) -> None:
     ("uri", "public", "opened"),
     [
         ("s3://key:hunter2@bucket/a?region=r", "s3://bucket/a?region=r", None),
-        ("s3://key:hunter2%2F+@bucket/a@b", "s3://bucket/a@b", None),
+        ("s3://key:hunter2%2F+@bucket/a%40b", "s3://bucket/a%40b", None),
         ("s3://key:a/hunter2@bucket/a", "s3://bucket/a", "s3://key:a%2Fhunter2@bucket/a"),
         ("s3://key:a@hunter2@bucket/a", "s3://bucket/a", "s3://key:a%40hunter2@bucket/a"),
         ("s3://bucket/a?region=r&secret_key=hunter2", "s3://bucket/a?region=r", None),
@@ -118,3 +120,54 @@ def test_a_malformed_uri_is_refused_without_its_secret(form):
 )
 def test_colons_and_at_signs_are_told_apart(uri, public):
     assert place_of(uri, "shop").rpartition("/")[0] == public
+
+
+@pytest.fixture
+def requested(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    """Replace the store with one that has only ``bucket``, for ``key:valid``. Return the paths that were requested."""
+    paths: list[str] = []
+
+    class Store:
+        def __init__(self, uri: str) -> None:
+            public, self._credentials = split_credentials(uri)
+            self.path = public.partition("://")[2].partition("?")[0]
+
+        def get_file_info(self, path: str) -> FileInfo:
+            paths.append(path)
+            if not path:
+                return FileInfo(path, FileType.Directory)
+            if path != "bucket":  # S3 reports this without checking the signature
+                return FileInfo(path, FileType.NotFound)
+            if self._credentials.user_info != "key:valid":
+                raise OSError(f"access denied to {self.path}")
+            return FileInfo(path, FileType.Directory)
+
+    monkeypatch.setattr(storage_bucket, "open_file_system", lambda uri: (store := Store(uri), store.path))
+    return paths
+
+
+@pytest.mark.parametrize("use", [absolute, places_in, files_in, hide_credentials, share_credentials])
+@pytest.mark.parametrize("secret", ["a@b/{}", "a@bucket/{}", "a@?{}", "a@b/c@d/{}", "a/b@c/{}", "a@b?token=c&{}"])
+def test_a_secret_that_looks_like_a_path_is_refused_without_any_part_of_it(requested, use, secret):
+    uri = f"s3://key:{secret.format(SECRET)}@bucket/f"
+    with pytest.raises(UsageError, match=r"^the storage URI has credentials and a later @.* as %40$") as refusal:
+        use(uri)
+    assert refusal.value.__context__ is None
+    assert SECRET not in f"{refusal.value} {requested} {keyring._known}"
+
+
+def test_such_a_secret_is_not_shown_after_it_went_through_path():
+    with pytest.raises(UsageError, match=r"^the storage path lacks a slash"):
+        absolute(Path(f"s3://key:a@b/{SECRET}@bucket/f"))
+
+
+def test_an_at_sign_in_the_path_works_once_the_bucket_has_accepted_the_credentials(requested):
+    uri = "s3://key:valid@bucket/a@b"
+    assert absolute(uri) == hide_credentials(uri) == "s3://bucket/a@b"
+    assert keyring.preferred("s3://bucket/a@b").add_to("s3://bucket/a@b") == uri
+    assert requested == ["bucket"]
+
+
+def test_an_encoded_at_sign_names_the_same_path():
+    uris = [f"s3://key:a%40b@bucket/a{at}b?region=r" for at in ("@", "%40")]  # with a region, no request is made
+    assert [storage_bucket.open_file_system(uri)[1] for uri in uris] == ["bucket/a@b"] * 2
