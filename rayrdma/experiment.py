@@ -223,9 +223,9 @@ class Experiment:
                     )
                     return counted.run(progress)
         scenario = self.scenario()
+        _dry_run_byzantine_log(scenario, self.config.engine)
         with Recording(scenario, self.config.engine, self.config.storage) as recording, _blaming_liars(scenario):
             if self.config.engine == "ray":
-                _dry_run_byzantine_log(scenario)
                 _run_live(scenario, recording, progress)
             else:
                 _run_simulated(scenario, recording, progress)
@@ -264,9 +264,18 @@ def refuse_byzantine_log(scenario: Scenario, failure: str) -> None:
         )
 
 
-def _dry_run_byzantine_log(scenario: Scenario) -> None:
-    """Simulate a log with its Byzantine processes briefly, so that a refusal comes before Ray is started."""
-    if _is_byzantine_log(scenario):
+def _dry_run_byzantine_log(scenario: Scenario, engine: str) -> None:
+    """Refuse a log that fails with its Byzantine processes, before a run starts, reports progress or writes a file.
+
+    The simulator is deterministic, so its dry run covers every round and predicts the run exactly. Ray's schedule
+    cannot be predicted, so one simulated round stands in for it.
+    """
+    if not _is_byzantine_log(scenario) or all(each.name == "silent" for each in scenario.byzantine().values()):
+        return
+    if engine != "ray":
+        with Recording(scenario, engine, None) as recording, _blaming_liars(scenario):
+            _run_simulated(scenario, recording, None)
+    else:
         from rayrdma.simulator.explore.case import Case  # few runs need the explorer
 
         liars = tuple(fault for fault in scenario.faults if isinstance(fault, Byzantine))

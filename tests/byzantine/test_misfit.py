@@ -159,6 +159,20 @@ def test_a_log_refuses_a_behaviour_that_breaks_it_before_anything_is_started_or_
     assert list(tmp_path.iterdir()) == []
 
 
+def test_a_log_that_would_fail_in_a_later_round_is_refused_before_the_first(tmp_path: Path, monkeypatch):
+    simulate = experiment.simulate
+
+    def fail_after_one_round(scenario):
+        yield next(simulate(scenario))
+        raise ProtocolError("p0's protocol raised KeyError")
+
+    monkeypatch.setattr(experiment, "simulate", fail_after_one_round)
+    run = Experiment("replicated-log", run=RunConfig(rounds=2, storage=tmp_path), faults=[Byzantine(1, "replay")])
+    with pytest.raises(UsageError, match=r"^replicated-log tolerates only crashes.*KeyError\Z"):
+        run.run(lambda *_: pytest.fail("the run has started"))
+    assert list(tmp_path.iterdir()) == []
+
+
 def test_a_play_of_a_log_is_refused_likewise(tmp_path: Path):
     play = tmp_path / "play.txt"
     play.write_text('protocol replicated-log\ninputs ["a", "b", "c", "d", "e"]\nbyzantine p0:flood\nand so on')
@@ -166,7 +180,7 @@ def test_a_play_of_a_log_is_refused_likewise(tmp_path: Path):
         runs.play(play, out=tmp_path)
 
 
-@pytest.mark.parametrize("behaviour", ["silent", "selective-silence", "equivocate", "twins"])
+@pytest.mark.parametrize("behaviour", ["silent", "selective-silence", "equivocate", "replay", "twins"])
 def test_a_log_still_runs_with_a_behaviour_that_it_survives(behaviour):
     result = Experiment("replicated-log", faults=[Byzantine(1, behaviour)]).run()
     assert result.promises == "replicated-log promises nothing if processes are Byzantine"
