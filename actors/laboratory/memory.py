@@ -14,6 +14,7 @@ import os
 import tempfile
 import threading
 from collections.abc import Mapping, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 import ray
@@ -22,6 +23,7 @@ from rayrdma.actors.laboratory.devices import use_device
 from rayrdma.actors.laboratory.party_host import PartyHost
 from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.actors.live_process import Clockwork, kill_this_process
+from rayrdma.actors.objects import background
 from rayrdma.actors.omega import PERIOD
 from rayrdma.faults.plan import After
 from rayrdma.model.operations import NAMES
@@ -88,7 +90,8 @@ class MemoryHost(PartyHost):
         folder = self._wiring.folder
         if transport != "shm":
             endpoint = f"tcp://{ray.util.get_node_ip_address()}:*"
-            server = TcpServer(endpoint, self._secrets.__getitem__, self._serve)
+            report = partial(background.update, "")  # an experiment has no status, so failures are only logged
+            server = TcpServer(endpoint, self._secrets.__getitem__, self._serve, report=report)
         for number in self._numbers:
             parts = self._wiring.parts_of(number).items()
             if transport == "shm":

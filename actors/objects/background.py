@@ -38,6 +38,14 @@ def resolve(actor_id: str, job: str) -> None:
     _failing.pop((actor_id, job), None)
 
 
+def update(actor_id: str, job: str, error: BaseException | None) -> None:
+    """Report an error, or resolve the job if there is none. This is the callback for code that cannot import actors."""
+    if error is None:
+        resolve(actor_id, job)
+    else:
+        report(actor_id, job, error)
+
+
 @contextmanager
 def attempt(actor_id: str, job: str) -> Iterator[None]:
     """Run one attempt of a job that will be retried. An exception is reported instead of raised."""

@@ -146,7 +146,13 @@ class Gateway:
             return folder.shares
         if self._server is None:  # so far, nobody has called from another machine
             secret, endpoint = secrets.token_hex(16), f"tcp://{ray.util.get_node_ip_address()}:*"
-            self._server = TcpServer(endpoint, lambda process: secret, no_memory, folder.socket_path_near)
+            self._server = TcpServer(
+                endpoint,
+                lambda process: secret,
+                no_memory,
+                folder.socket_path_near,
+                report=lambda job, error: background.update(self._spec.origin, job, error),  # a restore changes it
+            )
             self._address = f"{self._server.address}|{secret}"
         return (msgspec.structs.replace(folder.shares[0], address=self._address),)
 
@@ -305,7 +311,7 @@ class Gateway:
     def _collect_failures(self, responsive: Collection[str]) -> tuple[Failure, ...]:
         """Return the background jobs that are failing in the Ray actors of these names."""
         actors = [gateway for name, gateway in gateways_of(self._name).items() if name in responsive]
-        if self._spec.is_pool and len(self._spec.machines) > 1:  # their watchdogs run beside the memories
+        if len(self._spec.machines) > 1:  # the TCP servers, and a pool's watchdogs, run beside the memories
             actors += actors_of(self._name, r"/memory-\d+").values()
         calls = [actor.failures.options(max_task_retries=0).remote() for actor in actors]
         ray.wait(calls, num_returns=len(calls), timeout=ANSWERS)

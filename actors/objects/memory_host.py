@@ -11,6 +11,7 @@ from typing import Any
 import ray
 
 from rayrdma.actors.machines import actors_of, raylet, this_machine, was_here
+from rayrdma.actors.objects import background
 from rayrdma.actors.objects.log_folder import LogFolder, MachineShares, MajorityLost
 from rayrdma.actors.objects.notes import Watchdog, add_strike
 from rayrdma.actors.objects.status import Failure, local_failures
@@ -55,7 +56,8 @@ class ObjectMemoryHost:
             endpoint, key, secret = place.read_text().split("|")
         else:
             endpoint, key, secret = f"tcp://{ray.util.get_node_ip_address()}:*", new_key(), secrets.token_hex(16)
-        self._server = TcpServer(endpoint, lambda process: secret, self._serve, folder.socket_path_near, key)
+        report = partial(background.update, name)
+        self._server = TcpServer(endpoint, lambda process: secret, self._serve, folder.socket_path_near, key, report)
         self._address = f"{self._server.address}|{secret}"
         if not known:  # a restart reuses the address and writes nothing, so it works while /dev/shm is full
             draft = place.with_suffix(".new")

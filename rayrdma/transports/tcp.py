@@ -12,7 +12,6 @@ from __future__ import annotations
 import contextlib
 import fcntl
 import hmac
-import logging
 import select
 import socket
 import termios
@@ -42,11 +41,14 @@ BACKLOG_RETRY_SECONDS = 0.01
 """How often the server retries connecting to a local process whose backlog is full."""
 ACCEPT_PAUSE_SECONDS = 0.1
 """How long the server accepts nothing after it has failed to, for example for lack of file descriptors."""
-MAX_LOGGED_CAUSES = 100
+ACCEPT_JOB, SERVE_JOB = "accepting TCP connections", "serving a TCP connection"
+RECOVERY_SECONDS = 2.0
+"""A job counts as working again after this long without an error. Clients retry much sooner.
+
+One success proves nothing, because the server may keep failing for another client.
+"""
 EVENTS = 32
 """So many connections are heard of at a time; the others come next."""
-
-logger = logging.getLogger(__name__)
 
 
 class _Line:
@@ -95,6 +97,7 @@ class TcpServer(threading.Thread):
         memory: gives what carries out the operations of a process on a part of a memory.
         socket_path: gives that of a process's `LocalSocket`, if there are any.
         key: the server's private one; it has to be the same again for who knows the address from before.
+        report: called on the server's thread with a job and each of its errors, and with None when it works again.
     Attributes:
         address: that others connect to, with the public key.
     Raises:
@@ -108,6 +111,7 @@ class TcpServer(threading.Thread):
         memory: Callable[[int, int], Serves],
         socket_path: Callable[[int], str] = str,
         key: str = "",
+        report: Callable[[str, Exception | None], None] = lambda job, error: None,
     ) -> None:
         super().__init__(name="tcp", daemon=True)
         self._secret, self._memory, self._socket_path = secret, memory, socket_path
@@ -125,7 +129,8 @@ class TcpServer(threading.Thread):
         self._callers: dict[int, _Guest] = {}  # by the descriptors of their callers
         self._queued: dict[_Guest, int] = {}  # those that wait for a place in a backlog, with the process
         self._accept_at: float | None = None  # set while accepting is paused
-        self._logged: set[str] = set()
+        self._report = report
+        self._failed_at: dict[str, float] = {}  # the latest error of each failing job
         self._events = select.epoll()
         self._events.register(self._listens, select.EPOLLIN)
         self.start()
@@ -134,7 +139,9 @@ class TcpServer(threading.Thread):
         """Serve, for as long as this process lives."""
         retry_at = 0.0
         while True:
-            timeout = BACKLOG_RETRY_SECONDS if self._queued or self._accept_at is not None else -1
+            timeout = RECOVERY_SECONDS / 4 if self._failed_at else -1
+            if self._queued or self._accept_at is not None:
+                timeout = BACKLOG_RETRY_SECONDS
             for descriptor, _ in self._events.poll(timeout, EVENTS):
                 if guest := self._guests.get(descriptor):
                     self._serve(guest, self._take)
@@ -148,6 +155,8 @@ class TcpServer(threading.Thread):
             if self._accept_at is not None and time.monotonic() >= self._accept_at:
                 self._accept_at = None
                 self._events.modify(self._listens, select.EPOLLIN)
+            if self._failed_at:
+                self._report_recoveries()
 
     def _let_in(self) -> None:
         try:
@@ -157,7 +166,7 @@ class TcpServer(threading.Thread):
         except (BlockingIOError, ConnectionError):  # the client has already gone
             return
         except (OSError, MemoryError) as error:  # the listener stays readable, so polling it would spin
-            self._log_once("cannot accept a connection", error)
+            self._report_failure(ACCEPT_JOB, error)
             self._accept_at = time.monotonic() + ACCEPT_PAUSE_SECONDS
             self._events.modify(self._listens, 0)
             return
@@ -165,11 +174,15 @@ class TcpServer(threading.Thread):
         if len(self._strangers) > STRANGERS:
             self._forget(next(iter(self._strangers.values())))
 
-    def _log_once(self, what: str, error: Exception) -> None:
-        message = f"{what}: {type(error).__name__}: {error}"
-        if message not in self._logged and len(self._logged) < MAX_LOGGED_CAUSES:
-            self._logged.add(message)
-            logger.warning("the TCP server %s", message, exc_info=None if isinstance(error, OSError) else error)
+    def _report_failure(self, job: str, error: Exception) -> None:
+        self._report(job, error)
+        self._failed_at[job] = time.monotonic()
+
+    def _report_recoveries(self) -> None:
+        for job, failed_at in list(self._failed_at.items()):
+            if time.monotonic() - failed_at >= RECOVERY_SECONDS:
+                del self._failed_at[job]
+                self._report(job, None)
 
     def _serve(self, guest: _Guest, serve: Callable[[_Guest], None]) -> None:
         """Handle one event of a guest. Any error closes only that guest's connection, and the guest reconnects."""
@@ -181,7 +194,7 @@ class TcpServer(threading.Thread):
         except (LookupError, ValueError, TypeError, OSError, EnvironmentProblem, *UNREADABLE):
             self._forget(guest)  # expected: it has gone, sent garbage, or wants a memory that is not here
         except Exception as error:
-            self._log_once("dropped a connection", error)
+            self._report_failure(SERVE_JOB, error)
             self._forget(guest)
 
     def _take(self, guest: _Guest) -> None:

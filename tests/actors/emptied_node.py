@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import shutil
 import sys
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -57,7 +57,7 @@ def main(storage: Path) -> None:
     shop.stop()
 
 
-if __name__ == "__main__":
+def run_on_three_nodes(program: Callable[[Path], None]) -> None:
     os.mkdir(folder := os.environ["RAY_TMPDIR"] + "/ray")
     (server := ForkServer(folder)).start()
     with _small():
@@ -66,8 +66,12 @@ if __name__ == "__main__":
             for _ in range(3):
                 cluster.add_node(object_store_memory=2**27, include_dashboard=False)
             ray.init(cluster.address, logging_level="error")
-            main(Path(sys.argv[1]))
+            program(Path(sys.argv[1]))
         finally:
             ray.shutdown()
             cluster.shutdown()
             server.close()
+
+
+if __name__ == "__main__":
+    run_on_three_nodes(main)

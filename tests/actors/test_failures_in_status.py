@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import os
+import shutil
+import subprocess
+import sys
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -51,6 +54,19 @@ def test_a_member_shows_its_own_failures_and_those_of_its_pool(on_ray: str, caps
     finally:
         first.stop()
         second.stop()
+
+
+@pytest.mark.machines
+@pytest.mark.timeout(600)
+def test_a_failing_tcp_server_shows_until_it_recovers(
+    private: tuple[str, Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    _, folder = private
+    monkeypatch.setenv("RAY_TMPDIR", str(folder))
+    command = [sys.executable, "-m", "tests.actors.failing_servers", str(tmp_path)]
+    done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[2], timeout=300)
+    shutil.rmtree(folder / "ray")
+    assert done.returncode == 0, done.stdout + done.stderr
 
 
 def test_the_watchdog_outlives_an_unexpected_error(tmp_path: Path) -> None:

@@ -37,8 +37,8 @@ class Slow:
         return frame
 
 
-def serve(relay: Any, door: Callable[[int], str] = str) -> tuple[TcpServer, str]:
-    server = TcpServer("tcp://127.0.0.1:*", lambda process: "secret", lambda part, process: relay, door)
+def serve(relay: Any, door: Callable[[int], str] = str, **options: Any) -> tuple[TcpServer, str]:
+    server = TcpServer("tcp://127.0.0.1:*", lambda process: "secret", lambda part, process: relay, door, **options)
     return server, f"{server.address}|secret"
 
 
