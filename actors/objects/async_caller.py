@@ -315,8 +315,12 @@ class AsyncCaller:
             if self._patience > PATIENCE:  # perhaps there will never be one
                 asking = asyncio.get_running_loop().run_in_executor(None, self._expect_replica)
                 asking.add_done_callback(lambda asked: self._fail(asked.exception()))
-            reads = (asked.since for asked in self._under_way.values() if type(asked.request.request) is ReadCall)
-            self._patience = more_patience(self._patience, now - next(reads, now))
+            starting_over = (
+                asked.since
+                for asked in self._under_way.values()
+                if self._pid is not None or type(asked.request.request) is ReadCall
+            )
+            self._patience = more_patience(self._patience, now - next(starting_over, now))
             self._until = now + self._patience
             self._lose(slow=now < self._keep_until)
         elif isinstance(self._connection, TcpCaller):

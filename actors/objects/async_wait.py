@@ -12,13 +12,14 @@ from typing import Any
 import msgspec
 
 from rayrdma.actors.objects.abandoned import AbandonedCommands
-from rayrdma.actors.objects.log_client import MOST_PATIENCE, TICK, nothing, read_reply
+from rayrdma.actors.objects.log_client import MOST_PATIENCE, TICK, more_patience, nothing, read_reply
 from rayrdma.actors.objects.log_folder import Folder
 from rayrdma.actors.objects.threads import in_new_thread
 from rayrdma.replication.entries import Command, Open
 from rayrdma.replication.serving import ClientRequest, Redirect, Response
 from rayrdma.replication.sessions import RequestRefused, UnknownSession
 from rayrdma.replication.waits import WaitCall
+from rayrdma.transports.tcp import TcpCaller
 
 
 class LoopClient:
@@ -30,27 +31,31 @@ class LoopClient:
 
     def __init__(self, folder: Folder) -> None:
         self._folder, self._leader = folder, folder.next_after(-1)
+        self._slow = False  # whether the last attempt reached a replica and timed out
         self.repeated = False
 
     async def ask(self, request: Open | Command | WaitCall) -> Any:
         """The answer to a request; to a read that waits, as soon as it is not the one that was seen."""
         self.repeated = False
+        began, patience = time.monotonic(), MOST_PATIENCE
         while True:
-            told = await self._try(request)
+            told = await self._try(request, patience)
             if isinstance(told, Response):
                 if told.answer is not None:  # else it is to be asked again, for this took long
                     return told.answer
-                self.repeated = False
+                self.repeated, began = False, time.monotonic()
                 continue
             self.repeated = True
+            patience = more_patience(patience, time.monotonic() - began) if self._slow else patience
             self._folder.expect()
             if self._folder.moved:
                 self._folder = self._folder.anew()
             self._leader = self._folder.next_after(self._leader) if told is None else told.leader
             await asyncio.sleep(TICK)
 
-    async def _try(self, request: Open | Command | WaitCall) -> Response | Redirect | None:
+    async def _try(self, request: Open | Command | WaitCall, patience: float) -> Response | Redirect | None:
         """What the leader says, on a connection of its own; None: nothing."""
+        self._slow = False
         try:
             connection = self._folder.connect(self._leader)
         except OSError:
@@ -60,12 +65,13 @@ class LoopClient:
         loop.add_reader(descriptor, readable.set)
         try:
             connection.send(ClientRequest(1, request))
-            async with asyncio.timeout(MOST_PATIENCE):
+            async with asyncio.timeout(patience):
                 while (answer := connection.receive(0)) is None:
                     readable.clear()
                     await readable.wait()
             return read_reply(answer) if answer else None
         except TimeoutError:
+            self._slow = not isinstance(connection, TcpCaller) or connection.delivered
             return None
         finally:
             loop.remove_reader(descriptor)

@@ -118,7 +118,8 @@ class LogClient:
                 raise GetTimeoutError(f"there was no answer within {timeout} seconds")
             if told is None:
                 if (now := time.monotonic()) >= tried + patience:  # else that replica is gone, and not slow
-                    patience = more_patience(patience, now - began if type(request) is ReadCall else 0.0)
+                    starts_over = type(request) in (ReadCall, WaitCall) or self._folder.pid(self._leader) is not None
+                    patience = more_patience(patience, now - began if starts_over else 0.0)
                 self._folder.expect()
                 if time.monotonic() > look:
                     self._expect_replica()
@@ -262,9 +263,15 @@ class Teller:
                     self._socket.offer(ClientRequest(0, command))
 
 
-def more_patience(patience: float, read_for: float) -> float:
-    """Seconds for the next try. A read begins anew with each, so one that has taken long already gets more."""
-    return min(3 * patience, max(MOST_PATIENCE, read_for / 2))
+def more_patience(patience: float, waited_s: float) -> float:
+    """Return the timeout of the next attempt, in seconds.
+
+    Args:
+        waited_s: how long the request has taken, if each attempt starts over; otherwise 0. A read starts over, and so
+            does any request whose connection is closed between attempts, as a local one is. With a fixed limit, such a
+            request would never complete while the replica or its storage is slower than that limit.
+    """
+    return min(3 * patience, max(MOST_PATIENCE, waited_s / 2))
 
 
 def within(turn: threading.RLock) -> bool:
