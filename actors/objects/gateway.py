@@ -38,6 +38,7 @@ from rayrdma.actors.objects.object_modules import ObjectModules
 from rayrdma.actors.objects.object_spec import ObjectSpec
 from rayrdma.actors.objects.reachable import closed
 from rayrdma.actors.objects.status import ALL, NO_PART, Failure, ReplicaStatus, Status, local_failures, may_lose
+from rayrdma.actors.objects.stored_log import JOB as STORAGE_JOB
 from rayrdma.actors.objects.storing import expect_stored_here
 from rayrdma.actors.objects.turns import Turns
 from rayrdma.actors.objects.upgrade_trial import try_upgrade
@@ -287,6 +288,7 @@ class Gateway:
         staying = {share.machine for share in folder.shares} & here.keys() - draining()
         holds = None not in told.values() and all(replica.process != NO_PART for replica in known)
         led = not self._spec.replicas or bool(joined) or any(replica.leads for replica in known)
+        failures = self._collect_failures({actor for actor, said in told.items() if said is not None})
         return Status(
             name=self._name,
             kind=self._spec.kind,
@@ -304,8 +306,9 @@ class Gateway:
             whole=holds
             and led
             and len(answering) == len(staying) == len(self._spec.machines)
-            and self._are_enough(known, folder),
-            failures=self._collect_failures({actor for actor, said in told.items() if said is not None}),
+            and self._are_enough(known, folder)
+            and not any(failure.job == STORAGE_JOB for failure in failures),
+            failures=failures,
         )
 
     def _collect_failures(self, responsive: Collection[str]) -> tuple[Failure, ...]:

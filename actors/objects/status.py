@@ -145,7 +145,8 @@ class Status(msgspec.Struct, frozen=True):
         pool: the name of the pool whose processes, log and storage it shares; empty: it has its own.
         moved: why it has left its pool, if it was in one.
         may_lose: so many machines, whichever they are, can be lost now, and it goes on. -1: it has lost too many.
-        whole: whether it has a leader, and all its machines, memories and replicas. A drained machine is none.
+        whole: whether the actor is healthy: it has a leader, all its nodes, memories and replicas, and a storage that
+            accepts calls. A draining node does not count.
         lacks: the machines that it waits for, in place of lost or drained ones; empty: it has all.
         failures: the background jobs that are failing, in the actor's processes and in the calling process.
     """

@@ -135,6 +135,7 @@ def test_a_full_disk_fails_only_the_lookups_that_depend_on_it(
             return status.unstored > 0 and any(each.job == JOB and FULL in each.cause for each in status.failures)
 
         wait_for(is_stuck, "a call that cannot be stored")
+        wait_for(lambda: (status := shop.status()).failures and not status.whole, "the actor to count as unhealthy")
         assert rayrdma.get_actor("alone").sell(1) == 1
         assert rayrdma.get_actor("pooled").sell(1) == 1
         assert pooled.options(name="pooled", get_if_exists=True).remote().sell(1) == 2
@@ -152,6 +153,7 @@ def test_a_full_disk_fails_only_the_lookups_that_depend_on_it(
 
         filler.unlink()
         sold = shop.sell(1)
+        wait_for(lambda: shop.status().whole, "the actor to count as healthy")
         monkeypatch.undo()
         assert rayrdma.get_actor("stored").sell(1) == sold + 1
         with pytest.raises(ValueError, match="there is no replicated actor 'new'"):
