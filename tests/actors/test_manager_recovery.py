@@ -19,7 +19,7 @@ import ray
 import rayrdma
 from rayrdma.actors.machines import named
 from rayrdma.cli import main
-from tests.actors.leftovers import wait_for
+from tests.actors.leftovers import runs, wait_for, wait_until_gone
 from tests.actors.shop import Shop
 
 
@@ -106,9 +106,11 @@ def test_a_stored_actor_comes_back_after_its_shared_memory_was_removed(
             lambda: rayrdma.get_actor("shop", storage_path=tmp_path),
             lambda: shop_in(tmp_path, shares=shares),
         ):
+            wait_for(lambda: shop.status().whole, "all replicas")
+            pids = {replica.pid for replica in shop.status().replicas.values() if replica}
             remove_shared_memory(shop)
-            if shares:  # until they notice, a pool's replicas serve lookups on the connections that are open
-                wait_for(lambda: not named(), "the pool's processes to end")
+            if shares:  # a pool's replicas serve open connections until they exit, which is after Ray frees their names
+                wait_until_gone(lambda: named() | set(filter(runs, pids)))  # noqa: B023
             assert (found := find()).sell(1) == sold + 1
             sold += 1
             with suppress(ray.exceptions.ActorDiedError):  # a call that meets the loss cannot know its outcome
