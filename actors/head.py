@@ -5,6 +5,7 @@ So this package connects to the head's port before it asks, and calls of objects
 
 from __future__ import annotations
 
+import errno
 import logging
 import math
 import socket
@@ -28,6 +29,8 @@ FRESH, STALE = 0.1, 5.0
 """Seconds for which an answer of the head is relied on, and for which it is remembered that there was none."""
 LOOK = 1.0
 """Seconds between two looks at the head by whoever waits for an actor."""
+LOCAL_ERRORS = errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM
+"""Errors of a connection attempt that mean that this process or its host has run out of a resource."""
 
 logger = logging.getLogger(__name__)
 
@@ -56,6 +59,8 @@ class Head:
         try:
             socket.create_connection(host_and_port(self._address), PATIENCE).close()
         except OSError as error:
+            if error.errno in LOCAL_ERRORS:  # the head was never asked, so it gets the benefit of the doubt
+                return True
             now = time.monotonic()
             if now > self._missed + STALE or self._answered > self._missed:
                 self._since = now

@@ -223,6 +223,10 @@ class LogFolder:
             os.close(open_trusted(self.path / "shape", os.O_RDONLY))
         except (FileNotFoundError, NotADirectoryError, PermissionError):
             return True
+        except OSError as error:
+            if error.errno not in (errno.EMFILE, errno.ENFILE):
+                raise
+            return not (self.path / "shape").exists()  # this needs no descriptor
         return False
 
     @property

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import resource
 import socket
 
 import pytest
@@ -24,3 +25,18 @@ def test_only_a_head_that_can_not_come_back_is_lost(monkeypatch: pytest.MonkeyPa
     else:
         with pytest.raises(HeadLost, match=r"^Ray's head at 127.0.0.1:\d+ has not answered .* start Ray again"):
             its.check()
+
+
+def test_a_process_without_file_descriptors_does_not_blame_the_head(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(module, "SILENT", 1e-9)
+    monkeypatch.setattr(module, "_is_fault_tolerant", lambda: False)
+    with socket.create_server(("127.0.0.1", 0)) as listener:
+        head = Head(f"127.0.0.1:{listener.getsockname()[1]}")
+        assert head.check()
+        limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+        resource.setrlimit(resource.RLIMIT_NOFILE, (0, limits[1]))
+        try:
+            checks = [head.check() for _ in range(3)]
+        finally:
+            resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+    assert checks == [True] * 3
