@@ -14,7 +14,7 @@ import runpy
 import secrets
 import threading
 import time
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from dataclasses import replace
 from typing import Any, TypeAlias
 
@@ -316,9 +316,7 @@ class Gateway:
         actors = [gateway for name, gateway in gateways_of(self._name).items() if name in responsive]
         if len(self._spec.machines) > 1:  # the TCP servers, and a pool's watchdogs, run beside the memories
             actors += actors_of(self._name, r"/memory-\d+").values()
-        calls = [actor.failures.options(max_task_retries=0).remote() for actor in actors]
-        ray.wait(calls, num_returns=len(calls), timeout=ANSWERS)
-        return tuple(failure for call in calls for failure in _response(call) or ())
+        return failures_in(actors)
 
     def _lacks(self, machines: int) -> str:
         """What the object waits for while it has only so many machines that stay."""
@@ -397,6 +395,13 @@ def gateways_of(name: str) -> dict[str, Any]:
     """The actors that take an object's calls, by their names; first the one that it is found by."""
     forks.expect_ray()
     return actors_of(name, r"(/replica-\d+)?")
+
+
+def failures_in(actors: Iterable[Any]) -> tuple[Failure, ...]:
+    """Return the background jobs that are failing in these Ray actors, skipping those that do not respond."""
+    calls = [actor.failures.options(max_task_retries=0).remote() for actor in actors]
+    ray.wait(calls, num_returns=len(calls), timeout=ANSWERS)
+    return tuple(failure for call in calls for failure in _response(call) or ())
 
 
 def _response(call: ray.ObjectRef) -> list[Any] | None:

@@ -17,6 +17,7 @@ import ray
 from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorError
 
 from rayrdma.actors.machines import NAMESPACE, connection, named
+from rayrdma.actors.objects.gateway import failures_in, gateways_of
 from rayrdma.actors.objects.log_folder import MajorityLost, ObjectStopped
 from rayrdma.actors.objects.member_info import MemberInfo, PoolInfo, pool_of
 from rayrdma.actors.objects.memory_placement import end
@@ -169,10 +170,9 @@ def _round_timeouts(name: str, pending: list[str]) -> Iterator[float]:
 
 
 def _storage_failure(pool: str) -> str:
-    """Return why a pool cannot store its calls, or an empty string. Its status does not wait for the storage."""
-    with contextlib.suppress(ValueError, *ENDED):
-        return next((failure.cause for failure in find(pool).status().failures if failure.job == STORAGE_JOB), "")
-    return ""
+    """Return why a pool cannot store its calls, or an empty string."""
+    failures = failures_in(gateways_of(pool).values())  # not by `status`, whose callers queue behind each other
+    return next((failure.cause for failure in failures if failure.job == STORAGE_JOB), "")
 
 
 def known_origin(name: str, origin: str) -> MemberInfo | None:

@@ -43,9 +43,6 @@ class FakePool:
             raise GetTimeoutError
         return self.result
 
-    def status(self) -> FakePool:
-        return self
-
 
 @dataclass
 class FakeCluster:
@@ -67,6 +64,8 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     """Return a cluster in which the storage of the first pool is full."""
     cluster = FakeCluster()
     monkeypatch.setattr(pools, "time", SimpleNamespace(monotonic=lambda: cluster.now))
+    monkeypatch.setattr(pools, "gateways_of", lambda name: {name: cluster.actors[name]})
+    monkeypatch.setattr(pools, "failures_in", lambda found: [each for pool in found for each in pool.failures])
     monkeypatch.setattr(pools, "known_pool", cluster.actors.get)
     monkeypatch.setattr(pools, "find", cluster.actors.__getitem__)
     monkeypatch.setattr(pools, "named", lambda: set(cluster.actors))
