@@ -19,6 +19,11 @@ MAX_CREDENTIALS = 4
 _USER_INFO = re.compile(r"(s3://|gs://|[^:/]+://(?![^:/?@]*:\d+(?:[/?]|$)))([^:/?@]*):([^@]*(?:@[^/?@]*(?=@))*)@")
 _MISPLACED = re.compile(r"(?!file:)\w+(?:://[^/?\[]*:(?!\d+(?:[/?]|$))|(?::/*|//)[^/?]*:(?!\d+/)[^?]*@)")
 """A colon that is no port, or what looks like credentials after a malformed scheme."""
+_UNUSABLE = re.compile(
+    r"(?:\s+\w+|s3[an]|\w*[A-Z]\w*)://.*:.*@"  # credentials after a scheme that nothing opens
+    r"|(?:s3|gs)://(?:[^/?]*|[^?]*\?[^=]*):.*@"  # a bucket has no port, and an option's name has no colon
+    r"|\w+://[^/?@]*%3[Aa][^/?@]*@"  # credentials whose colon is escaped
+)
 _OPTION_IN_PATH = re.compile(r"\w+://[^?]*&\w*(?:secret|key|token|password)\w*=", re.IGNORECASE)
 _SECRET_OPTION = re.compile(r"secret|key|token|password|sig|credential", re.IGNORECASE)
 _AZURE_SCHEMES = "abfs://", "abfss://"
@@ -51,6 +56,7 @@ class Credentials(NamedTuple):
         options = (option.partition("=") for option in self.options.split("&"))
         secrets = [self.user_info, self.options, self.user_info.partition(":")[2]]
         secrets += (value for name, _, value in options if _SECRET_OPTION.search(name))
+        secrets += (option for option in self.options.split("&") if "=" not in option)
         for secret in filter(None, secrets):
             text = text.replace(secret, "***").replace(unquote(secret), "***")
         return text
@@ -70,8 +76,9 @@ def split_credentials(uri: str) -> tuple[str, Credentials]:
     public: list[str] = []
     secret: list[str] = []
     for option in filter(None, query.split("&")):
-        name = option.partition("=")[0]
+        name, has_value, _ = option.partition("=")
         is_secret = not _AZURE_OPTION.fullmatch(name) if azure else _SECRET_OPTION.search(name)
+        is_secret = is_secret or bool(secret and not has_value)  # the rest of a secret with an unescaped "&"
         (secret if is_secret else public).append(option)
     if secret:
         uri = f"{path}?{'&'.join(public)}" if public else path
@@ -86,7 +93,7 @@ def is_ambiguous(uri: str) -> bool:
 
 def check_no_credentials(path: str) -> None:
     """Check that a path has nothing left that looks like credentials. The error does not repeat the path."""
-    if _MISPLACED.match(path) or _OPTION_IN_PATH.match(path):
+    if any(pattern.match(path) for pattern in (_MISPLACED, _UNUSABLE, _OPTION_IN_PATH)):
         raise UsageError(
             "the storage path seems to hold credentials, but is malformed; write it as s3://key:secret@bucket/folder, "
             "with special characters in the key and the secret percent-encoded"

@@ -13,7 +13,7 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.epochs import Epochs
 
 from .storage_bucket import take_credentials
-from .storage_credentials import check_no_credentials, is_ambiguous, split_credentials
+from .storage_credentials import check_no_credentials, split_credentials
 from .storage_files import files_in, local_path
 
 _PLACE = re.compile(r"[A-Za-z0-9-]*-[0-9a-f]{12}")
@@ -33,7 +33,7 @@ def absolute(storage_path: str | Path) -> str:
         return path
     if re.match(r"\w+:/", path):  # it would be a folder of this machine, and its user believes that it is a bucket
         uri = path.replace(":/", "://", 1)
-        shown = "the storage path" if is_ambiguous(uri) else without_keys(uri).replace("://", ":/", 1)
+        shown = "the storage path" if "@" in uri else without_keys(uri).replace("://", ":/", 1)
         raise UsageError(f"{shown} lacks a slash after the colon, as a URI does that went through Path; give a str")
     check_no_credentials(path)
     try:

@@ -59,7 +59,7 @@ def test_an_invalid_uri_is_refused_without_its_secret(use: Callable[[str], Any],
 
 
 def test_a_uri_that_went_through_path_is_refused_without_its_secret() -> None:
-    with pytest.raises(RayrdmaError, match=r"^s3:/bucket/a lacks a slash"):
+    with pytest.raises(RayrdmaError, match=r"^the storage path lacks a slash"):
         absolute(Path(f"s3://key:{SECRET}@bucket/a"))
 
 
@@ -154,6 +154,23 @@ def test_a_secret_that_looks_like_a_path_is_refused_without_any_part_of_it(reque
         use(uri)
     assert refusal.value.__context__ is None
     assert SECRET not in f"{refusal.value} {requested} {keyring._known}"
+
+
+@pytest.mark.parametrize(
+    "uri",
+    [
+        *("s3://ke?y:{}@bucket/f", "s3://me@corp:12/{}@bucket/f", "s3://key%3A{}@bucket/f"),
+        *("S3://key:12/{}@bucket/f", "s3a://key:12/{}@bucket/f", " s3://key:12/{}@bucket/f", "s3:/ke/y:{}@bucket/f"),
+    ],
+)
+def test_malformed_credentials_are_refused_without_the_secret(requested, uri):
+    with pytest.raises(UsageError) as refusal:
+        absolute(uri.format(SECRET))
+    assert SECRET not in f"{refusal.value} {requested}"
+
+
+def test_the_rest_of_a_secret_option_with_an_ampersand_is_secret():
+    assert absolute(f"s3://bucket/f?region=x&secret_key=a&{SECRET}") == "s3://bucket/f?region=x"
 
 
 def test_such_a_secret_is_not_shown_after_it_went_through_path():
