@@ -7,7 +7,7 @@ import sys
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from .former import Forwarding
+from .legacy import LegacyFinder
 
 if TYPE_CHECKING:
     from rayrdma.actors.head import HeadLost
@@ -154,7 +154,7 @@ __all__ = [
 ]
 
 
-sys.meta_path.insert(0, Forwarding())
+sys.meta_path.insert(0, LegacyFinder())
 
 
 def __getattr__(name: str) -> Any:

@@ -17,7 +17,7 @@ import pytest
 
 ROOT = Path(__file__).parents[1]
 FLOORS: tuple[tuple[str, ...], ...] = (
-    ("model", "version", "former"),
+    ("model", "version", "legacy"),
     ("protocols", "replication"),
     ("faults", "inputs/text"),
     ("transports", "checks", "clusters", "simulator/batch", "mutants"),

@@ -1,13 +1,18 @@
-"""Modules under the names of earlier releases: ``import rayrdma.scale`` gives ``rayrdma.studies.scale.run`` itself."""
+"""Keeps the module and class names of earlier releases importable, for old programs and for stored pickles.
+
+Entries are never removed: a stored actor may be opened by any later version. All names are relative to ``rayrdma``.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import partial
 from importlib import import_module
 from importlib.machinery import ModuleSpec
 from types import ModuleType
+from typing import Any
 
-MOVED = {
+MOVED_MODULES = {
     "bench": "benchmarks.bench",
     "doctor": "studies.doctor",
     "exhaustion": "studies.exploration.exhaustion",
@@ -43,26 +48,47 @@ MOVED = {
     "tradeoff": "studies.tradeoff.sweep",
     "verbs_bench": "benchmarks.verbs",
 }
-"""Below ``rayrdma``: the name in a release, and the name now."""
+"""Maps the name that a module had in a release to its current name."""
+
+MOVED_NAMES: dict[str, str] = {}
+"""Maps ``module:name`` in a release to the current one, if the name has changed or has left its module's successor."""
+
+_PREFIX = f"{__package__}."
 
 
-class Forwarding:
-    """A finder for ``sys.meta_path``, and the loader of what it finds: one module under both of its names."""
+def _resolve(old_module: str, name: str) -> Any:
+    """Return what a name in a module of an earlier release stands for now."""
+    module, _, name = MOVED_NAMES.get(f"{old_module}:{name}", f"{MOVED_MODULES[old_module]}:{name}").partition(":")
+    if name == "__path__":  # an alias is not a package, even if the successor is
+        raise AttributeError(name)
+    return getattr(import_module(_PREFIX + module), name)
+
+
+class LegacyFinder:
+    """Imports a module by a name in `MOVED_MODULES`. It is both the finder on ``sys.meta_path`` and the loader.
+
+    The result is the current module itself, or an alias that forwards attribute reads if `MOVED_NAMES` lists the module.
+    """
 
     def find_spec(
         self, name: str, path: Sequence[str] | None = None, target: ModuleType | None = None
     ) -> ModuleSpec | None:
-        """For the import system: None if it is no former name."""
-        package, _, old = name.partition(".")
-        return ModuleSpec(name, self) if package == __package__ and old in MOVED else None  # type: ignore[arg-type]
+        """Return a spec if the name is that of a moved module."""
+        is_moved = name.startswith(_PREFIX) and name.removeprefix(_PREFIX) in MOVED_MODULES
+        return ModuleSpec(name, self) if is_moved else None  # type: ignore[arg-type]
 
     def create_module(self, spec: ModuleSpec) -> ModuleType:
-        """The module of today. The import system is about to write the former name into it."""
-        module = import_module(f"{__package__}.{MOVED[spec.name.partition('.')[2]]}")
+        """Return the current module or its alias. The import system then overwrites its ``__spec__``."""
+        old_module = spec.name.removeprefix(_PREFIX)
+        if any(name.startswith(f"{old_module}:") for name in MOVED_NAMES):
+            alias = ModuleType(spec.name)
+            vars(alias)["__getattr__"] = partial(_resolve, old_module)
+            return alias
+        module = import_module(_PREFIX + MOVED_MODULES[old_module])
         spec.loader_state = module.__spec__
         return module
 
     def exec_module(self, module: ModuleType) -> None:
-        """It has run already; give it back its name of today."""
+        """Give the current module its own ``__spec__`` back. It has been executed already."""
         assert module.__spec__ is not None
-        module.__spec__ = module.__spec__.loader_state
+        module.__spec__ = module.__spec__.loader_state or module.__spec__

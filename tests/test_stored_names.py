@@ -1,0 +1,76 @@
+"""Every name that stored data can contain still resolves, and still has the layout that the data assumes."""
+
+import ast
+import dataclasses
+import inspect
+import io
+import pickle
+import pkgutil
+from importlib import import_module
+from pathlib import Path
+
+import pytest
+
+from rayrdma import legacy
+
+PINS = [
+    line.split() for line in Path(__file__).with_name("stored_names.txt").read_text().splitlines() if line[0] != "#"
+]
+STORED_STRINGS = {
+    *("make", "stop", "expire", "together", "where", "move out", "moved", "stuck", "tidy", "close"),
+    *("the mail: ", "upgrade the class", "refuse an upgrade", "version of the class", "check the ttl"),
+    *("_rayrdma_reads", "pool", "rayrdma.pool.", "::"),
+}
+"""Method names in stored logs, the marker of read-only methods in stored classes, and parts of stored actors' names."""
+
+
+def load(module, name):
+    return pickle.Unpickler(io.BytesIO()).find_class(module, name)
+
+
+def fields_of(cls):
+    if dataclasses.is_dataclass(cls):
+        return [field.name for field in dataclasses.fields(cls)]
+    return list(getattr(cls, "__struct_fields__", None) or cls._fields)
+
+
+def attributes_of(cls):
+    bases = [base for base in cls.__mro__ if base.__module__.startswith("rayrdma.")]
+    nodes = [node for base in bases for node in ast.walk(ast.parse(inspect.getsource(base)))]
+    return {node.attr for node in nodes if isinstance(node, ast.Attribute) and ast.unparse(node.value) == "self"}
+
+
+@pytest.mark.parametrize("pin", PINS, ids=lambda pin: f"{pin[0]}.{pin[1]}")
+def test_a_stored_name_resolves_with_its_layout(pin):
+    module, name, *facts = pin
+    found = load(module, name)
+    pinned = {key: value.split(",") for key, _, value in (fact.partition("=") for fact in facts)}
+    assert callable(found)
+    if "tag" in pinned:
+        assert [found.__struct_config__.tag] == pinned["tag"]
+    if "fields" in pinned and pinned["fields"] != [""]:
+        assert fields_of(found)[: len(pinned["fields"])] == pinned["fields"]
+    if "attributes" in pinned:
+        assert set(pinned["attributes"]) <= attributes_of(found)
+    assert set(pinned.get("methods", ())) <= set(dir(found))
+
+
+def test_the_strings_in_stored_data_are_unchanged():
+    values = set()
+    for package in map(import_module, ("rayrdma.replication", "rayrdma.actors.objects")):
+        for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}."):
+            constants = vars(import_module(module.name)).items()
+            values |= {value for name, value in constants if name.isupper() and isinstance(value, str)}
+    assert values >= STORED_STRINGS
+
+
+@pytest.mark.parametrize("old", legacy.MOVED_MODULES)
+def test_a_moved_module_is_importable_by_its_old_name(old):
+    current = import_module(f"rayrdma.{legacy.MOVED_MODULES[old]}")
+    assert import_module(f"rayrdma.{old}").__file__ == current.__file__
+    assert current.__spec__.name == current.__name__
+
+
+def test_every_moved_name_leads_to_its_successor():
+    for old, new in legacy.MOVED_NAMES.items():
+        assert load(*f"rayrdma.{old}".split(":")) is load(*f"rayrdma.{new}".split(":"))
