@@ -1,1 +1,1 @@
-"""All that runs on Ray. What stands here is what both rooms stand on: Ray itself, a live process, and Omega."""
+"""Everything that runs on Ray: the replicated-actor framework, the laboratory's actors, and what both share."""

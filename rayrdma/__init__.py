@@ -10,19 +10,19 @@ from typing import TYPE_CHECKING, Any
 from .legacy import LegacyFinder
 
 if TYPE_CHECKING:
-    from rayrdma.actors.head import HeadLost
-    from rayrdma.actors.objects.barriers import Barrier
-    from rayrdma.actors.objects.collections import Agreement, Counter, Dict
-    from rayrdma.actors.objects.dead_letters import DeadLetter
-    from rayrdma.actors.objects.group import Group, Membership
-    from rayrdma.actors.objects.joined import Joined
-    from rayrdma.actors.objects.leases import Election, Lock, Semaphore
-    from rayrdma.actors.objects.messages import cancel, send
-    from rayrdma.actors.objects.queues import Queue
-    from rayrdma.actors.objects.replicated import Handle, ReplicatedClass, get_actor, read, replicated
-    from rayrdma.actors.objects.status import MailStatus, PoolStatus, ReplicaStatus, Status
-    from rayrdma.actors.objects.storage_options import init
-    from rayrdma.actors.objects.together import together
+    from rayrdma.actors.objects.api.decorator import Handle, ReplicatedClass, get_actor, read, replicated
+    from rayrdma.actors.objects.api.joined import Joined
+    from rayrdma.actors.objects.api.messages import cancel, send
+    from rayrdma.actors.objects.api.transactions import together
+    from rayrdma.actors.objects.persistence.storage_config import init
+    from rayrdma.actors.objects.primitives.barriers import Barrier
+    from rayrdma.actors.objects.primitives.collections import Agreement, Counter, Dict
+    from rayrdma.actors.objects.primitives.dead_letters import DeadLetter
+    from rayrdma.actors.objects.primitives.group import Group, Membership
+    from rayrdma.actors.objects.primitives.locks import Election, Lock, Semaphore
+    from rayrdma.actors.objects.primitives.queues import Queue
+    from rayrdma.actors.objects.replica.status import MailStatus, PoolStatus, ReplicaStatus, Status
+    from rayrdma.actors.ray_support.head import HeadLost
     from rayrdma.checks.observation import Check, Observation, Violation
     from rayrdma.clusters.topology import Topology, make_topology
     from rayrdma.experiment import Experiment, RunConfig, ScalingConfig, replay
@@ -46,23 +46,23 @@ if TYPE_CHECKING:
     from rayrdma.model.quorums import majority
     from rayrdma.model.regions import Record, Region, Value
     from rayrdma.model.signatures import Signed
-    from rayrdma.replication.machine import now, random
+    from rayrdma.replication.state_machine.actor_machine import now, random
     from rayrdma.results.result import Result, Round
 
 _MODULES = {
-    "actors.head": "HeadLost",
-    "actors.objects.group": "Group Membership",
-    "actors.objects.joined": "Joined",
-    "actors.objects.barriers": "Barrier",
-    "actors.objects.leases": "Election Lock Semaphore",
-    "actors.objects.collections": "Agreement Counter Dict",
-    "actors.objects.dead_letters": "DeadLetter",
-    "actors.objects.queues": "Queue",
-    "actors.objects.replicated": "Handle ReplicatedClass get_actor read replicated",
-    "actors.objects.status": "MailStatus PoolStatus ReplicaStatus Status",
-    "actors.objects.together": "together",
-    "actors.objects.messages": "cancel send",
-    "actors.objects.storage_options": "init",
+    "actors.ray_support.head": "HeadLost",
+    "actors.objects.primitives.group": "Group Membership",
+    "actors.objects.api.joined": "Joined",
+    "actors.objects.primitives.barriers": "Barrier",
+    "actors.objects.primitives.locks": "Election Lock Semaphore",
+    "actors.objects.primitives.collections": "Agreement Counter Dict",
+    "actors.objects.primitives.dead_letters": "DeadLetter",
+    "actors.objects.primitives.queues": "Queue",
+    "actors.objects.api.decorator": "Handle ReplicatedClass get_actor read replicated",
+    "actors.objects.replica.status": "MailStatus PoolStatus ReplicaStatus Status",
+    "actors.objects.api.transactions": "together",
+    "actors.objects.api.messages": "cancel send",
+    "actors.objects.persistence.storage_config": "init",
     "checks.observation": "Check Observation Violation",
     "clusters.topology": "Topology make_topology",
     "experiment": "Experiment RunConfig ScalingConfig replay",
@@ -76,7 +76,7 @@ _MODULES = {
     "model.quorums": "majority",
     "model.regions": "Record Region Value",
     "model.signatures": "Signed",
-    "replication.machine": "now random",
+    "replication.state_machine.actor_machine": "now random",
     "results.result": "Result Round",
 }
 _MODULE = {name: module for module, names in _MODULES.items() for name in names.split()}

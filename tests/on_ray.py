@@ -22,7 +22,7 @@ os.environ.update(RAY_worker_niceness="0")  # else workers stand still while oth
 @pytest.fixture(scope="session")
 def shared_ray() -> Iterator[str]:
     """A Ray of our own for many tests; the mark of its processes."""
-    from rayrdma.actors.cluster import ray_session  # Ray is loaded only for the tests that need it
+    from rayrdma.actors.ray_support.cluster import ray_session  # Ray is loaded only for the tests that need it
 
     mark = secrets.token_hex(4)
     files = shared_files(mark)

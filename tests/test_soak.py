@@ -9,7 +9,7 @@ import pytest
 from rayrdma.inputs.reference import LOGS
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import PROTOCOLS
-from rayrdma.replication.replicated_log import ReplicatedLog
+from rayrdma.replication.harness.replicated_log import ReplicatedLog
 from rayrdma.simulator.explore.hunt import Tally, hunt
 
 from .byzantine.sieges import SIEGES

@@ -12,6 +12,8 @@ from pathlib import Path
 import pytest
 
 from rayrdma import legacy
+from rayrdma.actors.objects.refs.pooled_ref import MemberInfo
+from rayrdma.replication.pools.members import has_pooled_handle
 
 PINS = [
     line.split() for line in Path(__file__).with_name("stored_names.txt").read_text().splitlines() if line[0] != "#"
@@ -74,3 +76,10 @@ def test_a_moved_module_is_importable_by_its_old_name(old):
 def test_every_moved_name_leads_to_its_successor():
     for old, new in legacy.MOVED_NAMES.items():
         assert load(*f"rayrdma.{old}".split(":")) is load(*f"rayrdma.{new}".split(":"))
+
+
+def test_a_pool_recognizes_handles_under_the_current_and_the_released_name():
+    released = (Path(__file__).parent / "released/files/5ff93e9/pool.backup").read_bytes()
+    assert has_pooled_handle(released)
+    assert has_pooled_handle(pickle.dumps(MemberInfo))
+    assert not has_pooled_handle(pickle.dumps(legacy.LegacyFinder))

@@ -15,9 +15,9 @@ from typing import Any
 
 import ray
 
-from rayrdma.actors.laboratory.object_calls import TimedCounter
-from rayrdma.actors.objects.replicated import Handle, replicated
-from rayrdma.replication.machine import ObjectMachine
+from rayrdma.actors.laboratory.call_benchmark import TimedCounter
+from rayrdma.actors.objects.api.decorator import Handle, replicated
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.transports.local_socket import MessageStream
 
 STAGES = (

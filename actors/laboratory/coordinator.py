@@ -19,10 +19,10 @@ import ray
 from ray.exceptions import GetTimeoutError, RayActorError, RayError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.cluster import lost, ray_session
-from rayrdma.actors.laboratory.coordinator_host import CoordinatorActor
+from rayrdma.actors.laboratory.coordinator_actor import CoordinatorActor
 from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring, observe
-from rayrdma.actors.machines import first_machines, naming_lost
+from rayrdma.actors.ray_support.cluster import lost, ray_session
+from rayrdma.actors.ray_support.nodes import first_machines, naming_lost
 from rayrdma.checks.observation import Observation
 from rayrdma.clusters.needs import Needs
 from rayrdma.faults.plan import After, ClockSkew, Fault, LostCompletion

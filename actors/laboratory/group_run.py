@@ -11,8 +11,8 @@ import threading
 import time
 from pathlib import Path
 
-from rayrdma.actors.laboratory.connecting import connect_to_segments
 from rayrdma.actors.laboratory.loop import Loop
+from rayrdma.actors.laboratory.memory_connections import connect_to_segments
 from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.inputs.scenario import Scenario
 from rayrdma.model.errors import EnvironmentProblem

@@ -6,11 +6,11 @@ from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass
 from typing import TYPE_CHECKING, Any
 
-from rayrdma.actors.laboratory.cuts import CutConnection, CutInbox, LiveNetwork
 from rayrdma.actors.laboratory.devices import use_device
+from rayrdma.actors.laboratory.partitions import CutConnection, CutInbox, LiveNetwork
 from rayrdma.actors.laboratory.wiring import Wiring
-from rayrdma.actors.live_process import LiveProcess
-from rayrdma.actors.omega import LiveOmega
+from rayrdma.actors.process.live_process import LiveProcess
+from rayrdma.actors.process.omega import LiveOmega
 from rayrdma.model.regions import Region
 from rayrdma.model.signatures import Identity, Signer
 from rayrdma.transports.connection import Connection

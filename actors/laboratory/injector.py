@@ -10,7 +10,7 @@ from collections.abc import Callable, Iterable, Sequence
 import ray
 from ray.exceptions import RayActorError
 
-from rayrdma.actors.laboratory.parties import Parties, ask
+from rayrdma.actors.laboratory.participants import Parties, ask
 from rayrdma.faults.plan import After, Crash, Fault, Pause
 from rayrdma.model.errors import UsageError
 

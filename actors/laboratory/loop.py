@@ -12,12 +12,12 @@ from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, cast
 
-from rayrdma.actors.laboratory.cuts import LiveNetwork
 from rayrdma.actors.laboratory.devices import device_soft
 from rayrdma.actors.laboratory.hosted_process import HostedProcess, MemoryConnections
+from rayrdma.actors.laboratory.partitions import LiveNetwork
 from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring
-from rayrdma.actors.live_process import SHORTEST_PAUSE, Clockwork, LiveProcess, kill_this_process
-from rayrdma.actors.omega import LITTLE_PATIENCE, PATIENCE, PERIOD, Board, LiveOmega, MemoryBoard, MessageBoard
+from rayrdma.actors.process.live_process import SHORTEST_PAUSE, Clockwork, LiveProcess, kill_this_process
+from rayrdma.actors.process.omega import LITTLE_PATIENCE, PATIENCE, PERIOD, Board, LiveOmega, MemoryBoard, MessageBoard
 from rayrdma.faults.behaviour import Plan
 from rayrdma.faults.plan import After, Crash, Restart
 from rayrdma.model.place import place

@@ -20,11 +20,11 @@ from typing import TYPE_CHECKING, Any
 import ray
 
 from rayrdma.actors.laboratory.devices import use_device
-from rayrdma.actors.laboratory.party_host import PartyHost
+from rayrdma.actors.laboratory.participant_actor import PartyHost
 from rayrdma.actors.laboratory.wiring import Wiring
-from rayrdma.actors.live_process import Clockwork, kill_this_process
-from rayrdma.actors.objects import background
-from rayrdma.actors.omega import PERIOD
+from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.process.live_process import Clockwork, kill_this_process
+from rayrdma.actors.process.omega import PERIOD
 from rayrdma.faults.plan import After
 from rayrdma.model.operations import NAMES
 from rayrdma.model.regions import Region
@@ -90,7 +90,7 @@ class MemoryHost(PartyHost):
         folder = self._wiring.folder
         if transport != "shm":
             endpoint = f"tcp://{ray.util.get_node_ip_address()}:*"
-            report = partial(background.update, "")  # an experiment has no status, so failures are only logged
+            report = partial(background_failures.update, "")  # an experiment has no status, so failures are only logged
             server = TcpServer(endpoint, self._secrets.__getitem__, self._serve, report=report)
         for number in self._numbers:
             parts = self._wiring.parts_of(number).items()

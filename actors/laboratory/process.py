@@ -6,10 +6,10 @@ from collections.abc import Mapping
 
 import ray
 
-from rayrdma.actors.laboratory.connecting import connect
 from rayrdma.actors.laboratory.hosted_process import Ports
 from rayrdma.actors.laboratory.loop import Loop
-from rayrdma.actors.laboratory.party_host import PartyHost, host_identity
+from rayrdma.actors.laboratory.memory_connections import connect
+from rayrdma.actors.laboratory.participant_actor import PartyHost, host_identity
 from rayrdma.actors.laboratory.wiring import MemoryAddress, Wiring
 from rayrdma.model.graph import reach_of
 from rayrdma.transports.ray_channel import forget_semaphores

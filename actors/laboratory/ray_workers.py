@@ -12,8 +12,8 @@ from typing import Any
 import ray
 from ray.exceptions import RayError, RayTaskError
 
-from rayrdma.actors.by_value import dump, load
-from rayrdma.actors.cluster import lost, ray_session
+from rayrdma.actors.ray_support.by_value import dump, load
+from rayrdma.actors.ray_support.cluster import lost, ray_session
 from rayrdma.model.errors import RayrdmaError
 from rayrdma.model.protocol import Protocol
 

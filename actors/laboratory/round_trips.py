@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 import ray
 
-from rayrdma.actors.cluster import ray_session
+from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.model.operations import WRITE
 from rayrdma.model.permissions import everyone
 from rayrdma.model.regions import Record, Region

@@ -16,9 +16,9 @@ import ray
 from ray.exceptions import GetTimeoutError, ObjectLostError, RayActorError, RayError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.cluster import lost, ray_session
-from rayrdma.actors.laboratory.machine_watch import MachineWatch
-from rayrdma.actors.machines import addresses
+from rayrdma.actors.laboratory.node_monitor import MachineWatch
+from rayrdma.actors.ray_support.cluster import lost, ray_session
+from rayrdma.actors.ray_support.nodes import addresses
 from rayrdma.clusters.room import require_bytes
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.simulator.batch.footprint import machine_bytes, peak_bytes, stored_bytes

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from rayrdma.actors.by_value import dump, load
-from rayrdma.actors.omega import heartbeat_region
+from rayrdma.actors.process.omega import heartbeat_region
+from rayrdma.actors.ray_support.by_value import dump, load
 from rayrdma.checks.observation import Observation
 from rayrdma.faults.plan import Restart
 from rayrdma.inputs.scenario import Scenario

@@ -1,1 +1,1 @@
-"""Replicated actors, ready-made objects and groups, and what hosts them."""
+"""The replicated-actor framework. `api` and `primitives` are public; docs/architecture.md describes the rest."""

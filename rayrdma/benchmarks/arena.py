@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from rayrdma.actors.live_process import Clockwork, LiveProcess, WriteAll, kill_this_process
+from rayrdma.actors.process.live_process import Clockwork, LiveProcess, WriteAll, kill_this_process
 from rayrdma.model.operations import READ, WRITE
 from rayrdma.model.permissions import everyone
 from rayrdma.model.protocol import Protocol
@@ -117,8 +117,8 @@ def in_arena(*what: Any) -> Iterator[Arena]:
 @contextlib.contextmanager
 def shared_folder() -> Iterator[str]:
     """A folder in shared memory. It goes with the context, and also if this process is killed."""
-    from rayrdma.actors.cluster import Reaper
-    from rayrdma.actors.sweeper import claim
+    from rayrdma.actors.process.sweeper import claim
+    from rayrdma.actors.ray_support.cluster import Reaper
 
     folder = tempfile.mkdtemp(prefix="rayrdma-", dir=SHARED_MEMORY)
     reaper, lock = Reaper(folder), claim(Path(folder), os.getpid())

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from rayrdma.actors.cluster import ray_session
 from rayrdma.actors.laboratory.coordinator import Coordinator
+from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.checks.observation import Observation
 from rayrdma.inputs.scenario import Scenario
 from rayrdma.model.operations import WRITE

@@ -11,7 +11,7 @@ from inspect import iscoroutinefunction
 from itertools import chain
 from typing import Any
 
-from rayrdma.actors.laboratory.object_calls import MANY, Contender
+from rayrdma.actors.laboratory.call_benchmark import MANY, Contender
 
 from .figures import Figure, against, figure
 

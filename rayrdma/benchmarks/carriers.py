@@ -6,10 +6,10 @@ import os
 import signal
 import time
 
-from rayrdma.actors.cluster import ray_session
 from rayrdma.actors.laboratory.call_stages import time_stages
 from rayrdma.actors.laboratory.coordinator import Coordinator
 from rayrdma.actors.laboratory.round_trips import time_round_trips
+from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.inputs.scenario import Scenario
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
 

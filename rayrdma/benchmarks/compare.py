@@ -11,8 +11,8 @@ from pathlib import Path
 
 from rich.console import Console
 
-from rayrdma.actors.cluster import ray_session
-from rayrdma.actors.laboratory.object_calls import PROCESSES, called_actors, joined_actor, time_idle, time_starts
+from rayrdma.actors.laboratory.call_benchmark import PROCESSES, called_actors, joined_actor, time_idle, time_starts
+from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.results.result import versions
 
 from .calls import lose, time_calls

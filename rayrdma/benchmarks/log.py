@@ -12,16 +12,16 @@ from typing import Any
 
 import cloudpickle
 
-from rayrdma.actors.laboratory.object_calls import TimedCounter
-from rayrdma.actors.objects.class_code import code_of
-from rayrdma.actors.objects.incarnation import NAP, Incarnation
-from rayrdma.actors.objects.log_folder import LogFolder, MachineShare
-from rayrdma.actors.objects.object_modules import USERS
-from rayrdma.actors.objects.object_spec import ObjectSpec
-from rayrdma.replication.entries import Command, LogShape, MemorySet, Open
-from rayrdma.replication.packing import pack, unpack
-from rayrdma.replication.serving import ReadCall
-from rayrdma.replication.sessions import AskAgain
+from rayrdma.actors.laboratory.call_benchmark import TimedCounter
+from rayrdma.actors.objects.code.bundle import code_of
+from rayrdma.actors.objects.code.importer import USERS
+from rayrdma.actors.objects.node.log_directory import LogFolder, MachineShare
+from rayrdma.actors.objects.replica.incarnation import NAP, Incarnation
+from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.replication.consensus.entries import Command, LogShape, MemorySet, Open
+from rayrdma.replication.consensus.serving import ReadCall
+from rayrdma.replication.consensus.sessions import AskAgain
+from rayrdma.replication.serde.calls import pack, unpack
 
 from .arena import BURSTS, DECISION, MEMORIES, in_arena
 from .figures import Figure, against, figure

@@ -10,7 +10,7 @@ from typing import Any
 
 from pysyncobj import SyncObj, SyncObjConf, SyncObjException, replicated
 
-from rayrdma.actors.laboratory.object_calls import Contender
+from rayrdma.actors.laboratory.call_benchmark import Contender
 
 from .calls import PATIENCE
 from .followers import REPLICAS, ended, followers

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from rayrdma.actors.laboratory.awaited_events import awaited_events, time_events
+from rayrdma.actors.laboratory.wait_benchmark import awaited_events, time_events
 
 from .figures import Figure, against, figure
 

@@ -21,7 +21,7 @@ from rayrdma.protocols.preferential_paxos import PreferentialPaxos
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
 from rayrdma.protocols.robust_backup import RobustBackup
 from rayrdma.protocols.views import ViewProtocol
-from rayrdma.replication.replicated_log import ReplicatedLog
+from rayrdma.replication.harness.replicated_log import ReplicatedLog
 
 from .aligned_paxos import ALIGNED_PAXOS
 from .ben_or import BEN_OR

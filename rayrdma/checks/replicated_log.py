@@ -14,7 +14,7 @@ from rayrdma.model.outcomes import NAK
 from rayrdma.model.quorums import majority
 from rayrdma.model.regions import ENCODE
 from rayrdma.model.trace import Crashed, Decided, Noted, Sent, TookEffect
-from rayrdma.replication.entries import (
+from rayrdma.replication.consensus.entries import (
     FIRST_HALF,
     LOG,
     NOTES,
@@ -26,9 +26,9 @@ from rayrdma.replication.entries import (
     read_batch,
     snapshot_of,
 )
-from rayrdma.replication.moving import Named
-from rayrdma.replication.replicated_log import ASKED, DIVERGED, EXECUTED, READ, REFUSED, TOLD
-from rayrdma.replication.serving import READ_AGAIN
+from rayrdma.replication.consensus.serving import READ_AGAIN
+from rayrdma.replication.harness.reconfiguration import Named
+from rayrdma.replication.harness.replicated_log import ASKED, DIVERGED, EXECUTED, READ, REFUSED, TOLD
 
 from .history import History
 from .linearizability import check_linearizability

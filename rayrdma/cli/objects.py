@@ -20,7 +20,7 @@ from .storage import VARIABLE
 from .working import put
 
 if TYPE_CHECKING:
-    from rayrdma.actors.objects.status import ReplicaStatus, Status
+    from rayrdma.actors.objects.replica.status import ReplicaStatus, Status
 
 TICK = 0.5
 """Seconds between two looks of --wait."""
@@ -44,8 +44,8 @@ def status(
     timeout: Annotated[float, typer.Option(min=0, help="Seconds after which --wait ends with exit code 2.")] = 300.0,
 ) -> int:
     """Show the replicated objects of a Ray: who leads, how far each replica is, how many machines may be lost."""
-    from rayrdma.actors.cluster import RUNNING, ray_session  # it imports Ray
-    from rayrdma.actors.objects.overview import overview
+    from rayrdma.actors.objects.api.cluster_status import overview
+    from rayrdma.actors.ray_support.cluster import RUNNING, ray_session  # it imports Ray
 
     with ray_session(address or RUNNING):
         until, found = time.monotonic() + timeout, overview(name)
@@ -73,10 +73,10 @@ def resume(
     ] = False,
 ) -> int:
     """Have a Ray run all objects that are stored, with their timers, without waiting for somebody to call them."""
-    from rayrdma.actors.cluster import RUNNING, ray_session  # it imports Ray
-    from rayrdma.actors.machines import addresses
-    from rayrdma.actors.objects import restoring
-    from rayrdma.transports.storage_places import absolute, places_in, without_keys
+    from rayrdma.actors.objects.directory import recovery
+    from rayrdma.actors.ray_support.cluster import RUNNING, ray_session  # it imports Ray
+    from rayrdma.actors.ray_support.nodes import addresses
+    from rayrdma.storage.paths import absolute, places_in, without_keys
 
     if not places_in(path := absolute(path)):
         print(f"no object is stored in {without_keys(path)}")
@@ -87,7 +87,7 @@ def resume(
             print(f"Ray has {there} of {machines} machines; waiting for the others", flush=True)
         while len(addresses()) < machines:
             time.sleep(TICK)
-        for runs, line in restoring.resume(path, take_over):
+        for runs, line in recovery.resume(path, take_over):
             print(line, flush=True)
             failed += not runs
     return EnvironmentProblem.exit_code if failed else 0
@@ -107,7 +107,7 @@ def _show(named: bool, console: Console, found: list[Status]) -> None:
 
 def _members(members: list[Status]) -> Iterator[tuple[str, str]]:
     """The objects of a pool, kind by kind."""
-    from rayrdma.actors.objects.stored_pool import listed
+    from rayrdma.actors.objects.persistence.pool_replay import listed
 
     kinds: dict[str, list[str]] = {}
     for member in members:

@@ -17,7 +17,7 @@ from .options import AsJson
 from .working import put
 
 if TYPE_CHECKING:
-    from rayrdma.actors.objects.backups import StoredObject
+    from rayrdma.actors.objects.persistence.backups import StoredObject
 
 VARIABLE = "RAYRDMA_STORAGE_PATH"
 ROWS = 200
@@ -35,8 +35,8 @@ def ls(
 
     This replays the stored calls, so it runs the actors' code. Like backup, restore and accept-replay, it needs no Ray.
     """
-    from rayrdma.actors.objects.backups import stored_objects  # it takes a while
-    from rayrdma.transports.storage_places import without_keys
+    from rayrdma.actors.objects.persistence.backups import stored_objects  # it takes a while
+    from rayrdma.storage.paths import without_keys
 
     def show(console: Console, found: list[StoredObject]) -> None:
         if not found:
@@ -67,7 +67,7 @@ def backup(
     force: Annotated[bool, typer.Option("--force", help="Replace a file that is there already.")] = False,
 ) -> int:
     """Copy a stored object to a file, also while it is in use."""
-    from rayrdma.actors.objects.backups import back_up
+    from rayrdma.actors.objects.persistence.backups import back_up
 
     try:
         then = None if at is None else datetime.fromisoformat(at).timestamp()
@@ -86,7 +86,7 @@ def restore(
     ] = False,
 ) -> int:
     """Store what is in a backup. The next cluster that asks for an object of that name goes on with it."""
-    from rayrdma.actors.objects import backups
+    from rayrdma.actors.objects.persistence import backups
 
     backups.restore(storage_path, name, file, replace)
     return 0
@@ -97,7 +97,7 @@ def accept_replay(name: Name, storage_path: StoragePath) -> int:
 
     The actor, or its pool, must not be running. Back up that actor or pool first, to keep the original calls.
     """
-    from rayrdma.actors.objects import replay_acceptance
+    from rayrdma.actors.objects.persistence import replay_acceptance
 
     replay_acceptance.accept_replay(storage_path, name)
     typer.echo(f"{name!r} is stored with the state that its replay gives here")

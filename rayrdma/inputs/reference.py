@@ -28,8 +28,8 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Record
 from rayrdma.model.tasks import describe
 from rayrdma.protocols import NAMED, PROTOCOLS
-from rayrdma.replication.moving import MovingLog
-from rayrdma.replication.replicated_log import ReplicatedLog
+from rayrdma.replication.harness.reconfiguration import MovingLog
+from rayrdma.replication.harness.replicated_log import ReplicatedLog
 
 LOGS: dict[str, type[Protocol]] = {log.name: log for log in (ReplicatedLog, MovingLog)}
 """Agreement that goes on, by name."""

@@ -11,21 +11,11 @@ from types import ModuleType
 
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import PROTOCOLS, broadcast, paxos, preferential_paxos, robust_backup, transmission, views
-from rayrdma.replication import (
-    leader,
-    log,
-    pool_sessions,
-    reads,
-    replicated_log,
-    requests,
-    serving,
-    sessions,
-    snapshots,
-    state,
-    waits,
-)
-from rayrdma.replication.moving import MovingLog
-from rayrdma.replication.replicated_log import ReplicatedLog
+from rayrdma.replication.consensus import leader, log, reads, requests, serving, sessions, snapshots, state, waits
+from rayrdma.replication.harness import replicated_log
+from rayrdma.replication.harness.reconfiguration import MovingLog
+from rayrdma.replication.harness.replicated_log import ReplicatedLog
+from rayrdma.replication.pools import sessions as pool_sessions
 
 from .mutant import Mutant
 

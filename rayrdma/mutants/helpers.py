@@ -14,9 +14,9 @@ from rayrdma.model.regions import Region
 from rayrdma.model.tasks import First, Nursery
 from rayrdma.protocols.dissemination import decide_and_tell
 from rayrdma.protocols.protected_memory_paxos import FIRST_LEADER, FIRST_PROPOSAL, SLOTS, Slot
-from rayrdma.replication.entries import LOG, NOTES_EACH, Configure, Entry, SnapshotHeader
-from rayrdma.replication.entries import read_batch as read_batch
-from rayrdma.replication.replicated_log import ReplicatedLog
+from rayrdma.replication.consensus.entries import LOG, NOTES_EACH, Configure, Entry, SnapshotHeader
+from rayrdma.replication.consensus.entries import read_batch as read_batch
+from rayrdma.replication.harness.replicated_log import ReplicatedLog
 
 
 class Unfenced(Nursery):

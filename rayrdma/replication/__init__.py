@@ -1,1 +1,1 @@
-"""Agreement that goes on: a log over memories, the sessions of its clients, snapshots, any object as the state."""
+"""State machine replication without I/O: the consensus log and the state machines that run on it."""

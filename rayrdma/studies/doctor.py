@@ -44,7 +44,7 @@ def _ray() -> Finding:
         return Finding("ray", False, "not installed: pip install 'ray[default]'")
     if not address:
         return Finding("ray", True, "none announced: a run starts its own")
-    from rayrdma.actors.cluster import knock
+    from rayrdma.actors.ray_support.cluster import knock
 
     try:
         knock(address)

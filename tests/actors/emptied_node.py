@@ -14,11 +14,11 @@ import ray
 from ray.cluster_utils import Cluster
 
 import rayrdma
-from rayrdma.actors.cluster import _small
-from rayrdma.actors.fork_server import ForkServer
-from rayrdma.actors.machines import NAMESPACE, addresses, named, this_machine
+from rayrdma.actors.ray_support.cluster import _small
+from rayrdma.actors.ray_support.fork_server import ForkServer
+from rayrdma.actors.ray_support.nodes import NAMESPACE, addresses, named, this_machine
 from tests.actors.leftovers import SHARED_MEMORY, wait_for
-from tests.actors.test_manager_recovery import shop_in
+from tests.actors.objects.hosting.test_manager_recovery import shop_in
 
 
 def empty(shop: Any, nodes: Iterable[str]) -> None:

@@ -12,13 +12,13 @@ from unittest.mock import Mock
 import ray
 
 import rayrdma
-from rayrdma.actors.machines import actors_of
-from rayrdma.actors.objects.status import Failure
+from rayrdma.actors.objects.replica.status import Failure
+from rayrdma.actors.ray_support.nodes import actors_of
 from rayrdma.transports.tcp import ACCEPT_JOB
 from tests.actors.emptied_node import run_on_three_nodes
 from tests.actors.leftovers import wait_for
+from tests.actors.objects.hosting.test_manager_recovery import shop_in
 from tests.actors.shop import Shop
-from tests.actors.test_manager_recovery import shop_in
 
 
 def break_server(host: Any) -> int:

@@ -17,11 +17,11 @@ from typing import Any
 import pytest
 
 import rayrdma
-from rayrdma.actors.cluster import ray_session
-from rayrdma.actors.machines import named
-from rayrdma.actors.objects.status import NO_PART
+from rayrdma.actors.objects.replica.status import NO_PART
+from rayrdma.actors.ray_support.cluster import ray_session
+from rayrdma.actors.ray_support.nodes import named
 from tests.actors.leftovers import SHARED_MEMORY, wait_for
-from tests.actors.test_manager_recovery import failures, remove_shared_memory, shop_in
+from tests.actors.objects.hosting.test_manager_recovery import failures, remove_shared_memory, shop_in
 
 MAX_FILE_SYSTEM_BYTES = 128 << 20
 

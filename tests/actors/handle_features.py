@@ -20,10 +20,10 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.cluster import ray_session
-from rayrdma.actors.objects import handle
-from rayrdma.actors.objects.background import failures
-from rayrdma.actors.objects.pooling import leave_pool
+from rayrdma.actors.objects.api import handle
+from rayrdma.actors.objects.common.background_failures import failures
+from rayrdma.actors.objects.directory.create import leave_pool
+from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.model.errors import UsageError
 from tests.actors.leftovers import PATIENCE, wait_for
 

@@ -14,7 +14,7 @@ import random
 import time
 from typing import Protocol
 
-from rayrdma.actors.cluster import ray_session
+from rayrdma.actors.ray_support.cluster import ray_session
 from tests.actors.decision_kills import DecisionKills
 from tests.actors.log_kills import LogKills
 from tests.actors.message_kills import MessageKills, PooledMessageKills

@@ -13,13 +13,13 @@ from typing import Any
 import msgspec
 import pytest
 
-from rayrdma.actors.objects.log_client import result
-from rayrdma.replication.entries import Batch, Command, MemorySet
-from rayrdma.replication.machine import ObjectMachine
-from rayrdma.replication.packing import pack
-from rayrdma.replication.serving import ClientRequest, ReadCall, Redirect, Response
-from rayrdma.replication.sessions import AskAgain, RequestRefused, Sessions
-from rayrdma.replication.waits import WaitCall
+from rayrdma.actors.objects.client.blocking import result
+from rayrdma.replication.consensus.entries import Batch, Command, MemorySet
+from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response
+from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, Sessions
+from rayrdma.replication.consensus.waits import WaitCall
+from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.transports.local_socket import LocalSocket, LocalSocketClient
 
 _decode = msgspec.msgpack.Decoder(ClientRequest).decode

@@ -17,13 +17,13 @@ import ray
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.cluster import ray_session
-from rayrdma.actors.objects.object_info import find
+from rayrdma.actors.objects.refs.actor_ref import find
+from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.results.quantities import percentile
 from tests.actors.bank import Account
 from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import settled
-from tests.actors.test_storing import lose
+from tests.actors.objects.persistence.test_storing import lose
 
 ACTORS, ROUNDS, CALLS = 50, 80, 250
 

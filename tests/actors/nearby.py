@@ -14,13 +14,13 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.objects import ready_made
-from rayrdma.actors.objects.log_client import packed
-from rayrdma.actors.objects.replicated import ReplicatedClass, replicated
-from rayrdma.replication.entries import Command
-from rayrdma.replication.machine import NEVER, Moment, ObjectMachine
-from rayrdma.replication.packing import pack, unpack
-from rayrdma.replication.waits import WaitCall, digest_of
+from rayrdma.actors.objects.api.decorator import ReplicatedClass, replicated
+from rayrdma.actors.objects.client.blocking import packed
+from rayrdma.actors.objects.primitives import base
+from rayrdma.replication.consensus.entries import Command
+from rayrdma.replication.consensus.waits import WaitCall, digest_of
+from rayrdma.replication.serde.calls import pack, unpack
+from rayrdma.replication.state_machine.actor_machine import NEVER, Moment, ObjectMachine
 
 
 class Nearby:
@@ -135,4 +135,4 @@ def nearby(storage_path: None, shares: str) -> Callable[[type], Any]:
 @pytest.fixture
 def near(monkeypatch: pytest.MonkeyPatch) -> None:
     """Make ready-made objects in this process."""
-    monkeypatch.setattr(ready_made, "replicated", nearby)
+    monkeypatch.setattr(base, "replicated", nearby)

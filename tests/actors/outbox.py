@@ -3,12 +3,12 @@
 from msgspec.msgpack import decode
 
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.atomic import AtomicMachine
-from rayrdma.replication.entries import MemorySet, Open
-from rayrdma.replication.machine import ObjectMachine
-from rayrdma.replication.mail import ITSELF, MAIL, Collect, FallDue, Message, Receipt, Receive
-from rayrdma.replication.sessions import Sessions
-from tests.replication.pools import ROOMY, SECOND, Led
+from rayrdma.replication.consensus.entries import MemorySet, Open
+from rayrdma.replication.consensus.sessions import Sessions
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.atomic import AtomicMachine
+from rayrdma.replication.state_machine.outbox import ITSELF, MAIL, Collect, FallDue, Message, Receipt, Receive
+from tests.replication.pool_members import ROOMY, SECOND, Led
 
 
 class Alone(Led):

@@ -12,7 +12,7 @@ from statistics import median
 import ray
 
 import rayrdma
-from rayrdma.actors.cluster import ray_session
+from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.benchmarks.compare import DISK
 from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import settled

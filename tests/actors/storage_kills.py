@@ -22,7 +22,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 from rayrdma import Counter, Lock
-from rayrdma.actors.cluster import ray_session
+from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.model.errors import EnvironmentProblem
 from tests.actors.leftovers import MARK, processes, wait_until_gone
 from tests.actors.object_kills import Tally

@@ -11,9 +11,9 @@ import time
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.class_code import code_of
+from rayrdma.actors.objects.code.bundle import code_of
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.machine import UPGRADE
+from rayrdma.replication.state_machine.actor_machine import UPGRADE
 from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import OVER, call, call_remotely, settled
 from tests.actors.tally_versions import Counts, Pairs

@@ -13,8 +13,8 @@ import pytest
 from msgspec.structs import replace
 from rich.console import Console
 
-from rayrdma.actors.laboratory import object_calls
-from rayrdma.actors.laboratory.object_calls import Contender, called_actors
+from rayrdma.actors.laboratory import call_benchmark
+from rayrdma.actors.laboratory.call_benchmark import Contender, called_actors
 from rayrdma.benchmarks import calls
 from rayrdma.benchmarks.calls import lose, time_calls
 from rayrdma.benchmarks.figures import Bench, Figure
@@ -28,7 +28,7 @@ def runner(monkeypatch: pytest.MonkeyPatch) -> Iterator[asyncio.Runner]:
     monkeypatch.setattr(calls, "BEFORE", 0.05)
     monkeypatch.setattr(calls, "AFTER", 0.05)
     monkeypatch.setattr(calls, "TURNS", 1)
-    monkeypatch.setattr(object_calls, "MANY", 20)
+    monkeypatch.setattr(call_benchmark, "MANY", 20)
     with asyncio.Runner() as runner:
         yield runner
 

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.objects.limits import free_memory
+from rayrdma.actors.objects.spec.limits import free_memory
 from rayrdma.clusters import cgroups
 from rayrdma.clusters.room import bytes_available, processors
 

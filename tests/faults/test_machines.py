@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.actors.laboratory.cuts import CutConnection, LiveNetwork
+from rayrdma.actors.laboratory.partitions import CutConnection, LiveNetwork
 from rayrdma.clusters.placement import Placement
 from rayrdma.experiment import Experiment, RunConfig, ScalingConfig, replay
 from rayrdma.faults.network import Network

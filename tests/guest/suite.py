@@ -41,7 +41,7 @@ ESSENTIAL = [
 RAY, RACES = _files("verbs", "ray"), [*_files("verbs", "races"), *_files("parity", "races")]
 REST = ["tests/verbs", "tests/parity", *(f"--ignore={file}" for file in (*RAY, *RACES))]
 WHOLE = "rayrdma/model", "rayrdma/replication", "rayrdma/transports", "tests/guest", "tests/parity", "tests/verbs"
-FILES = "actors/*.py", "actors/laboratory/*.py", "rayrdma/transports/shm/*.[ch]", *(f"{room}/**/*.py" for room in WHOLE)
+FILES = "actors/[lpr]*/*.py", "rayrdma/transports/shm/*.[ch]", *(f"{room}/**/*.py" for room in WHOLE)
 """What these tests run. Protocols and the objects of Ray's users have tests of their own."""
 INSIDE = "PYTEST_DISABLE_PLUGIN_AUTOLOAD=1 python -m pytest -p pytest_timeout -o timeout=900 -m verbs"
 INSIDE_LIMIT = 60 * 60.0

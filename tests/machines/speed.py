@@ -19,7 +19,7 @@ from rich.console import Console
 
 import rayrdma
 from rayrdma import Experiment, RunConfig, ScalingConfig
-from rayrdma.actors.laboratory.object_calls import TimedCounter
+from rayrdma.actors.laboratory.call_benchmark import TimedCounter
 from rayrdma.benchmarks.figures import Bench, Figure, against, figure
 from rayrdma.benchmarks.terminal import show_bench
 from tests.machines.hosts import machines, run, tell

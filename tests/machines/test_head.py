@@ -49,7 +49,7 @@ os._exit(0)  # Ray would wait for its head
 AGAIN = """
 import ray
 import rayrdma
-from rayrdma.actors.objects.overview import overview
+from rayrdma.actors.objects.api.cluster_status import overview
 from tests.machines.hosts import tell
 
 ray.init(log_to_driver=False, logging_level="error")

@@ -88,7 +88,7 @@ FULL = """
 import os, shutil
 import ray
 from rayrdma import EnvironmentProblem
-from rayrdma.actors.machines import named
+from rayrdma.actors.ray_support.nodes import named
 from tests.actors.leftovers import wait_for
 from tests.machines.callers import make
 from tests.machines.hosts import tell

@@ -12,8 +12,8 @@ from unittest.mock import patch
 
 import pytest
 
-from rayrdma.replication.epochs import Journal, claim, keep
-from rayrdma.transports.storage_files import files_in, run
+from rayrdma.storage.files import files_in, run
+from rayrdma.storage.journal import Journal, claim, keep
 
 pytestmark = pytest.mark.machines
 IMAGE_BYTES = 16 << 20

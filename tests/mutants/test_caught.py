@@ -81,7 +81,7 @@ FROM = {
 }
 """Those that show late, and the first seed that showed them: whatever changes, the hunt goes on from there."""
 BY_HAND = {"replicated-log: who is behind looks for a snapshot only where the slot is gone"}
-"""Those that show in one of some hundred million schedules. A test has that one: `tests/replication/test_behind.py`."""
+"""About one schedule in 10**8 exposes these. It is written out in `tests/replication/consensus/test_catch_up.py`."""
 
 
 def shape(mutant: Mutant) -> Shape | None:

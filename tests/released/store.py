@@ -7,9 +7,6 @@ from functools import partial
 from pathlib import Path
 
 import cloudpickle
-
-import rayrdma
-from rayrdma.actors.objects import checkpoints
 from rayrdma.actors.objects.backups import back_up
 from rayrdma.actors.objects.class_code import code_of
 from rayrdma.actors.objects.limits import NO_LIMIT, shape_for
@@ -21,9 +18,12 @@ from rayrdma.actors.objects.storing import begin_epoch
 from rayrdma.replication.entries import Command
 from rayrdma.replication.packing import pack
 from rayrdma.transports.storage_places import place_of
+
+import rayrdma
+from rayrdma.actors.objects import checkpoints
 from tests.actors.leftovers import wait_for
+from tests.actors.objects.persistence.test_storing import log_of, lose
 from tests.actors.relay import Relay
-from tests.actors.test_storing import log_of, lose
 from tests.released.shop import Shop
 
 SOLD = 40

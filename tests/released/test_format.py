@@ -7,7 +7,7 @@ from dataclasses import is_dataclass
 from hashlib import blake2b
 from importlib import import_module
 from inspect import signature
-from pkgutil import iter_modules
+from pkgutil import walk_packages
 from random import Random
 from types import FunctionType
 from typing import Any
@@ -15,15 +15,15 @@ from typing import Any
 import msgspec
 import pytest
 from ray.actor import ActorClass
-
-from rayrdma.actors import objects
 from rayrdma.actors.objects.ready_made import ReadyMade
-from rayrdma.replication import machine as replicated
 from rayrdma.replication.blame import retrace
 from rayrdma.replication.entries import Batch, Command, MemorySet, Open
 from rayrdma.replication.machine import Call, Moment, ObjectMachine
 from rayrdma.replication.packing import pack
 from rayrdma.replication.sessions import Opened, Sessions
+
+from rayrdma import now
+from rayrdma.actors import objects
 from rayrdma.transports.shm import words
 from rayrdma.version import CONTENT, FORMAT
 
@@ -39,14 +39,14 @@ GIVEN: dict[str, list[Any]] = {
     "tuple[Any, Any]": [("a", 1), (1, "b")],
 }
 """Arguments by the types of parameters."""
-STORED = ".epochs", ".backups"
+STORED = ".journal", ".backups"
 """Modules of what only files have, which say their version themselves."""
 
 
 def messages() -> Iterator[str]:
     """The fields of all that may be sent or kept, and the methods of actors."""
     for package in objects, import_module("rayrdma.replication"):
-        for found in iter_modules(package.__path__, f"{package.__name__}."):
+        for found in walk_packages(package.__path__, f"{package.__name__}."):
             for name, kind in vars(import_module(found.name)).items():
                 if str(getattr(kind, "__module__", "")).endswith(STORED):
                     continue
@@ -94,7 +94,7 @@ def effects(kind: type) -> Iterator[int]:
 
 
 def test_what_versions_with_one_format_share_is_as_it_was(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(replicated, "time", lambda: 0.0)
+    monkeypatch.setitem(now.__globals__, "time", lambda: 0.0)
     sent = sorted(set(messages()))  # which imports all that there is
     layout = {name: value for name, value in vars(words).items() if name.isupper()}
     done = sorted((kind.__name__, *effects(kind)) for kind in states(ReadyMade))

@@ -10,7 +10,7 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-from rayrdma.actors.objects.log_folder import LogFolder
+from rayrdma.actors.objects.node.log_directory import LogFolder
 from rayrdma.benchmarks.log import REPLICAS, SteppedReplica, log_folder
 from rayrdma.simulator.explore.workers import processes
 

@@ -26,8 +26,8 @@ from rayrdma.checks.registry import check
 from rayrdma.inputs.scenario import Scenario
 from rayrdma.model.process import Process
 from rayrdma.model.regions import Value
-from rayrdma.replication.entries import LogShape
-from rayrdma.replication.replicated_log import Client, ReplicatedLog
+from rayrdma.replication.consensus.entries import LogShape
+from rayrdma.replication.harness.replicated_log import Client, ReplicatedLog
 
 MEMORIES = 3
 IN_FLIGHT = 4

@@ -14,7 +14,7 @@ from typing import Any
 import msgspec
 from hypothesis import strategies as st
 
-from rayrdma.replication.digest import digest
+from rayrdma.replication.serde.digest import digest
 
 
 class Colour(Enum):

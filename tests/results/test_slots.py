@@ -9,7 +9,7 @@ import msgspec
 
 from rayrdma.model.operations import READS
 from rayrdma.model.trace import Decided, TookEffect
-from rayrdma.replication.replicated_log import ReplicatedLog
+from rayrdma.replication.harness.replicated_log import ReplicatedLog
 from rayrdma.results.diagram import page
 from rayrdma.results.diagram.layout import lay_out
 from rayrdma.results.diagram.quorums import Trace

@@ -10,8 +10,8 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.omega import heartbeat_region
-from rayrdma.actors.robust_mutex import RobustMutex
+from rayrdma.actors.process.omega import heartbeat_region
+from rayrdma.actors.process.robust_mutex import RobustMutex
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports import ownership
 from rayrdma.transports.local_socket import LocalSocket, LocalSocketClient

@@ -13,7 +13,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from rayrdma.actors.objects import background
+from rayrdma.actors.objects.common import background_failures
 from rayrdma.model.regions import ENCODE
 from rayrdma.transports import local_socket
 from rayrdma.transports.local_socket import LocalSocket, LocalSocketClient
@@ -42,7 +42,7 @@ class Node:
     def __init__(self, directory: Path) -> None:
         self.path = str(directory / "0.socket")
         self.process = LocalSocket(self.path, first=1)
-        report = partial(background.update, self.path)
+        report = partial(background_failures.update, self.path)
         self.server, self._address = serve(Echo(), lambda process: self.path, report=report)
         self._memory = TcpEnd(self._address, 0, process=1, life=0)
         self._callers: list[TcpCaller] = []
@@ -145,13 +145,15 @@ def test_a_server_without_descriptors_keeps_serving_and_accepts_again_later(
     with monkeypatch.context() as patch:
         patch.setattr(socket.socket, "accept", fail)
         caller.send("late")  # type: ignore[arg-type]
-        poll_until(lambda: len(attempts) >= 5 and ACCEPT_JOB in background.failures(node.path), "repeated attempts")
+        poll_until(
+            lambda: len(attempts) >= 5 and ACCEPT_JOB in background_failures.failures(node.path), "repeated attempts"
+        )
         node.check_memory_responds()
     assert node.response(caller) == ENCODE("late")
     assert attempts[1] - attempts[0] >= ACCEPT_PAUSE_SECONDS
     assert set(caplog.messages) == {f"{ACCEPT_JOB} failed: OSError: [Errno 24] Too many open files"}
     assert len(caplog.messages) < len(attempts)
-    poll_until(lambda: not background.failures(node.path), "the recovery")
+    poll_until(lambda: not background_failures.failures(node.path), "the recovery")
 
 
 def test_an_unexpected_error_ends_one_connection_and_not_the_server(
@@ -164,8 +166,8 @@ def test_an_unexpected_error_ends_one_connection_and_not_the_server(
         patch.setattr(LocalSocketClient, "enqueue", fail)
         caller = node.connect()
         caller.send("request")  # type: ignore[arg-type]
-        poll_until(lambda: caller.receive(0) or SERVE_JOB in background.failures(node.path), "the error")
+        poll_until(lambda: caller.receive(0) or SERVE_JOB in background_failures.failures(node.path), "the error")
         node.check_memory_responds()
     assert node.response(caller) == ENCODE("request")
     assert set(caplog.messages) == {f"{SERVE_JOB} failed: MemoryError: no buffer"}
-    poll_until(lambda: not background.failures(node.path), "the recovery")
+    poll_until(lambda: not background_failures.failures(node.path), "the recovery")

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 import ray
 
-from rayrdma.actors.laboratory.coordinator_host import CoordinatorHost
-from rayrdma.actors.laboratory.parties import Party
+from rayrdma.actors.laboratory.coordinator_actor import CoordinatorHost
+from rayrdma.actors.laboratory.participants import Party
 from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.experiment import Experiment, RunConfig, ScalingConfig
 from rayrdma.transports.verbs.here import VARIABLE

@@ -32,7 +32,7 @@ from rayrdma.model.outcomes import ACK, NAK
 from rayrdma.model.regions import Record
 from rayrdma.model.signatures import Signed
 from rayrdma.model.trace import Decided, Delivered, Event, Issued, LeaderChanged, Responded, Resumed, Sent
-from rayrdma.replication.entries import Entry
+from rayrdma.replication.consensus.entries import Entry
 
 from .story import Exchange, Message, exchanges_of, messages_of
 from .words import tell, tell_parties, tell_place

@@ -7,8 +7,8 @@ from typing import Any
 
 from rayrdma.model.operations import READ, READ_REGION
 from rayrdma.model.trace import Event, Issued, Noted, Responded, TookEffect
-from rayrdma.replication.entries import NOTES
-from rayrdma.replication.replicated_log import ASKED, EXECUTED, TOLD
+from rayrdma.replication.consensus.entries import NOTES
+from rayrdma.replication.harness.replicated_log import ASKED, EXECUTED, TOLD
 
 from .quorums import Deciding
 from .story import exchanges_of

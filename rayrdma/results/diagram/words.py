@@ -20,7 +20,7 @@ from rayrdma.model.outcomes import Outcome
 from rayrdma.model.permissions import Permission
 from rayrdma.model.regions import Record
 from rayrdma.model.signatures import Signed
-from rayrdma.replication.entries import (
+from rayrdma.replication.consensus.entries import (
     Batch,
     Chunk,
     Command,
@@ -32,8 +32,8 @@ from rayrdma.replication.entries import (
     SnapshotHeader,
     read_batch,
 )
-from rayrdma.replication.serving import ClientRequest, Redirect, Response
-from rayrdma.replication.sessions import Opened
+from rayrdma.replication.consensus.serving import ClientRequest, Redirect, Response
+from rayrdma.replication.consensus.sessions import Opened
 
 BYTES_TOLD = 6
 NESTED = 8

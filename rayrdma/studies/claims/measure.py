@@ -158,7 +158,7 @@ def _all_cores(parts: Sequence[Part]) -> Iterator[Iterator[tuple[int, list[Any]]
 
 
 def _ray() -> AbstractContextManager[bool]:
-    from rayrdma.actors.cluster import ray_session  # Ray is imported only where it is used
+    from rayrdma.actors.ray_support.cluster import ray_session  # Ray is imported only where it is used
 
     return ray_session()
 

@@ -1,0 +1,1 @@
+"""The public API of replicated actors. Users import these names from `rayrdma`."""

@@ -1,0 +1,94 @@
+"""A replicated actor that this process holds, too: reads take microseconds, and so do all calls where it leads."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from typing import Any
+
+from rayrdma.actors.objects.client.blocking import result
+from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.directory.recovery import GONE, unknown
+from rayrdma.actors.objects.node.log_directory import LogFolder
+from rayrdma.actors.objects.replica.runner import LocalReplica
+from rayrdma.actors.objects.replica.status import ReplicaStatus
+from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+
+FOLDER_CHECK_INTERVAL_S = 0.01
+"""Minimum time between two checks that a stored actor still exists. A check takes longer than a local call."""
+
+
+class Joined:
+    """What `Handle.join` gives. Threads may share it. It lasts as long as this process, or its block.
+
+    Args:
+        rejoin: restores a stored actor that was lost, and joins it again.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        folder: LogFolder,
+        spec: ObjectSpec,
+        replica: LocalReplica,
+        rejoin: Callable[[], Joined] | None = None,
+    ) -> None:
+        self._name, self._folder, self._spec = name, folder, spec
+        self._replica, self._rejoin = replica, rejoin
+        self._callers = Callers(name, folder, replica, spec.birth)
+        self._checked, self._rejoining = 0.0, threading.RLock()
+
+    def __getattr__(self, method: str) -> Callable[..., Any]:
+        reads, repeatable = self._spec.skips_log(method), self._spec.only_reads(method)
+
+        def call(*args: Any, **kwargs: Any) -> Any:
+            return result(self._callers.call(method, self._spec.pack(args, kwargs), reads))
+
+        def call_stored(*args: Any, **kwargs: Any) -> Any:
+            if time.monotonic() > self._checked + FOLDER_CHECK_INTERVAL_S:
+                self._rejoin_if_lost()
+            callers = self._callers
+            try:
+                answer = callers.call(method, self._spec.pack(args, kwargs), reads)
+            except GONE:
+                self._rejoin_if_lost()
+                if self._callers is callers:
+                    raise
+                if not repeatable:
+                    raise unknown(self._name) from None
+                return call_stored(*args, **kwargs)
+            return result(answer)
+
+        found = self.__dict__[method] = call if self._rejoin is None else call_stored  # the next lookup is direct
+        return found
+
+    def _rejoin_if_lost(self) -> None:
+        with self._rejoining:
+            try:
+                self._folder.expect()
+            except GONE:
+                if self._rejoin is None:
+                    raise
+                new = self._rejoin()
+                self._leave()
+                self._folder, self._spec = new._folder, new._spec
+                self._replica, self._callers = new._replica, new._callers
+            self._checked = time.monotonic()
+
+    def status(self) -> ReplicaStatus:
+        """What the replica here knows: whether it ``leads``, so that all calls take microseconds, and how far it is."""
+        if self._rejoin is not None:
+            self._rejoin_if_lost()
+        return self._replica.status()
+
+    def __enter__(self) -> Joined:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._rejoin = None
+        self._leave()
+
+    def _leave(self) -> None:
+        self._replica.leave()
+        self._callers.close()

@@ -1,0 +1,130 @@
+"""Watches, which call back when the result of a read changes. One thread serves all watches of a process."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import math
+import threading
+from collections.abc import Callable, Coroutine
+from concurrent.futures import Future
+from typing import Any
+
+import msgspec
+
+from rayrdma.actors.objects.client.blocking import result
+from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.common.fork_hooks import forks
+from rayrdma.actors.objects.directory.recovery import GONE, is_final, relocate
+from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
+from rayrdma.actors.objects.refs.pooled_ref import TICK, require_here
+from rayrdma.actors.ray_support.ray_private import never_start_ray
+from rayrdma.replication.consensus.waits import WaitCall, digest_of
+from rayrdma.replication.pools.member_table import NotHere
+
+MIN_BACKOFF_S, MAX_BACKOFF_S = 0.2, 5.0
+"""Bounds of the delay after a failure, which doubles while the failure lasts."""
+
+logger = logging.getLogger(__name__)
+
+
+class LoopThread:
+    """An event loop on a thread of its own, which begins when it is needed."""
+
+    def __init__(self) -> None:
+        self.forked()
+        forks.tell(self)
+
+    def forked(self) -> None:
+        """The parent's thread is not here."""
+        self._turn = threading.Lock()
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def run(self, coroutine: Coroutine[Any, Any, Any]) -> Future[Any]:
+        """Begin a coroutine there."""
+        with self._turn:
+            if self._loop is None:
+                self._loop = asyncio.new_event_loop()
+                threading.Thread(target=self._loop.run_forever, name="changes", daemon=True).start()
+        return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
+
+
+_thread = LoopThread()
+
+
+def read_now(info: ObjectInfo, call: WaitCall) -> bytes:
+    """Return the present response to a call that has seen none yet.
+
+    Raises:
+        NotHere: the actor has left its pool, or the pool's leader cannot load it now.
+    """
+    return require_here(info.wait(call, math.inf))
+
+
+def watch(info: ObjectInfo, call: WaitCall, present: bytes, callback: Callable[[Any], None]) -> Callable[[], None]:
+    """Call back with each result that follows the ``present`` response. Return the function that ends the watch."""
+    running = _thread.run(Changes(info, call, present, callback).run())
+
+    def stop() -> None:
+        running.cancel()
+
+    return stop
+
+
+class Changes:
+    """One watch. It follows its actor through moves and restores, and retries until the actor is gone for good."""
+
+    def __init__(self, info: ObjectInfo, call: WaitCall, present: bytes, callback: Callable[[Any], None]) -> None:
+        self._info, self._callback = info, callback
+        self._call = msgspec.structs.replace(call, seen=digest_of(present))
+        self._actor_id = info.spec.origin
+        self._job = f"on_change of {info.name}.{call.method}"
+        self._callback_job = f"on_change callback of {info.name}.{call.method}"
+
+    async def run(self) -> None:
+        """Deliver changes until the task is cancelled or the actor is gone."""
+        never_start_ray()
+        try:
+            while (answer := await self._next()) is not None:
+                self._call = msgspec.structs.replace(self._call, seen=digest_of(answer))
+                try:
+                    self._callback(result(answer))
+                except BaseException as error:  # SystemExit would end the thread that all watches share
+                    background_failures.report(self._actor_id, self._callback_job, error)
+                else:
+                    background_failures.resolve(self._actor_id, self._callback_job)
+        finally:
+            background_failures.resolve(self._actor_id, self._job)
+            background_failures.resolve(self._actor_id, self._callback_job)
+
+    async def _next(self) -> bytes | None:
+        """Return the next response that differs from the last one, or None if the watch has ended."""
+        backoff = 0.0
+        while True:
+            try:
+                # After a failure, read without waiting: only a response shows that the failure is over.
+                answer = await self._wait(msgspec.structs.replace(self._call, seen=b"") if backoff else self._call)
+            except Exception as error:
+                if not threading.main_thread().is_alive():  # the program is exiting, and Ray with it
+                    return None
+                if is_final(self._info, error):
+                    logger.warning("%s has ended: %s", self._job, background_failures.describe(error))
+                    return None
+                background_failures.report(self._actor_id, self._job, error)
+                backoff = min(max(2 * backoff, MIN_BACKOFF_S), MAX_BACKOFF_S)
+                await asyncio.sleep(backoff)
+                continue
+            backoff = 0.0
+            background_failures.resolve(self._actor_id, self._job)
+            if digest_of(answer) != self._call.seen:
+                return answer
+
+    async def _wait(self, call: WaitCall) -> bytes:
+        while True:
+            info = self._info
+            try:
+                return require_here(await info.wait_in_loop(call))
+            except (NotHere, *GONE) as error:
+                self._info = await asyncio.to_thread(relocate, info, error)
+            if self._info is info:  # the pool's leader cannot load it now
+                await asyncio.sleep(TICK)

@@ -1,0 +1,84 @@
+"""One step over several objects that share a pool."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import ray
+
+from rayrdma.actors.objects.api.handle import Handle, Method
+from rayrdma.actors.objects.directory.recovery import GONE, can_restore
+from rayrdma.actors.objects.primitives.base import as_call
+from rayrdma.actors.objects.refs.pooled_ref import MemberInfo
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.pools.member_table import NotHere
+from rayrdma.replication.pools.members import apart
+from rayrdma.replication.pools.pool_machine import TOGETHER
+from rayrdma.replication.serde.calls import unpack
+from rayrdma.replication.state_machine.actor_machine import is_inside
+
+
+def together(*calls: Any, timeout: float | None = None) -> list[Any]:
+    """Make calls of objects that share a pool in one step: ``together((a.take, 3), (b.put, 3))``.
+
+    Nobody sees some of them without the others. If one raises an exception, so does this, and none has changed or sent
+    anything.
+
+    Args:
+        calls: each is a tuple of a method and its arguments, or a `functools.partial`. Ready-made objects take the
+            methods that they take as messages.
+        timeout: seconds after which this raises GetTimeoutError. The step may be carried out all the same.
+    Returns:
+        What each has returned.
+    Raises:
+        UsageError: the objects are not in one pool.
+    """
+    if is_inside():
+        raise UsageError("a method needs no together: its calls of objects of its pool are one step")
+    parts = [_part(call) for call in calls]
+    if not parts:
+        return []
+    handles = [handle for handle, *_ in parts]
+    for handle in handles:
+        handle._settle()
+    handles[0]._probe_after_pause(timeout)
+    if _first_apart(handles) is not None:  # some of them may not have noticed that their pool was restored
+        for handle in handles:
+            if can_restore(handle._info):
+                handle._locate(timeout)
+    if (apart_from_first := _first_apart(handles)) is not None:
+        raise apart(apart_from_first._info.name)
+    first, packed = handles[0]._info, []
+    assert isinstance(first, MemberInfo)
+    for handle, method, args, kwargs in parts:
+        info = handle._info
+        packed.append((info.name, info.spec.origin, method, info.spec.pack(args, kwargs)))
+    while True:
+        try:
+            return [unpack(answer) for answer in first.pool.ask(TOGETHER, packed, timeout=timeout)]
+        except NotHere:  # the leader has moved or ended one in the place of this step, and the next try names that
+            continue
+        except GONE as error:
+            handles[0]._recover(first, error, repeatable=False)
+
+
+def _first_apart(handles: list[Handle]) -> Handle | None:
+    """Return the first handle that does not lead to the same pool as all before it."""
+    birth = handles[0]._info.spec.birth
+    return next((h for h in handles if not isinstance(h._info, MemberInfo) or h._info.spec.birth != birth), None)
+
+
+def _part(call: Any) -> tuple[Handle, str, tuple[Any, ...], dict[str, Any]]:
+    """The object, the method and the arguments of a call."""
+    method, *rest = call if isinstance(call, tuple | list) and call else (call,)
+    method, args, kwargs = as_call(method, tuple(rest), {})
+    if not isinstance(method, Method):
+        raise UsageError(
+            f"together takes methods of objects with their arguments, as in together((a.take, 3), (b.put, 3)), not "
+            f"{call!r:.60}"
+        )
+    return method._handle, method._name, tuple(map(_value, args)), {name: _value(each) for name, each in kwargs.items()}
+
+
+def _value(argument: Any) -> Any:
+    return ray.get(argument) if isinstance(argument, ray.ObjectRef) else argument

@@ -1,0 +1,1 @@
+"""Bundles the user's code with an actor, imports it in the replicas, and guards what it may do."""

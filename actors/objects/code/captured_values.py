@@ -1,0 +1,128 @@
+"""What cloudpickle ships with a class that it cannot name: the code of its functions, and the values that they capture.
+
+The pickle itself differs between processes, so it cannot tell whether two deployments are equal. A digest can.
+"""
+
+from __future__ import annotations
+
+import dis
+import sys
+from functools import update_wrapper
+from hashlib import blake2b
+from types import CodeType, FunctionType, ModuleType
+from typing import Any, TypeVar
+
+import cloudpickle
+
+from rayrdma.replication.serde import pickling
+from rayrdma.replication.serde.conversion import has_module
+from rayrdma.replication.serde.digest import digest, open_part
+
+_HEAP_TYPE = 1 << 9
+"""The flag of a class that is not built into the interpreter."""
+_INCIDENTAL = frozenset({
+    "__builtins__", "__cached__", "__dict__", "__doc__", "__file__", "__firstlineno__", "__loader__", "__module__",
+    "__slotnames__", "__spec__", "__static_attributes__", "__weakref__", "_abc_impl",
+})  # fmt: skip
+"""Attributes that may differ between equal classes, functions and modules."""
+
+
+def captured_digest(kind: type, pickled: bytes, current: bool) -> str:
+    """Return a digest of all that is shipped by value with a class; empty if the class is shipped by name.
+
+    Args:
+        pickled: the class.
+        current: whether that is by `dumps_current`.
+    """
+    if not _is_by_value(kind):
+        return ""
+    try:
+        return f"{digest(kind, (lambda part: _open(_current(part))) if current else _open):016x}"
+    except Exception:  # a value that only cloudpickle can take apart: an upgrade too many is better than one too few
+        return blake2b(pickled, digest_size=8).hexdigest()
+
+
+def dumps_current(kind: type) -> bytes:
+    """Pickle a class of a script or notebook with the values that its globals have now.
+
+    Whenever this process loads an instance of such a class, cloudpickle replaces the methods with copies that have a
+    frozen copy of the globals. A plain pickle would ship those.
+    """
+    return pickling.dumps(kind, pickler=_CurrentPickler)
+
+
+class _CurrentPickler(pickling.CloudPickler):
+    def reducer_override(self, part: Any) -> Any:
+        return super().reducer_override(_current(part))
+
+
+def _current(part: Any) -> Any:
+    """Return a loaded copy of a function of this process's script bound to the script's globals; else the part."""
+    script = vars(sys.modules["__main__"])
+    if not isinstance(part, FunctionType) or (frozen := part.__globals__) is script:
+        return part
+    same_script = frozen.get("__name__") == "__main__" and frozen.get("__file__") == script.get("__file__")
+    if not (same_script and _global_names(part.__code__) & frozen.keys() <= script.keys()):
+        return part
+    bound = update_wrapper(FunctionType(part.__code__, script, None, part.__defaults__, part.__closure__), part)
+    bound.__kwdefaults__, bound.__dict__ = part.__kwdefaults__, part.__dict__  # type: ignore[attr-defined]
+    return bound
+
+
+def with_own_identity(kind: type, pickled: bytes, modules: bytes) -> bytes:
+    """Return the pickle of a class such that it loads as a class of its own.
+
+    cloudpickle gives a class one id for the life of a process, and loading a pickle overwrites the class that has its
+    id. Two versions that differ only in the values or the ``modules`` that they use would be one class at a replica.
+    """
+    tracked = getattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_CLASS", {}).get(kind)
+    if tracked is None:
+        return pickled
+    own = blake2b(pickled + modules, digest_size=len(tracked) // 2).hexdigest()
+    return pickled.replace(tracked.encode(), own.encode())
+
+
+def _is_by_value(part: type | FunctionType | ModuleType) -> bool:
+    module = part.__name__ if isinstance(part, ModuleType) else str(part.__module__)
+    registered = cloudpickle.list_registry_pickle_by_value()
+    if any(module == name or module.startswith(f"{name}.") for name in registered):
+        return True
+    if isinstance(part, ModuleType):
+        return module not in sys.modules
+    return not has_module(part) and (not isinstance(part, type) or bool(part.__flags__ & _HEAP_TYPE))
+
+
+def _open(part: Any) -> tuple[str, Any]:
+    """Return the kind and content of a part, as `open_part` does, but with the content of classes and functions."""
+    if isinstance(part, ModuleType):
+        return "module", [part.__name__, *([_attributes(part)] if _is_by_value(part) else [])]
+    if isinstance(part, type | FunctionType) and not _is_by_value(part):
+        return "name", [part.__module__, part.__qualname__]
+    if isinstance(part, type):
+        return "class", [part.__qualname__, type(part), part.__bases__, _attributes(part)]
+    if isinstance(part, FunctionType):
+        used = {name: part.__globals__[name] for name in sorted(_global_names(part.__code__) & part.__globals__.keys())}
+        parameters = part.__defaults__, part.__kwdefaults__
+        return "function", [part.__qualname__, part.__code__, parameters, part.__closure__, used, _attributes(part)]
+    if isinstance(part, CodeType):  # without file names, line numbers and docstrings
+        steps = [(step.opname, step.argval) for step in dis.get_instructions(part) if step.opname != "NOP"]
+        counts = part.co_argcount, part.co_posonlyargcount, part.co_kwonlyargcount
+        return "code", [*counts, part.co_varnames, *(each for step in steps for each in step)]
+    if isinstance(part, getattr(sys.modules.get("ray.remote_function"), "RemoteFunction", ())):  # without its random id
+        return "task", [getattr(part, "_function", None), getattr(part, "_default_options", None)]
+    if isinstance(part, TypeVar):  # likewise
+        return "name", [part.__name__]
+    if (reducer := cloudpickle.CloudPickler.dispatch_table.get(type(part))) is not None:
+        reduced = reducer(part)
+        return type(part).__name__, [reduced] if isinstance(reduced, str) else [*reduced[1:]]
+    kind, content = open_part(part)
+    return kind, [type(part), *content] if kind == "object" else content
+
+
+def _attributes(part: Any) -> dict[str, Any]:
+    return {name: value for name, value in sorted(vars(part).items()) if name not in _INCIDENTAL}
+
+
+def _global_names(code: CodeType) -> set[str]:
+    names = {step.argval for step in dis.get_instructions(code) if step.opname.endswith(("_GLOBAL", "LOAD_NAME"))}
+    return names.union(*(_global_names(inner) for inner in code.co_consts if isinstance(inner, CodeType)))

@@ -1,0 +1,53 @@
+"""No replicated method calls Ray: each replica would, and again whenever it repeats the log."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Callable
+from contextvars import copy_context
+from functools import cache, partial, wraps
+from threading import Thread
+from typing import Any
+
+import ray
+
+from rayrdma.actors.ray_support import ray_private
+from rayrdma.replication.state_machine.actor_machine import expect_outside, is_inside
+
+FUNCTIONS = "get", "put", "wait", "get_actor", "kill", "cancel"
+"""Ray's functions that have an effect, or an answer that another replica would not get."""
+
+
+@cache
+def refuse_effects() -> None:
+    """Have Ray's calls raise UsageError inside of replicated methods, in this process, which holds a replica."""
+    for name in FUNCTIONS:
+        checked = _outside(getattr(ray, name))
+        # A class that has imported one by its name finds it in the module that defines it, when it is unpickled.
+        for module in ray, sys.modules[checked.__module__]:
+            setattr(module, name, checked)
+    for path in ray_private.SUBMITTERS:
+        if submit := ray_private.find(path):
+            ray_private.replace(path, _outside(submit))
+    Thread.start = _with_context(Thread.start)  # type: ignore[assignment, method-assign]
+
+
+def _outside(call: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(call)
+    def checked(*args: Any, **kwargs: Any) -> Any:
+        expect_outside("Ray")
+        return call(*args, **kwargs)
+
+    return checked
+
+
+def _with_context(start: Callable[[Thread], None]) -> Callable[[Thread], None]:
+    """Have what a method starts count as the method, also after that has ended."""
+
+    @wraps(start)
+    def started(thread: Thread) -> None:
+        if is_inside():
+            thread.run = partial(copy_context().run, thread.run)  # type: ignore[method-assign]
+        start(thread)
+
+    return started

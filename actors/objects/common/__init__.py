@@ -1,0 +1,1 @@
+"""Process-level utilities: background failures, fork hooks, spinning, threads and subprocess calls."""

@@ -1,0 +1,1 @@
+"""Resolves a name to an actor: lookup, creation, and recovery from storage."""

@@ -1,0 +1,36 @@
+"""The manager's part in the ttl of a stand-alone actor: see `rayrdma.replication.lifecycle.expiry`."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Callable
+
+from rayrdma.actors.objects.client.blocking import LogClient
+from rayrdma.actors.objects.common.background_failures import attempt
+from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.replication.consensus.serving import ReadCall
+from rayrdma.replication.lifecycle.expiry import CHECK_TTL
+from rayrdma.replication.serde.calls import pack, unpack
+
+CHECK_TIMEOUT_SECONDS = 10.0
+RETRY_SECONDS = 1.0
+
+
+def end_after_ttl(
+    spec: ObjectSpec, client: Callable[[], LogClient], stopped: threading.Event, end: Callable[[], None]
+) -> None:
+    """Call ``end`` once the log has decided that the actor has expired. Return when ``stopped`` is set."""
+    check, seconds = ReadCall(CHECK_TTL, pack((spec.ttl,))), 0.0
+    while not stopped.wait(min(seconds, threading.TIMEOUT_MAX)):
+        seconds = RETRY_SECONDS
+        with attempt(spec.origin, "ttl check"):
+            try:
+                left = unpack(client().ask(check, CHECK_TIMEOUT_SECONDS))
+            except Exception:
+                if stopped.is_set():
+                    return
+                raise
+            if left > 0:
+                seconds = left
+            else:
+                end()

@@ -1,0 +1,1 @@
+"""What the processes of one node share: an actor's shared-memory directory, its ports and credentials."""

@@ -1,0 +1,1 @@
+"""Stored actors: their records, ownership, replay and backups."""

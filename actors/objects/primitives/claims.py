@@ -1,0 +1,383 @@
+"""Calls that take something from a primitive, and that are undone if the caller never receives it.
+
+A caller can fail after the log has executed its command: a signal handler raises, its task is cancelled, or the result
+cannot be unpickled in its process. Every operation that takes an item or a lease therefore has this form:
+
+    claim = Claim(actor, undo=lambda items: actor.give_back(items))
+    try:
+        return claim.call("get", 1)[0]
+    except BaseException:
+        claim.roll_back()
+        raise
+
+`Claim` is not a context manager, because a signal handler could raise in ``__exit__`` after the result has been
+returned. A rollback first settles the command that was in flight, which either reveals its result or ensures that it
+is never executed. It runs on a thread of its own, so a second interruption cannot stop it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import contextlib
+import math
+import os
+import pickle
+import threading
+import time
+from _thread import start_new_thread
+from collections.abc import Callable
+from functools import partial
+from typing import Any
+
+import ray
+from ray.exceptions import GetTimeoutError, RaySystemError
+
+from rayrdma.actors.objects.api.handle import Handle
+from rayrdma.actors.objects.client.blocking import nothing, result
+from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.directory.recovery import GONE
+from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
+from rayrdma.actors.objects.refs.ray_calls import answer_of, references
+from rayrdma.actors.ray_support.ray_private import never_start_ray
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.entries import Command
+from rayrdma.replication.consensus.waits import WaitCall
+from rayrdma.replication.serde.calls import Raised, error_in, may_import, unreadable
+from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.actor_machine import expect_no_step, is_inside
+
+CLEANUP_WAIT_S = 5.0
+"""How long an interrupted caller waits for its cleanup. After that, the cleanup continues in the background."""
+EXIT_WAIT_S = 30.0
+"""How long a process that exits waits for its unfinished cleanups."""
+RETRY_DELAY_S = 0.5
+POLL_INTERVAL_S = 0.001
+JOB = "cleanup after an interrupted call"
+
+_unfinished: set[Cleanup] = set()
+os.register_at_fork(after_in_child=_unfinished.clear)
+
+
+class Cleanup:
+    """Runs a job on a thread of its own, where no signal handler or cancellation can interrupt it.
+
+    The job is retried while the actor refuses it, for example because the actor's state is at its size limit.
+    """
+
+    def __init__(self, actor: Handle, job: Callable[[], object]) -> None:
+        self._info, self._job = actor._info, job
+        self._running = threading.Lock()  # Unlike an Event, a lock stays consistent when a wait is interrupted.
+        self._running.acquire()
+        _unfinished.add(self)
+        try:
+            start_new_thread(self._run, ())
+        except RuntimeError:  # The interpreter is shutting down.
+            self._run()
+
+    def wait(self) -> None:
+        """Wait until the first attempt has ended, for at most `CLEANUP_WAIT_S`."""
+        self._running.acquire(timeout=CLEANUP_WAIT_S)
+
+    async def wait_async(self) -> None:
+        """Wait as `wait` does, and ignore further cancellations."""
+        deadline = time.monotonic() + CLEANUP_WAIT_S
+        while self._running.locked() and time.monotonic() < deadline:
+            with contextlib.suppress(asyncio.CancelledError):
+                await asyncio.sleep(POLL_INTERVAL_S)
+
+    def _run(self) -> None:
+        never_start_ray()
+        try:
+            refused = self._attempt()
+            self._running.release()
+            while refused:
+                time.sleep(RETRY_DELAY_S)
+                refused = self._attempt()
+            background_failures.resolve(self._info.spec.origin, JOB)
+        finally:
+            _unfinished.discard(self)
+
+    def _attempt(self) -> bool:
+        """Run the job, and return whether it was refused. After any other error a retry could execute it twice."""
+        try:
+            self._job()
+        except Exception as error:
+            if not isinstance(error, GONE) or self._info.spec.storage is not None:  # Otherwise nothing is left to fix.
+                background_failures.report(self._info.spec.origin, JOB, error)
+            return isinstance(error, UsageError)
+        return False
+
+
+@atexit.register
+def _wait_for_cleanups() -> None:
+    deadline = time.monotonic() + EXIT_WAIT_S
+    while _unfinished and time.monotonic() < deadline:
+        time.sleep(POLL_INTERVAL_S)
+
+
+class Claim:
+    """The calls of one operation on a primitive. At most one of them is in flight.
+
+    Args:
+        undo: is called by a rollback with the result of the last call that took something. If this process cannot
+            decode that result, it receives a placeholder that is valid only as an argument of a call to the actor.
+        took: returns whether a result means that something was taken.
+        repeatable: whether a call may be repeated if a stored actor is restored while it is in flight.
+        with_birth: whether each call has the id of the log that executes it as an additional first argument.
+    Attributes:
+        decode_error: why the last result could not be decoded; empty if it could.
+    """
+
+    def __init__(
+        self,
+        actor: Handle,
+        undo: Callable[[Any], object] = lambda _: None,
+        took: Callable[[Any], object] = lambda _: True,
+        repeatable: bool = False,
+        with_birth: bool = False,
+    ) -> None:
+        self._actor, self._undo, self._took = actor, undo, took
+        self._repeatable, self._with_birth = repeatable, with_birth
+        self._answer: Any = None  # What there is to undo: encoded, or an ObjectRef.
+        self._in_flight: _InFlight | None = None
+        self._future: asyncio.Future[Any] | None = None
+        self._submitting = threading.Lock()
+        self._abandoned = False
+        self.decode_error = ""
+
+    def call(self, method: str, *args: Any, event: WaitCall | None = None, until: float = 0.0) -> Any:
+        """Call a method and return its result.
+
+        Args:
+            event: delays the call until this condition holds, or until the monotonic time ``until``.
+        """
+        if is_inside():  # The call is part of a transaction in a pool, which nothing interrupts.
+            if event is not None:
+                expect_no_step("wait for another object")
+            return getattr(self._actor, method)(*args)
+        return self._actor._anywhere(partial(self._call, method, args, event, until), repeatable=self._repeatable)
+
+    async def call_async(self, method: str, *args: Any, event: WaitCall | None = None, until: float = 0.0) -> Any:
+        """Call a method as `call` does, without blocking the event loop."""
+        call = partial(self._call_async, method, args, event, until)
+        return await self._actor._anywhere_in_loop(call, repeatable=self._repeatable)
+
+    def roll_back(self) -> None:
+        """Undo whatever the calls have taken, including the one in flight."""
+        if (cleanup := self._start_rollback()) is not None:
+            cleanup.wait()
+
+    async def roll_back_async(self, cause: BaseException) -> None:
+        """Roll back after ``cause`` was raised in a coroutine."""
+        may_wait = not isinstance(cause, GeneratorExit)
+        if (future := self._future) is not None:
+            while may_wait and not future.done():  # Only this event loop can receive the result.
+                with contextlib.suppress(asyncio.CancelledError):
+                    await asyncio.wait([future])
+            if not future.done():
+                return future.add_done_callback(lambda _: self._start_rollback())
+        if (cleanup := self._start_rollback()) is not None and may_wait:
+            await cleanup.wait_async()
+
+    def _call(self, method: str, args: tuple[Any, ...], event: WaitCall | None, until: float, home: Handle) -> Any:
+        info = home._info
+        if self._with_birth:
+            args = info.spec.birth, *args
+        if event is not None:
+            until = _before_ttl(info, until)
+        if (callers := info.callers) is None or references(args, {}):
+            if event is not None:
+                with contextlib.suppress(GetTimeoutError):
+                    info.wait(event, until - time.monotonic())
+            return self._fetch(self._submit(home, method, args))
+        arguments, event = info.spec.pack(args, {}), event and info.addressed(event)
+        self._in_flight = flight = _InFlight(callers, callers.take())
+        try:
+            self._answer = flight.session.command(
+                method + info.address, arguments, None, event, until, issued=flight.issued
+            )
+        except GONE:
+            self._end_flight()
+            raise
+        self._end_flight()
+        return self._decode()
+
+    async def _call_async(
+        self, method: str, args: tuple[Any, ...], event: WaitCall | None, until: float, home: Handle, again: bool
+    ) -> Any:
+        info = home._info
+        if self._with_birth:
+            args = info.spec.birth, *args
+        if event is not None:
+            until = _before_ttl(info, until)
+        if (callers := info.callers) is None or references(args, {}):
+            if event is not None:
+                with contextlib.suppress(TimeoutError):
+                    async with asyncio.timeout(None if until == math.inf else until - time.monotonic()):
+                        await info.wait_in_loop(event)
+            reference = self._submit(home, method, args)
+            with contextlib.suppress(Exception):  # `_fetch` raises it again.
+                await reference
+            return self._fetch(reference)
+        method, arguments = method + info.address, info.spec.pack(args, {})
+        if event is None:
+            self._future = callers.in_loop().call(method, arguments, False, False)
+            self._answer = await asyncio.shield(self._future)
+            self._future = None
+            return self._decode()
+        self._in_flight = flight = _InFlight(callers, callers.take_in_loop())
+        try:
+            self._answer = await flight.session.command(
+                method, arguments, info.addressed(event), until, issued=flight.issued
+            )
+        except GONE:
+            self._end_flight()
+            raise
+        self._end_flight()
+        return self._decode()
+
+    def _end_flight(self) -> None:
+        flight, self._in_flight = self._in_flight, None
+        if flight is not None:
+            flight.callers.release(flight.session)
+
+    def _decode(self) -> Any:
+        """Return the result of a direct call, or raise its exception."""
+        answer = self._answer
+        try:
+            value = load(answer) if isinstance(answer, bytes) else None
+        except Exception as error:
+            if _can_load(answer):  # The exception came from a signal handler.
+                raise
+            raise self._undecodable(error) from error
+        if not isinstance(answer, bytes) or isinstance(value, Raised):
+            self._answer = None
+            return result(answer)
+        if not self._took(value):
+            self._answer = None
+        return value
+
+    def _submit(self, home: Handle, method: str, args: tuple[Any, ...]) -> ray.ObjectRef:
+        """Make a call through Ray. Another thread submits it, so that an interruption cannot lose its ObjectRef."""
+        errors: list[BaseException] = []
+        running = threading.Lock()
+
+        def submit() -> None:
+            try:
+                with self._submitting:
+                    if not self._abandoned:
+                        self._answer = home._remote_calls.call(method, args, {})
+            except BaseException as error:
+                errors.append(error)
+            running.release()
+
+        running.acquire()
+        try:
+            start_new_thread(submit, ())
+        except RuntimeError:  # The interpreter is shutting down.
+            submit()
+        running.acquire()
+        if errors:
+            raise errors[0]
+        return self._answer
+
+    def _fetch(self, reference: ray.ObjectRef) -> Any:
+        """Return the result of a call through Ray, or raise its exception."""
+        try:
+            value = answer_of(reference)
+        except RaySystemError as error:
+            cause = error.client_exc
+            raise self._undecodable(cause if isinstance(cause, Exception) else error) from error
+        if not self._took(value):
+            self._answer = None
+        return value
+
+    def _undecodable(self, error: Exception) -> Exception:
+        self.decode_error = f"the item cannot be unpickled: {background_failures.describe(error)}"
+        return unreadable(error)(
+            f"an item of {self._actor._info.name!r} cannot be unpickled in this process, and was not consumed: "
+            f"{background_failures.describe(error)}; install what it needs here"
+        )
+
+    def _start_rollback(self) -> Cleanup | None:
+        self._abandoned = True
+        if (future := self._future) is not None and not future.cancelled() and future.exception() is None:
+            self._answer = future.result()
+        # `_submitting` is checked first, because its holder sets `_answer` before releasing it.
+        if self._submitting.locked() or self._in_flight is not None or self._answer is not None:
+            return Cleanup(self._actor, self._roll_back)
+        return None
+
+    def _roll_back(self) -> None:
+        with self._submitting:
+            if self._in_flight is not None:
+                if (settled := self._in_flight.settle()) is not None:
+                    self._answer = settled
+                self._end_flight()
+        answer = self._answer
+        if isinstance(answer, bytes) and not error_in(answer):
+            value = _Pickled(answer) if may_import(answer) else load(answer)
+        elif isinstance(answer, ray.ObjectRef):
+            try:
+                value = answer_of(answer)
+            except RaySystemError:
+                value = answer  # Ray resolves it where the replicas are.
+            except Exception:  # The call failed, so it took nothing.
+                return
+        else:
+            return
+        if isinstance(value, _Pickled | ray.ObjectRef) or self._took(value):
+            self._undo(value)
+
+
+class _InFlight:
+    """A direct call without a response so far. Its session is reserved, so that the log keeps the response.
+
+    Attributes:
+        session: a `Caller`, or its counterpart for an event loop.
+        issued: the commands that may have been sent. Only the last one can have been executed.
+    """
+
+    def __init__(self, callers: Callers, session: Any) -> None:
+        self.callers, self.session = callers, session
+        self.issued: list[Command] = []
+
+    def settle(self) -> bytes | None:
+        """Return the encoded result if the command has succeeded. Otherwise ensure that it is never executed.
+
+        Raises:
+            SessionExpired: the log no longer knows the outcome.
+        """
+        if not self.issued:
+            return None
+        with self.callers.one() as caller:
+            answer = caller.client.ask(nothing(self.issued[-1]))
+        if not isinstance(answer, bytes):
+            result(answer)  # Raises the matching error.
+        return None if error_in(answer) else answer
+
+
+class _Pickled:
+    """A pickled value that can be an argument of a call without being unpickled in this process."""
+
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return pickle.loads, (self._data,)
+
+
+def _can_load(answer: bytes) -> bool:
+    try:
+        load(answer)
+    except Exception:
+        return False
+    return True
+
+
+def _before_ttl(info: ObjectInfo, until: float) -> float:
+    """Shorten a wait, so that an actor with a ttl does not expire while somebody waits for it."""
+    ttl = info.spec.ttl
+    return min(until, time.monotonic() + ttl / 3) if ttl else until

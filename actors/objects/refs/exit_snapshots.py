@@ -1,0 +1,40 @@
+"""A program whose Ray ends with it has its stored actors take a snapshot first, so that their restore replays nothing.
+
+Ray kills its workers without running their exit handlers, so only the driver can do this.
+"""
+
+from __future__ import annotations
+
+import atexit
+import logging
+import os
+
+import ray
+from ray.exceptions import RayError
+
+from rayrdma.actors.objects.hosting.gateway import gateways_of
+from rayrdma.actors.ray_support.ray_private import owns_cluster
+from rayrdma.model.errors import RayrdmaError
+
+TIMEOUT_S = 10.0
+
+logger = logging.getLogger(__name__)
+_names: set[str] = set()
+
+
+def snapshot_at_exit(name: str) -> None:
+    """Have a stored actor take a snapshot when this program exits, if its Ray ends then."""
+    if owns_cluster():
+        _names.add(name)
+        atexit.unregister(_take_snapshots)
+        atexit.register(_take_snapshots, os.getpid())  # after the handlers of this Ray, so it runs before them
+
+
+def _take_snapshots(pid: int) -> None:
+    if os.getpid() != pid or not ray.is_initialized() or not owns_cluster():
+        return
+    try:
+        calls = [gateway.checkpoint.remote() for name in _names for gateway in gateways_of(name).values()]
+        ray.wait(calls, num_returns=len(calls), timeout=TIMEOUT_S)
+    except (RayError, RayrdmaError) as error:
+        logger.warning("no snapshots were taken at exit, so the next restore replays the last calls: %s", error)

@@ -1,0 +1,1 @@
+"""Background jobs that act as clients of other actors: message delivery and pool control."""

@@ -1,0 +1,1 @@
+"""Thin wrappers around Ray: starting or joining a cluster, its nodes, its head, and its private names."""

@@ -1,0 +1,1 @@
+"""The replicated log: Protected Memory Paxos, sessions, snapshots and linearizable reads."""

@@ -1,0 +1,1 @@
+"""The log as a laboratory protocol, with clients that check its responses."""

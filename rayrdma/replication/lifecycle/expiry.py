@@ -1,0 +1,43 @@
+"""The ttl of a stand-alone actor. Its end is decided in the log, so a replica that is cut off cannot delete it.
+
+1. The actor's manager sends the read `CHECK_TTL`, which only a leader with a quorum handles.
+2. If the ttl is over, the leader proposes `Expire`. That takes effect only if nothing else was decided in between.
+3. From then on no command is executed, and the manager is told to delete the actor.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from rayrdma.model.tasks import Event
+from rayrdma.replication.consensus.entries import Expire
+from rayrdma.replication.consensus.log import Replica
+from rayrdma.replication.consensus.state import ReplicaState
+from rayrdma.replication.pools.member_table import lease_seconds_held
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+
+CHECK_TTL = "check the ttl"
+"""A read whose argument is the ttl. Its result is 0 if the actor has expired, or else the seconds until it may."""
+RETRY_SECONDS = 0.1
+
+
+async def check_ttl(replica: Replica, ttl: float) -> float:
+    """Expire the actor if its ttl is over, and return the result of `CHECK_TTL`. A quorum has just confirmed a read."""
+    state = replica.state
+    if not state.sessions.expired:
+        if (seconds := seconds_to_live(state, ttl)) > 0:
+            return seconds
+        decided: Event[Any] = replica.process.event()
+        replica.ask(Expire(state.applied), decided.set)
+        await decided
+    return 0.0 if state.sessions.expired else RETRY_SECONDS
+
+
+def seconds_to_live(state: ReplicaState, ttl: float) -> float:
+    """Return the seconds until the ttl is over if there is no further call. Messages and leases keep an actor alive."""
+    machine, moment = state.sessions.machine, state.moment()
+    assert isinstance(machine, ObjectMachine)
+    if machine.mail.waiting:
+        return ttl
+    idle_seconds = moment.service_ns(state.sessions.time) / 1e9
+    return max(ttl - idle_seconds, min(ttl, lease_seconds_held(machine.value, moment)))

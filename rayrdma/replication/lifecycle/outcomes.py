@@ -1,0 +1,202 @@
+"""What a command did when it was acknowledged, and whether executing it again does the same.
+
+A stored command is replayed by another process, perhaps with other libraries. Its `Outcome` is stored with it, so that
+a replay which differs is noticed.
+"""
+
+from __future__ import annotations
+
+import reprlib
+import shlex
+from collections.abc import Callable
+from contextlib import suppress
+from itertools import zip_longest
+from typing import Any
+
+import msgspec
+
+from rayrdma.replication.pools.members import Member
+from rayrdma.replication.serde.calls import error_in
+from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.actor_machine import UPGRADE, OtherCode
+from rayrdma.replication.state_machine.outbox import MAIL, Receipt
+from rayrdma.version import FORMAT
+
+MAX_RESULT_BYTES = 256
+"""A result up to this size is stored. Of a larger one, the outcome only says that the call returned."""
+MAX_ERROR_CHARS = 200
+_REMEDY = "if a library has changed"
+
+State = Callable[[], int]
+"""Returns the digest of an actor's state now."""
+
+
+class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
+    """The outcome of one command.
+
+    The result is stored instead of a checksum, because equal values may be pickled to different bytes.
+
+    Attributes:
+        result: the packed result; empty if the command raised or the result is too large.
+        error: the class name of the exception that it raised, or those of the messages that it delivered.
+        state: the digest of the actor's state afterwards; 0 if none was taken.
+        format: the `FORMAT` that took the digest. Digests of different formats are not comparable.
+    """
+
+    result: bytes = b""
+    error: str = ""
+    state: int = 0
+    format: int = 0
+
+
+class ReplayDiffers(OtherCode):
+    """A stored command does not do what it did when it was acknowledged."""
+
+    @property
+    def difference(self) -> str:
+        """The message without its remedy."""
+        return str(self).partition(_REMEDY)[0].rstrip("; ")
+
+
+def outcome_of(method: str, result: bytes, state: int = 0) -> Outcome:
+    """Return the outcome of a command, given its packed result and the digest of the state after it."""
+    error = ", ".join(each.partition(":")[0] for each in _errors(method, result))
+    keeps = not error and len(result) <= MAX_RESULT_BYTES and not method.startswith(MAIL)
+    return Outcome(result if keeps else b"", error, state, FORMAT if state else 0)
+
+
+def _errors(method: str, result: bytes) -> list[str]:
+    """Return the error that a command has raised, or those of the messages that it has delivered."""
+    if error := error_in(result):
+        return [error]
+    if method.startswith(MAIL):
+        with suppress(msgspec.DecodeError, TypeError):  # the command delivers nothing
+            return [receipt.error for receipt in _read_receipts(load(result)) if receipt.error]
+    return []
+
+
+def first_error(method: str, result: bytes) -> str:
+    """Return the first error of a command as one short line; empty if there is none."""
+    return " ".join("".join(_errors(method, result)[:1]).split())[:MAX_ERROR_CHARS]
+
+
+class Comparison:
+    """Compares the replayed commands of one actor with their stored outcomes.
+
+    If a state digest matches, earlier differences have left no trace in the actor, and are dropped. If the result of
+    that very call differs, its method is known to return something that varies, such as the time, and its later results
+    are not compared.
+
+    Attributes:
+        difference: the first difference that still counts; empty if there is none.
+    """
+
+    def __init__(self) -> None:
+        self.difference = ""
+        self._permanent = False
+        self._varying: set[str] = set()  # methods
+
+    def add(self, call: str, method: str, stored: Outcome, result: bytes, state: State, isolated: bool = True) -> None:
+        """Compare the next command.
+
+        Args:
+            call: its name for people.
+            isolated: whether the command can only have changed this actor.
+        """
+        if method in self._varying:
+            stored = msgspec.structs.replace(stored, result=b"")
+        found = _compare_results(method, stored, result)
+        if stored.state and stored.format == FORMAT:
+            if state_digest(state) != stored.state:
+                found = found or "produces a different state than it did originally"
+            elif isolated and not self._permanent:
+                if found and not first_error(method, result):
+                    self._varying.add(method)
+                self.difference = found = ""
+        if found:
+            self.difference = self.difference or f"replaying {call} {found}"
+            self._permanent |= not isolated
+
+
+def state_digest(state: State) -> int:
+    """Return the digest of a state, or 0 if the state cannot be pickled."""
+    try:
+        return state()
+    except Exception:  # the next snapshot reports the attribute
+        return 0
+
+
+def _compare_results(method: str, stored: Outcome, result: bytes) -> str:
+    if stored.error == outcome_of(method, result).error and (not stored.result or _equal(stored.result, result)):
+        return ""
+    error = first_error(method, result)
+    now = f"raises {error}" if error else "succeeds" if method.startswith(MAIL) else f"returns {_shown(result)}"
+    then = f"raised {stored.error}" if stored.error else f"returned {_shown(stored.result)}" * bool(stored.result)
+    return f"{now}, but it {then or 'succeeded'} originally"
+
+
+def _equal(stored: bytes, replayed: bytes) -> bool:
+    if stored == replayed:
+        return True
+    try:
+        return digest(_unpacked(stored)) == digest(_unpacked(replayed))
+    except Exception:  # one of them cannot be loaded here, so they cannot be shown to be equal
+        return False
+
+
+def _unpacked(result: bytes) -> Any:
+    """Load a result, and the packed results in it if it is that of a transaction."""
+    value = load(result)
+    if type(value) is list and all(type(each) is bytes for each in value):
+        with suppress(Exception):  # they are the user's own bytes
+            return [*map(load, value)]
+    return value
+
+
+def _shown(result: bytes) -> str:
+    with suppress(Exception):
+        return " ".join(reprlib.repr(_unpacked(result)).split())
+    return "a value"
+
+
+def call_name(kind: str, method: str) -> str:
+    """Return a command of an actor of the class ``kind`` as people know it."""
+    kind = kind.rpartition(".")[2]
+    if method.startswith(MAIL):
+        return f"a message to {kind}.{method.removeprefix(MAIL)}".removesuffix(".")
+    return f"the upgrade of {kind}" if method == UPGRADE else f"{kind}.{method}"
+
+
+def remedy(name: str) -> str:
+    """Return what the user can do about a replay that differs."""
+    accept = shlex.join(("rayrdma", "accept-replay", name))
+    return (
+        f"{_REMEDY}, restore the actor once with the old one; if a method is not deterministic or a read changes the "
+        f"state, keep the different state with `{accept}`"
+    )
+
+
+def run_deferred(member: Member) -> None:
+    """Execute the commands that a pooled actor's record still holds, and check them against their stored outcomes.
+
+    Raises:
+        ReplayDiffers: they differ. The record is unchanged, so the commands can be tried again in another process.
+    """
+    record, comparison = member.record, Comparison()
+    for (method, arguments, moment), stored in zip_longest(record.deferred, read_outcomes(record.outcomes)):
+        result = member.call(method, arguments, moment)
+        if stored is not None:
+            comparison.add(call_name(record.kind, method), method, stored, result, member.digest)
+    if comparison.difference:
+        raise ReplayDiffers(f"{record.name!r} was not restored: {comparison.difference}; {remedy(record.name)}")
+    record.deferred, record.outcomes = (), b""
+
+
+def read_outcomes(data: bytes) -> list[Outcome | None]:
+    """Decode `MemberRecord.outcomes`."""
+    return _read_outcomes(data) if data else []
+
+
+_read_outcomes = msgspec.msgpack.Decoder(list[Outcome | None]).decode
+_read_receipts = msgspec.msgpack.Decoder(list[Receipt]).decode

@@ -1,0 +1,238 @@
+"""Stored batches: the leader records the outcome of each command, and a restore verifies its replay against them.
+
+Invariant:
+    V1  A replay that raises, returns or leaves something else than the acknowledged execution is reported.
+
+Every result is checked. A state digest costs time in proportion to the state, so it is taken only of small states, and
+within a budget: after every call of an actor that is called now and then, and every few milliseconds under full load.
+"""
+
+from __future__ import annotations
+
+import math
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from functools import partial
+from typing import NamedTuple
+
+import msgspec
+
+from rayrdma.model.regions import ENCODE, Record
+from rayrdma.replication.consensus.entries import Batch, Command, read_batch
+from rayrdma.replication.consensus.outages import Outages
+from rayrdma.replication.consensus.sessions import Sessions
+from rayrdma.replication.lifecycle.outcomes import (
+    Comparison,
+    Outcome,
+    call_name,
+    first_error,
+    outcome_of,
+    read_outcomes,
+    state_digest,
+)
+from rayrdma.replication.pools.member_record import MemberRecord
+from rayrdma.replication.pools.member_table import LONG
+from rayrdma.replication.pools.pool_machine import TOGETHER, Pool
+from rayrdma.replication.serde.pickling import is_smaller
+from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.actor_machine import REFUSE, ObjectMachine
+
+MAX_DIGESTED_STATE_BYTES = 1 << 16
+DIGEST_TIME_DIVISOR = 50
+"""A leader spends at most one part in this many of its time on state digests."""
+MAX_DIGEST_BURST_NS = 20_000_000
+"""Unused budget accumulates up to this, so that every call of a short burst gets a digest."""
+TRANSACTIONS = ""
+"""In place of an actor id: the transactions of a pool, or a stand-alone actor."""
+
+
+class StoredBatch(Record, frozen=True):
+    """A batch as it is stored. Up to 5ff93e9 the bare `Batch` was stored.
+
+    Attributes:
+        batch: the encoded `Batch`.
+        outcomes: one for each command that was executed; None if it runs no code of an actor.
+        took_s: an upper bound on how long the batch took, in whole seconds.
+    """
+
+    batch: bytes
+    outcomes: Sequence[Outcome | None]
+    took_s: int = 0
+
+
+_read_stored = msgspec.msgpack.Decoder(Batch | StoredBatch).decode
+
+
+def read_stored_batch(data: bytes) -> tuple[Batch, StoredBatch | None]:
+    """Decode a stored batch, and its outcomes if the release that stored it recorded them."""
+    stored = _read_stored(data)
+    return (read_batch(stored.batch), stored) if isinstance(stored, StoredBatch) else (stored, None)
+
+
+class _Call(NamedTuple):
+    """A command that runs code of actors.
+
+    Attributes:
+        actor_id: of the pooled actor that is called, or `TRANSACTIONS`.
+        method: without the actor's id.
+        members: the pooled actors that it names, each with the method that is called.
+    """
+
+    actor_id: str
+    method: str
+    members: Sequence[tuple[MemberRecord, str]] = ()
+
+
+def _call_in(machine: ObjectMachine | Pool, method: str, arguments: bytes) -> _Call | None:
+    if not isinstance(machine, Pool):
+        return None if method == REFUSE else _Call(TRANSACTIONS, method)
+    called, addressed, origin = method.rpartition("@")
+    if not addressed and method != TOGETHER:
+        return None
+    named = [(origin, called)] if addressed else [call[1:3] for call in load(arguments)[0][0]]
+    members = [(record, name) for each, name in named if (record := machine.records.get(each)) and not record.leaves]
+    if not members:
+        return None
+    return _Call(origin, called, members) if addressed else _Call(TRANSACTIONS, method, members)
+
+
+def _digest(machine: ObjectMachine | Pool, call: _Call) -> int:
+    """Return the digest of the actors that a command names. Primitives are left out: they run no code of the user."""
+    if not isinstance(machine, Pool):
+        return machine.digest()
+    total = 0
+    for record, _ in call.members:
+        if not machine.classes[record.key].ready_made:
+            member = machine.wake(record.origin)
+            assert member is not None
+            machine.notes.note(record.origin, "the pickling of its state", LONG)
+            try:
+                digest = member.digest()
+            finally:
+                machine.notes.clear()
+            total = digest if len(call.members) == 1 else (31 * total + digest) % (1 << 64)
+    return total
+
+
+class OutcomeRecorder:
+    """Collects the outcomes of the commands that a replica executes.
+
+    Args:
+        leads: returns whether the replica leads. Only a leader takes state digests.
+        clock: returns elapsed nanoseconds.
+    """
+
+    def __init__(
+        self, sessions: Sessions, machine: ObjectMachine | Pool, leads: Callable[[], bool], clock: Callable[[], int]
+    ) -> None:
+        self._sessions, self._machine, self._leads, self._clock = sessions, machine, leads, clock
+        self._outcomes: list[Outcome | None] = []
+        self._budget_from = -math.inf  # the budget is a part of the time since then
+        sessions.on_executed = self._add
+
+    def _add(self, method: str, arguments: bytes, result: bytes) -> None:
+        call = _call_in(self._machine, method, arguments)
+        if call is None or any(record.deferred for record, _ in call.members):  # this replica could not execute it
+            self._outcomes.append(None)
+        else:
+            self._outcomes.append(outcome_of(call.method, result, self._sample(call)))
+
+    def _sample(self, call: _Call) -> int:
+        began = self._clock()
+        if began < self._budget_from or not self._leads() or not self._is_digestible(call):
+            return 0
+        digest = state_digest(partial(self._digest_if_small, call))
+        took = self._clock() - began
+        unused_since = max(self._budget_from, began - MAX_DIGEST_BURST_NS * DIGEST_TIME_DIVISOR)
+        self._budget_from = unused_since + took * DIGEST_TIME_DIVISOR
+        return digest
+
+    def _is_digestible(self, call: _Call) -> bool:
+        if isinstance(self._machine, Pool):
+            awake, suspects = self._machine.awake, self._machine.notes.suspects
+            runs_here = all(record.origin in awake and record.origin not in suspects for record, _ in call.members)
+            return runs_here and sum(record.size for record, _ in call.members) < MAX_DIGESTED_STATE_BYTES
+        return not type(self._machine.value).__module__.startswith("rayrdma.")  # as `_digest` leaves out primitives
+
+    def _digest_if_small(self, call: _Call) -> int:
+        machine, limit = self._machine, MAX_DIGESTED_STATE_BYTES
+        # The size is an estimate that grows with the arguments of every call, even if the state does not.
+        if isinstance(machine, ObjectMachine) and self._sessions.size >= limit and not is_smaller(machine.value, limit):
+            return 0
+        return _digest(machine, call)
+
+    def stored_batch(self, batch: bytes, took_s: int) -> bytes:
+        """Return the batch that has just been applied, with the outcomes of its commands, as it is stored."""
+        outcomes, self._outcomes = self._outcomes, []
+        return ENCODE(StoredBatch(batch, outcomes, took_s))
+
+
+class Replay:
+    """Applies stored batches, and compares what their commands do with the stored outcomes.
+
+    A pooled actor may be unable to execute a command here. The pool then keeps the command in the actor's record, and
+    this adds the outcome, so that it is checked whenever the command is executed.
+
+    Attributes:
+        unverified: the first error of each method that has raised, in batches that have no outcomes.
+    """
+
+    def __init__(self, sessions: Sessions, machine: ObjectMachine | Pool, kind: str) -> None:
+        self._sessions, self._machine, self._kind = sessions, machine, kind
+        self._comparisons: defaultdict[str, Comparison] = defaultdict(Comparison)
+        self._shared: set[str] = set()  # actors whose commands may have changed others
+        self._expected: list[Outcome | None] | None = None  # of the rest of the batch, the next one last
+        self.unverified: dict[str, str] = {}
+        sessions.on_executed = self._compare
+
+    def apply(self, slot: int, batch: Batch, stored: StoredBatch | None) -> None:
+        """Apply the next batch."""
+        self._expected = None if stored is None else [*reversed(stored.outcomes)]
+        self._sessions.apply(slot, batch)
+
+    @property
+    def time(self) -> int:
+        """The log time of the last batch, in nanoseconds."""
+        return self._sessions.time
+
+    @property
+    def outages(self) -> Outages:
+        """The most recent outages up to that time."""
+        return self._sessions.outages
+
+    def describe(self, batch: Batch) -> str:
+        """Return the calls of a batch that is about to be applied, for an error message."""
+        commands = (request for request in batch.requests if isinstance(request, Command))
+        calls = filter(None, (_call_in(self._machine, each.method, each.arguments) for each in commands))
+        return " or ".join([*dict.fromkeys(map(self._name, calls))][:3]) or "a call"
+
+    def differences(self) -> dict[str, str]:
+        """Return the first difference of each actor that still has one, by actor id."""
+        alive = self._machine.records if isinstance(self._machine, Pool) else {}
+        return {
+            actor_id: comparison.difference
+            for actor_id, comparison in self._comparisons.items()
+            if comparison.difference and (actor_id == TRANSACTIONS or actor_id in alive or actor_id in self._shared)
+        }
+
+    def _compare(self, method: str, arguments: bytes, result: bytes) -> None:
+        stored = self._expected.pop() if self._expected else None
+        if (call := _call_in(self._machine, method, arguments)) is None:
+            return
+        if call.actor_id and (record := call.members[0][0]).deferred:
+            known = read_outcomes(record.outcomes)
+            record.outcomes = ENCODE([*known, *[None] * (len(record.deferred) - len(known) - 1), stored])
+        elif stored is not None:
+            isolated = not call.members or bool(call.actor_id and not call.members[0][0].social)
+            if not isolated:
+                self._shared.add(call.actor_id)
+            state = partial(_digest, self._machine, call)
+            self._comparisons[call.actor_id].add(self._name(call), call.method, stored, result, state, isolated)
+        elif self._expected is None and (error := first_error(call.method, result)):
+            self.unverified.setdefault(self._name(call), error)
+
+    def _name(self, call: _Call) -> str:
+        names = [f"{call_name(record.kind, method)} of {record.name!r}" for record, method in call.members[:3]]
+        if call.method == TOGETHER and not call.actor_id and names:
+            return f"the transaction with {', '.join(names)}"
+        return names[0] if names else call_name(self._kind, call.method)

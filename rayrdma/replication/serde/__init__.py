@@ -1,0 +1,1 @@
+"""Serializes, copies, converts and digests the Python values that replicas exchange."""

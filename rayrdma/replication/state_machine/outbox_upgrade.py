@@ -1,0 +1,121 @@
+"""Waiting messages across an upgrade: one version of a class pickles their arguments, and another loads them."""
+
+from __future__ import annotations
+
+import inspect
+import pickle
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from typing import Any
+
+from msgspec.structs import replace
+
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.serde.calls import Raised, may_import
+from rayrdma.replication.serde.conversion import lacking_field, with_classes_of
+from rayrdma.replication.serde.values import CHANGEABLE, dump, load
+from rayrdma.replication.state_machine.outbox import ITSELF, Mail, Message, Receiver
+
+MAX_REASON_CHARS = 200
+_CLASS_BY_VALUE = b"_make_skeleton_"
+"""Part of every pickle that contains a whole class, as cloudpickle writes those of a script."""
+
+
+def check_waiting(mail: Mail, value: Any, use_new: Callable[[], object], use_old: Callable[[], object]) -> None:
+    """Check that every waiting message, timer and callback still works after an upgrade.
+
+    A message that cannot be loaded by the old version either does not count. Messages to other replicated actors are
+    loaded by their receivers, so the sender's version does not matter to them.
+
+    Args:
+        value: the upgraded state.
+        use_new, use_old: switch this process to the modules of either version.
+    Raises:
+        UsageError: one would fail.
+    """
+    use_new()
+    for receiver, message in _distinct(mail):
+        if not (reason := _problem(receiver, message, value)):
+            continue
+        use_old()
+        was_loadable = _is_loadable(message)
+        use_new()
+        if was_loadable:
+            owner = type(value).__name__ if receiver == ITSELF else receiver.name
+            called = ".".join(filter(None, (owner, message.method)))
+            raise UsageError(
+                f"nothing was upgraded: a message still waits for {called}, and {reason[:MAX_REASON_CHARS]}; keep "
+                "the new version compatible until that message is delivered, or cancel it first"
+            )
+
+
+def _distinct(mail: Mail) -> Iterator[tuple[Receiver, Message]]:
+    """Yield the calls whose arguments the sender loads, without duplicates."""
+    calls = ((receiver, replace(message, number=0, then=None)) for receiver, message in mail.pending_calls())
+    return iter(dict.fromkeys(call for call in calls if call[0] == ITSELF or call[0].plain))
+
+
+def _problem(receiver: Receiver, message: Message, value: Any) -> str:
+    """Return why a message would fail, or nothing."""
+    kind = type(value)
+    if receiver == ITSELF and not inspect.isroutine(getattr(kind, message.method, None)):
+        return "the new version has no such method"
+    try:
+        args, kwargs = _arguments(message, kind if receiver == ITSELF else None)
+    except Exception as error:
+        return f"the new version cannot load it ({type(error).__name__}: {' '.join(str(error).split())})"
+    if receiver == ITSELF:
+        method = inspect.getattr_static(kind, message.method).__get__(value, kind)
+        try:
+            _bind(method, args, kwargs)
+        except TypeError as error:
+            return f"its arguments do not fit the new signature ({error})"
+    return lacking_field((args, kwargs)) if may_import(message.arguments) or may_import(message.answer) else ""
+
+
+def _bind(method: Any, args: list[Any], kwargs: dict[str, Any]) -> None:
+    """Raise TypeError if a method does not take these arguments."""
+    with suppress(ValueError):  # a built-in method may have no signature
+        signature = inspect.signature(method, follow_wrapped=False)
+        if all(each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) for each in signature.parameters.values()):
+            signature = inspect.signature(method)  # a decorator that passes its arguments on
+        signature.bind(*args, **kwargs)
+
+
+def _arguments(message: Message, kind: type | None = None) -> tuple[list[Any], dict[str, Any]]:
+    """Load all that it takes to deliver a message, and return its arguments, with the classes that ``kind`` uses."""
+    if message.callee and not message.method:  # an actor's handle has none of the user's code
+        pickle.loads(message.callee)
+    args, kwargs = _load(message.arguments, kind)
+    if not message.answer:
+        return [*args], kwargs
+    answer = _load(message.answer, kind)
+    if isinstance(answer, Raised) and answer.error:
+        answer = pickle.loads(answer.error)
+    return [*args, answer], kwargs
+
+
+def _load(data: bytes, kind: type | None) -> Any:
+    value = load(data)
+    return with_classes_of(kind, value) if kind is not None and _CLASS_BY_VALUE in data else value
+
+
+def _is_loadable(message: Message) -> bool:
+    try:
+        _arguments(message)
+    except Exception:
+        return False
+    return True
+
+
+def for_current_version(message: Message, kind: type) -> Message:
+    """Return a message of an actor to itself with the classes that its current version uses.
+
+    Classes of a module are looked up by name anyway. Those of a script are part of the pickle, so after an upgrade an
+    enum member would not equal the new one, and a dataclass would lack its new defaults and methods.
+    """
+    for field in "arguments", "answer":
+        if _CLASS_BY_VALUE in (data := getattr(message, field)):
+            with suppress(Exception):  # the method gets the value as it was sent, or the error of loading it
+                message = replace(message, **{field: dump(_load(data, kind), "a message", protocol=CHANGEABLE)})
+    return message

@@ -1,0 +1,206 @@
+"""Stored files in an object store that `pyarrow.fs` can open. An object is complete and durable once it is visible."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from functools import partial
+from typing import Any, TypeVar
+
+from rayrdma.model.errors import UsageError
+from rayrdma.storage.credentials import Credentials, is_ambiguous, keyring, split_credentials
+from rayrdma.storage.errors import cause_of, storage_problem
+from rayrdma.storage.file_format import decode_file, group_parts, is_stream, part_name, piece_of
+from rayrdma.storage.journal import Append, Delete, Epochs, Get, List, Operation, Put, Read
+
+T = TypeVar("T")
+MAX_CONCURRENT_REQUESTS = 32
+_EPOCH = re.compile(r"\d{8}")
+
+
+def open_file_system(uri: str) -> tuple[Any, str]:
+    """Return pyarrow's file system for a URI, and the path in it."""
+    from pyarrow import fs  # slow to import, and few actors need it
+
+    return fs.FileSystem.from_uri(uri)  # type: ignore[no-any-return]
+
+
+def take_credentials(uri: str) -> str:
+    """Move the credentials of a URI to the keyring, and return the URI without them.
+
+    In ``s3://key:a@b/c@d``, the secret may be ``a`` or ``a@b/c``. The path ``b/c@d`` is public only if it is ``a``, so
+    the bucket must accept that secret first.
+
+    Raises:
+        UsageError: the URI is ambiguous, and the bucket did not accept the shorter secret.
+    """
+    if is_ambiguous(uri):
+        public, credentials = split_credentials(uri)
+        if credentials not in keyring.known(public) and not _opens_bucket(credentials.add_to(public)):
+            raise UsageError(
+                "the storage URI has credentials and a later @, and its bucket could not be opened; "
+                "write every @ in the secret, the path and the options as %40"
+            )
+    return keyring.take(uri)
+
+
+def _opens_bucket(uri: str) -> bool:
+    """Return whether a URI's bucket exists and accepts its credentials. The rest of the path is not sent."""
+    try:
+        files, path = open_file_system(uri)
+        bucket = path.partition("/")[0]  # if it is empty, pyarrow reports a directory without making a request
+        return bool(bucket) and files.get_file_info(bucket).type.name == "Directory"
+    except (OSError, ValueError):  # the error may quote a part of the secret
+        return False
+
+
+def map_concurrently(request: Callable[[str], T], paths: Sequence[str]) -> list[T]:
+    """Make one request for each path, several at a time."""
+    if len(paths) < 2:
+        return [request(path) for path in paths]
+    with ThreadPoolExecutor(MAX_CONCURRENT_REQUESTS, "bucket") as pool:
+        return list(pool.map(request, paths))
+
+
+class Bucket:
+    """A prefix in a bucket. Each piece of a stream is an object of its own."""
+
+    def __init__(self, uri: str) -> None:
+        self._uri = take_credentials(uri)
+        self._appended = 0  # numbers the pieces. A stream has one writer, so they are unique and in order.
+        self._listed: dict[str, list[str]] = {}  # the objects of each file in the last listing
+        self._directories: set[str] = set()  # those that this instance has created
+        self._unmarked: set[str] | None = None  # see `_top_level`
+        self._open(keyring.preferred(self._uri))
+
+    def _open(self, credentials: Credentials) -> None:
+        try:
+            self._files, self._path = open_file_system(credentials.add_to(self._uri))
+        except (OSError, ValueError) as error:
+            raise UsageError(
+                f"{self._uri!r} is no place for the state of objects: {credentials.redact(cause_of(error))}; "
+                "give a folder, or a bucket as in s3://bucket/folder"
+            ) from None  # pyarrow's error may quote the credentials
+        self._credentials = credentials
+
+    def carry_out(self, operation: Operation) -> Any:
+        """Execute one operation."""
+        return self._attempt(partial(self._execute, operation))
+
+    def names(self) -> list[str] | None:
+        """Return the names of the entries at the top level, or None if there is no such folder."""
+
+        def list_names() -> list[str] | None:
+            self._unmarked = None
+            names = self._top_level()
+            return names if names or self._files.get_file_info(self._path).type.name != "NotFound" else None
+
+        return self._attempt(list_names)
+
+    def _attempt(self, request: Callable[[], T]) -> T:
+        """Make a request. If it fails, try the storage's other credentials, because its key may have been rotated."""
+        tried: list[Credentials] = []
+        causes = []
+        while True:
+            try:
+                result = request()
+            except (OSError, ValueError) as error:
+                causes.append(self._credentials.redact(cause_of(error)))
+            else:
+                if tried:
+                    keyring.prefer(self._uri, self._credentials)
+                return result
+            tried.append(self._credentials)
+            if not (untried := [each for each in keyring.refresh(self._uri) if each not in tried]):
+                raise storage_problem(self._path, causes[0])
+            self._open(untried[0])
+
+    def _execute(self, operation: Operation) -> Any:
+        match operation:
+            case Epochs():
+                return [int(name) for name in self._top_level() if _EPOCH.fullmatch(name)]
+            case List(epoch):
+                return list(self._list(f"{epoch:08}"))
+            case Get(name):
+                self._listed.pop(name, None)
+                return self._read([name], tail=False)[0]
+            case Read(names, tail):
+                return self._read(names, tail)
+            case Put(name, data):
+                self._listed.pop(name, None)
+                self._put(name, data)
+            case Append(name, data):
+                self._append(name, data)
+            case Delete(name):
+                map_concurrently(self._delete, self._objects(name))
+                self._listed.pop(name, None)
+        return None
+
+    def _top_level(self) -> list[str]:
+        """Return the names directly below the path.
+
+        On Google Cloud Storage, pyarrow lists a directory only if it has a marker object, which copying tools omit.
+        A recursive listing finds the others. One is enough, because this class creates markers.
+        """
+        names = {info.base_name for info in self._select(self._path)}
+        if self._unmarked is None:
+            found = self._select(self._path, recursive=True) if self._files.type_name == "gcs" else []
+            below = (info.path.removeprefix(self._path).strip("/") for info in found)
+            self._unmarked = {path.partition("/")[0] for path in below if path} - names
+        return sorted(names | self._unmarked)
+
+    def _select(self, directory: str, recursive: bool = False) -> list[Any]:
+        from pyarrow.fs import FileSelector
+
+        return list(self._files.get_file_info(FileSelector(directory, allow_not_found=True, recursive=recursive)))
+
+    def _list(self, directory: str) -> dict[str, list[str]]:
+        """List a directory. That takes a request for every 1,000 objects, so later operations reuse the result."""
+        files = group_parts(info.base_name for info in self._select(f"{self._path}/{directory}"))
+        prefix = directory and f"{directory}/"
+        self._listed = {prefix + name: [prefix + part for part in parts] for name, parts in files.items()}
+        return self._listed
+
+    def _objects(self, name: str) -> list[str]:
+        """Return the names of the objects that hold a file or stream."""
+        if not is_stream(name):
+            return [name]
+        return self._listed.get(name) or self._list(name.rpartition("/")[0]).get(name, [])
+
+    def _read(self, names: Sequence[str], tail: bool) -> list[list[bytes | None] | None]:
+        objects = {name: self._objects(name)[-1 if tail else 0 :] for name in names}
+        wanted = [each for parts in objects.values() for each in parts]
+        downloads = zip(wanted, map_concurrently(self._download, wanted), strict=True)
+        contents = {each: content for each, content in downloads if content is not None}
+        return [
+            decode_file(self._path, name, b"".join(contents[part] for part in parts))
+            if (parts := objects[name]) and all(part in contents for part in parts)
+            else None
+            for name in names
+        ]
+
+    def _download(self, name: str) -> bytes | None:
+        try:
+            with self._files.open_input_stream(f"{self._path}/{name}", compression=None) as stream:
+                return stream.read()  # type: ignore[no-any-return]
+        except FileNotFoundError:
+            return None
+
+    def _append(self, name: str, data: bytes) -> None:
+        self._listed.pop(name, None)
+        self._put(part_name(name, self._appended + 1), data)
+        self._appended += 1
+
+    def _put(self, name: str, data: bytes) -> None:
+        if (directory := name.rpartition("/")[0]) not in self._directories:
+            self._files.create_dir(f"{self._path}/{directory}")
+        self._directories.discard(directory)  # if the write fails, the directory may be what is missing
+        with self._files.open_output_stream(f"{self._path}/{name}", compression=None) as stream:
+            stream.write(piece_of(data))
+        self._directories.add(directory)
+
+    def _delete(self, name: str) -> None:
+        with suppress(FileNotFoundError):
+            self._files.delete_file(f"{self._path}/{name}")

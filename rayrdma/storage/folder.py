@@ -1,0 +1,249 @@
+"""Stored files on a file system. A write that has returned survives a power loss.
+
+All I/O goes through `os`, so that tests can replace the file system with one that loses what was not synced.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import re
+import time
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+from uuid import uuid4
+
+from rayrdma.storage.errors import cause_of, storage_problem
+from rayrdma.storage.file_format import decode_file, group_parts, is_stream, piece_of
+from rayrdma.storage.journal import Append, Delete, Epochs, Get, List, Operation, Put, Read, Sync
+
+PREALLOCATE_BYTES = 1 << 16
+"""A stream grows in steps of this size. A sync takes half as long if the file does not have to grow."""
+ABANDONED_SECONDS = 600.0
+"""A temporary file that has not changed for this long was left by a dead writer."""
+_READ_BYTES = 1 << 16
+_EPOCH = re.compile(r"\d{8}")
+_TEMPORARY = re.compile(r"[0-9a-f]{32}\.new")
+
+
+class Folder:
+    """A directory in which each stream is one file. Files and directories are accessible to their owner only.
+
+    It also reads streams that have one file per piece, as in the copy of a bucket.
+    """
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._stream: _Stream | None = None
+        self._durable: set[Path] = set()  # directories whose own entries are known to be synced
+
+    def carry_out(self, operation: Operation) -> Any:
+        """Execute one operation."""
+        try:
+            match operation:
+                case Append(name, data):
+                    self._append(name, piece_of(data))
+                case Epochs():
+                    return [int(name) for name in _entries(self._path) if _EPOCH.fullmatch(name)]
+                case List(epoch):
+                    return [f"{epoch:08}/{name}" for name in group_parts(_entries(self._path / f"{epoch:08}"))]
+                case Get(name):
+                    return self._get(name)
+                case Read(names):
+                    return [self._get(name) for name in names]
+                case Put(name, data):
+                    self._put(self._path / name, piece_of(data))
+                case Delete(name):
+                    self._delete(self._path / name)
+                case Sync(epoch):
+                    with suppress(FileNotFoundError):  # a later epoch has deleted it
+                        _sync_directory(self._path / f"{epoch:08}")
+        except (OSError, ValueError) as error:
+            raise storage_problem(str(self._path), cause_of(error)) from error
+        return None
+
+    def names(self) -> list[str] | None:
+        """Return the names of the entries at the top level, or None if there is no such folder."""
+        try:
+            return os.listdir(self._path)
+        except (FileNotFoundError, NotADirectoryError):
+            return None
+        except (OSError, ValueError) as error:
+            raise storage_problem(str(self._path), cause_of(error)) from error
+
+    def _get(self, name: str) -> list[bytes | None] | None:
+        try:
+            parts = [_read(part) for part in _parts(self._path / name)]
+        except FileNotFoundError:
+            return None
+        return decode_file(str(self._path), name, b"".join(parts)) if parts else None
+
+    def _put(self, path: Path, content: bytes) -> None:
+        temporary = path.with_name(f"{uuid4().hex}.new")
+        try:
+            self._make_directory(path.parent)
+            file = os.open(temporary, os.O_CREAT | os.O_EXCL | os.O_WRONLY, 0o600)
+            try:
+                _write(file, content, 0)
+                os.fsync(file)
+            finally:
+                os.close(file)
+            os.rename(temporary, path)
+        except BaseException:
+            with suppress(OSError):  # the first error is the one to report
+                self._delete(temporary)
+            raise
+        _sync_directory(path.parent)
+        _remove_abandoned(path.parent)
+
+    def _append(self, name: str, piece: bytes) -> None:
+        try:
+            if self._stream is None or self._stream.name != name:
+                self.close()
+                path = self._path / name
+                self._make_directory(path.parent)
+                self._stream = _Stream(name, path)
+                _sync_directory(path.parent)
+            self._stream.append(piece)
+        except OSError:
+            # The descriptor may be stale, and a failed sync may have marked unwritten pages as clean. Closing cuts the
+            # piece off, so a retry opens the file again and rewrites the piece.
+            empty = self._stream is not None and not self._stream.end
+            self.close()
+            if empty:
+                with suppress(OSError):  # an empty stream is harmless
+                    self._delete(self._path / name)
+            raise
+
+    def _delete(self, path: Path) -> None:
+        for part in _parts(path):
+            with suppress(FileNotFoundError):
+                os.unlink(part)
+        if path.parent != self._path:
+            self._durable.discard(path.parent)
+            with suppress(OSError):  # it is not empty
+                os.rmdir(path.parent)
+
+    def _make_directory(self, directory: Path) -> None:
+        """Create a directory if necessary, and sync the path to it: its creator may have died before doing so."""
+        if _make_directories(directory) or directory not in self._durable:
+            self._durable.discard(directory)
+            device = os.stat(directory).st_dev
+            for parent in directory.parents:
+                with suppress(PermissionError):  # we can read the parents of the directories that we create
+                    if os.stat(parent).st_dev == device:
+                        _sync_directory(parent)
+            self._durable.add(directory)
+
+    def close(self) -> None:
+        """Close the open stream, if there is one."""
+        stream, self._stream = self._stream, None
+        if stream is not None:
+            stream.close()
+
+    def __del__(self) -> None:
+        self.close()  # an open file would prevent unmounting the disk
+
+
+class _Stream:
+    """A stream that is open for appending.
+
+    Attributes:
+        end: the offset after the last piece.
+    """
+
+    def __init__(self, name: str, path: Path) -> None:
+        self.name, self._pid = name, os.getpid()
+        self._file = os.open(path, os.O_CREAT | os.O_RDWR, 0o600)  # glibc's emulation of fallocate reads the file
+        try:
+            self.end = self._allocated = os.fstat(self._file).st_size
+        except OSError:
+            os.close(self._file)
+            raise
+
+    def append(self, piece: bytes) -> None:
+        end = self.end + len(piece)
+        if end > self._allocated:
+            try:
+                os.posix_fallocate(self._file, self.end, len(piece) + PREALLOCATE_BYTES)
+            except OSError as error:
+                if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):  # this file system cannot preallocate
+                    raise
+            self._allocated = end + PREALLOCATE_BYTES
+        _write(self._file, piece, self.end)
+        os.fdatasync(self._file)
+        self.end = end
+
+    def close(self) -> None:
+        """Cut off whatever follows the last piece. Errors do not matter: the pieces are synced, and readers skip it."""
+        if os.getpid() == self._pid:  # after a fork, the parent may have appended more
+            with suppress(OSError):
+                os.ftruncate(self._file, self.end)
+        with suppress(OSError):
+            os.close(self._file)
+
+
+def _entries(directory: Path) -> list[str]:
+    try:
+        return os.listdir(directory)
+    except FileNotFoundError:
+        return []
+
+
+def _exists(path: Path) -> bool:
+    try:
+        os.stat(path)
+    except FileNotFoundError:
+        return False
+    return True
+
+
+def _parts(path: Path) -> list[Path]:
+    """Return the files that hold a file or stream."""
+    if not is_stream(path.name) or _exists(path):
+        return [path]
+    return [path.with_name(part) for part in group_parts(_entries(path.parent)).get(path.name, ())]
+
+
+def _read(path: Path) -> bytes:
+    file = os.open(path, os.O_RDONLY)
+    try:
+        chunks, size = [], os.fstat(file).st_size
+        while chunk := os.read(file, max(size, _READ_BYTES)):
+            chunks.append(chunk)
+            size -= len(chunk)
+        return b"".join(chunks)
+    finally:
+        os.close(file)
+
+
+def _write(file: int, content: bytes, offset: int) -> None:
+    written = os.pwrite(file, content, offset)
+    while written < len(content):
+        written += os.pwrite(file, memoryview(content)[written:], offset + written)
+
+
+def _make_directories(directory: Path) -> bool:
+    """Create a directory and its missing parents. Return whether it was missing."""
+    if _exists(directory):
+        return False
+    _make_directories(directory.parent)
+    with suppress(FileExistsError):  # another process has just created it
+        os.mkdir(directory, 0o700)
+    return True
+
+
+def _sync_directory(directory: Path) -> None:
+    file = os.open(directory, os.O_RDONLY)
+    try:
+        os.fsync(file)
+    finally:
+        os.close(file)
+
+
+def _remove_abandoned(directory: Path) -> None:
+    for name in filter(_TEMPORARY.fullmatch, _entries(directory)):
+        with suppress(FileNotFoundError, PermissionError):  # it was just renamed, or is another user's
+            if os.stat(directory / name).st_mtime < time.time() - ABANDONED_SECONDS:
+                os.unlink(directory / name)

@@ -1,0 +1,110 @@
+"""What does not fit: a value its register, a register its memory. One line that says what would."""
+
+from __future__ import annotations
+
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from rayrdma.cli import main
+from rayrdma.experiment import Experiment, RunConfig
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.protocols import ProtectedMemoryPaxos
+
+pytestmark = pytest.mark.live
+
+LONG = "x" * 300
+
+
+def test_a_value_too_large_for_its_register_is_wrong_usage(
+    on_ray: str, capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    command = ["run", "protected-memory-paxos", "--engine", "ray", "--out", str(tmp_path)]
+    code = main([*command, "--inputs", f"{LONG},b,c"])
+    output, errors = capsys.readouterr()
+    assert (code, output) == (64, "")
+    assert re.fullmatch(r"rayrdma: a value of 311 bytes does not fit .* holds 256; .*--register-bytes.*\n", errors), (
+        errors
+    )
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.parametrize("transport", ["shm", "ray-channel"])
+def test_the_limit_can_be_raised(on_ray: str, transport: str) -> None:
+    inputs = ["x" * 20_000, "b", "c"]
+    config = RunConfig("ray", transport, register_bytes=20_100, rounds=3)
+    result = Experiment(ProtectedMemoryPaxos, inputs, run=config).run()
+    assert result.verdict == "decided"
+    assert result.decisions == dict.fromkeys(["p0", "p1", "p2"], inputs[0])
+
+
+@pytest.mark.parametrize(
+    ("transport", "message"),
+    [
+        ("shm", r"^a memory needs \d+ bytes in /dev/shm/rayrdma-\w+, where \d+ are free; .* or lower register_bytes"),
+        ("ray-channel", r"^the channels to 3 memories need \d+ bytes of Ray's object store, which has \d+; lower reg"),
+    ],
+    ids=["shm", "ray-channel"],
+)
+def test_no_room_for_the_registers(on_ray: str, transport: str, message: str) -> None:
+    config = RunConfig("ray", transport, register_bytes=10**11)
+    with pytest.raises(EnvironmentProblem, match=message) as caught:
+        Experiment(ProtectedMemoryPaxos, run=config).run()
+    assert "\n" not in str(caught.value)
+
+
+OUTGROWS = """
+import os
+from functools import partial
+
+import cloudpickle
+
+from rayrdma.actors.objects.code.bundle import code_of
+from rayrdma.actors.objects.primitives.collections import Entries
+from rayrdma.actors.objects.api.joined import Joined
+from rayrdma.actors.objects.replica.runner import LocalReplica
+from rayrdma.actors.objects.node.log_directory import LogFolder, MachineShare
+from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
+from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.entries import MemorySet
+
+folder, memories = LogFolder("full"), (0, 1, 2)
+folder.make(shape_for(NO_LIMIT), 2, os.getpid())
+here = MachineShare("", 0, memories, (0, 2), "")
+folder.take((here,), here)
+folder.settle(MemorySet(0, memories))
+reads = {"update": False, "pop": False, "clear": False, "size": True}
+code = code_of(Entries, reads)
+spec = ObjectSpec("Dict()", reads, cloudpickle.dumps(Entries()), 2, 3, folder.shape, ("",), code=code, present=code)
+replicas = [LocalReplica(folder, spec, partial(folder.claim_id, leads)) for leads in (True, False)]
+store, count = Joined("full", folder, spec, replicas[0]), 0
+try:
+    while True:
+        store.update({count: os.urandom(1 << 20)})
+        count += 1
+except UsageError as error:
+    print(error)
+assert store.size() == count > 5
+store.pop(0)
+store.update({"small": 1})
+store.clear()
+store.update({0: os.urandom(1 << 20)})
+print(store.size(), [replica.status().trouble for replica in replicas])
+for replica in replicas:
+    replica.leave()
+"""
+
+
+def test_a_state_that_outgrows_its_machine_is_refused_and_can_be_emptied(private: tuple[str, Path]) -> None:
+    """The machine is a /dev/shm of 64 MB that only this program sees."""
+    small = 'mount -t tmpfs -o size=64m tmpfs /dev/shm && exec "$0" -c "$1"'
+    command = ["unshare", "--map-root-user", "--mount", "sh", "-c", small, sys.executable, OUTGROWS]
+    done = subprocess.run(command, capture_output=True, text=True, check=False)
+    assert done.returncode == 0, done.stdout + done.stderr
+    refused, after = done.stdout.splitlines()
+    assert re.match(r"the state would take 1\d{7} bytes, and may take 1\d{7}: remove something first, or ", refused)
+    assert after == "1 ['', '']"

@@ -1,0 +1,622 @@
+"""Replicated actors: what was answered stays, whoever dies, and each call is carried out once."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import re
+import signal
+import threading
+from collections.abc import Callable, Iterator
+from functools import partial
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+import ray
+from ray.exceptions import ActorDiedError, GetTimeoutError, TaskCancelledError
+
+import rayrdma
+from rayrdma.actors.objects.api.decorator import Handle
+from rayrdma.actors.objects.hosting import manager_actor
+from rayrdma.actors.objects.hosting.gateway import gateways_of
+from rayrdma.actors.objects.refs import ray_calls
+from rayrdma.actors.objects.refs.endpoints import FarFolder
+from rayrdma.actors.objects.replica.status import ReplicaStatus, may_lose
+from rayrdma.cli import main
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.replication.consensus.entries import Command
+from rayrdma.replication.serde.calls import MethodError
+from rayrdma.version import FORMAT, VERSION
+from tests.actors.leftovers import wait_for
+
+
+@rayrdma.replicated(state_bytes=300_000)
+class Tally:
+    def __init__(self, first: int = 0) -> None:
+        self.counts = {"": first}
+
+    def add(self, name: str, amount: int = 1) -> int:
+        self.counts[name] = self.counts.get(name, 0) + amount
+        return self.counts[name]
+
+    def give(self, thing: Any) -> Any:
+        return thing
+
+    def drop(self, name: str) -> None:
+        del self.counts[name]
+
+    @rayrdma.read
+    def count(self, name: str) -> int:
+        return self.counts.get(name, 0)
+
+
+@rayrdma.replicated()
+class Other:
+    def add(self) -> None: ...
+
+
+@pytest.fixture
+def tally(on_ray: str) -> Iterator[Handle]:
+    tally = Tally.options(name="tally").remote(first=5)
+    yield tally
+    tally.stop()
+
+
+@ray.remote(num_cpus=0)
+def add(tally: Handle, times: int) -> list[int]:
+    return ray.get([tally.add.remote("task") for _ in range(times)])  # type: ignore[no-any-return]
+
+
+@pytest.mark.live
+def test_it_is_used_as_a_ray_actor(tally: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
+    assert ray.get(tally.count.remote("")) == tally.count("") == 5
+    assert tally.add("b") == 1
+    assert tally.add("b", amount=ray.put(2)) == 3
+    assert ray.get([tally.add.remote("a", amount) for amount in range(100)]) == [n * (n + 1) // 2 for n in range(100)]
+    assert ray.get(tally.add.remote("a", amount=ray.put(50))) == 5000  # a reference is resolved
+    assert ray.get(tally.give.remote((1, [2.5, None, b"x"], {"y"}))) == (1, [2.5, None, b"x"], {"y"})
+    with pytest.raises(KeyError, match="nobody") as raised:
+        ray.get(tally.drop.remote("nobody"))
+    assert re.fullmatch(rf"A replica raised it at {__file__}, line \d+, in drop: del self.*", *raised.value.__notes__)
+    with pytest.raises(KeyError) as raised:
+        tally.drop(ray.put("nobody"))  # through Ray, which adds its own to what a method raises
+    assert raised.value.args == ("nobody",)
+    assert {"add", "count", "stop"} < set(dir(tally))
+    with pytest.raises(AttributeError, match=r"has no method 'sub'; it has add, count, drop, give"):
+        tally.sub  # noqa: B018
+    assert sorted(ray.get(add.remote(tally, 20)) + ray.get(add.remote(tally, 20))) == list(range(1, 41))
+    assert ray.get(rayrdma.get_actor("tally").count.remote("task")) == 40
+    assert ray.get(Tally.options(name="tally", get_if_exists=True).remote().count.remote("task")) == 40
+    with pytest.raises(ValueError, match="there is a replicated actor 'tally' already; say get_if_exists=True"):
+        Tally.options(name="tally").remote()
+    with pytest.raises(UsageError, match=r"'tally' is the name of a tests.*\.Tally, not of a tests.*\.Other; take"):
+        Other.options(name="tally", get_if_exists=True).remote()
+    for module, name, other in ("gateways", "FORMAT", 9), ("object_spec", "VERSION", "9.1"):
+        monkeypatch.setattr(f"rayrdma.actors.objects.{module}.{name}", other)
+    refusal = rf"^'tally' runs on rayrdma {VERSION} \(format {FORMAT}\), but this process has 9\.1 "
+    with pytest.raises(EnvironmentProblem, match=refusal):
+        rayrdma.get_actor("tally")
+
+
+@pytest.mark.live
+def test_an_event_loop_calls_it_and_goes_on(tally: Handle) -> None:
+    async def calls() -> None:
+        told = await asyncio.gather(*(tally.add.call_async("a", amount) for amount in range(200)))
+        assert told == [n * (n + 1) // 2 for n in range(200)]  # in their order
+        given_up = asyncio.ensure_future(tally.add.call_async("a"))
+        await asyncio.sleep(0)
+        given_up.cancel()
+        with pytest.raises(KeyError, match="nobody"):
+            await tally.drop.call_async("nobody")
+        with pytest.raises(UsageError, match="too large"):
+            await tally.give.call_async(bytes(400_000))
+        assert await tally.add.call_async("a", ray.put(0)) == 19_901
+        leader = next(replica for replica in tally.status().replicas.values() if replica and replica.leads)
+        os.kill(leader.pid, signal.SIGKILL)
+        told = await asyncio.gather(*(tally.add.call_async("a") for _ in range(200)))
+        assert told == list(range(19_902, 20_102))
+        assert await tally.count.call_async("a") == 20_101
+
+    asyncio.run(calls())
+    asyncio.run(calls_once(tally))  # another loop
+
+
+async def calls_once(tally: Handle) -> None:
+    assert await tally.add.call_async("b") == 1
+
+
+@pytest.mark.live
+def test_it_is_called_from_where_it_has_no_part(tally: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(tally._info, "_home", "nowhere")  # as it is on another machine, or in another container
+    assert isinstance(tally._info.callers._folder, FarFolder)
+    assert [tally.add("a"), tally.add("a"), tally.count("a"), ray.get(tally.add.remote("a"))] == [1, 2, 2, 3]
+    assert asyncio.run(calls_together(tally)) == list(range(4, 54))
+    rayrdma.get_actor("tally").stop()
+    with pytest.raises(ActorDiedError, match="the object was stopped"):
+        tally.add("a")
+
+
+@rayrdma.replicated()
+class Slow:
+    def __init__(self) -> None:
+        self.number = 0
+
+    def wait(self, path: str) -> int:
+        """Until there is a file."""
+        self.number += 1
+        while not os.path.exists(path):
+            pass
+        return self.number
+
+    def call(self, other: Handle) -> None:
+        other.wait("/")
+
+    @rayrdma.read
+    def get(self) -> int:
+        return self.number
+
+
+@pytest.mark.live
+def test_who_calls_need_not_wait_for_ever(on_ray: str, tmp_path: Path) -> None:
+    slow = Slow.remote()
+    with pytest.raises(UsageError, match="a method of Slow can not call replicated actors"):
+        slow.call(slow)
+    assert slow.wait("/") == 1
+    wait_for(lambda: slow.get.options(stale=True)() == 1, "the nearest replica")
+    late = tmp_path / "late"
+    with pytest.raises(TimeoutError, match=r"within 0\.1 seconds"):
+        slow.wait.options(timeout=0.1)(str(late))
+    with pytest.raises(GetTimeoutError):
+        asyncio.run(slow.get.options(timeout=0.1).call_async())
+    late.touch()
+    assert slow.wait("/") == 3  # the call that nobody waited for was carried out once, and before this one
+    with pytest.raises(
+        UsageError, match=r"wait may change the object; only methods that say @rayrdma\.read can be stale"
+    ):
+        slow.wait.options(stale=True)
+    slow.stop()
+
+
+async def calls_together(tally: Handle) -> list[int]:
+    return await asyncio.gather(*(tally.add.call_async("a") for _ in range(50)))
+
+
+@ray.remote(num_cpus=0)
+def fail() -> None:
+    raise ValueError("it failed")
+
+
+@ray.remote(num_cpus=0)
+def never() -> None:
+    threading.Event().wait()
+
+
+@pytest.mark.live
+def test_what_can_not_be_asked_holds_up_nothing(tally: Handle) -> None:
+    with tally.join() as joined:
+        for size in (400_000, 3_000_000):  # more than the log takes, and more than a message does
+            with pytest.raises(UsageError, match=r"too (large|long)"):
+                ray.get(tally.give.remote(bytes(size)))
+            assert ray.get(tally.add.remote("a")) == 1
+            with pytest.raises(UsageError, match=r"too (large|long)"):
+                joined.give(bytes(size))
+            assert joined.add("a") == 2
+            ray.get(tally.drop.remote("a"))
+    with pytest.raises(ValueError, match="it failed"):
+        ray.get(tally.add.remote(fail.remote()))
+    with pytest.raises(TypeError, match="pickle"):
+        tally.add.remote(ray.put("a"), threading.Lock())
+    endless = never.remote()
+    ray.cancel(tally.add.remote(endless))
+    assert ray.get(tally.add.remote("a")) == 1
+    ray.cancel(endless, force=True)
+    for wrong in (lambda: tally.give.remote([ray.put(1)]), lambda: joined.give([ray.put(1)])):
+        with pytest.raises(UsageError, match="an ObjectRef within an argument can not be kept"):
+            wrong()
+
+
+@pytest.mark.live
+def test_a_read_comes_after_a_call_whose_argument_is_late(tally: Handle, tmp_path: Path) -> None:
+    @ray.remote(num_cpus=0)
+    def late() -> str:
+        wait_for((tmp_path / "now").exists, "the test")
+        return "a"
+
+    tally.add.remote(late.remote())
+    read = tally.count.remote("a")
+    (tmp_path / "now").touch()
+    assert (ray.get(read), tally.count("a")) == (1, 1)
+
+
+@pytest.mark.live
+def test_cancelled_calls_hold_up_nothing(tally: Handle) -> None:
+    for _ in range(10):
+        calls = [tally.add.remote("a") for _ in range(31)]
+        for call in calls[::2]:
+            ray.cancel(call)
+        for call in calls[::2]:
+            with contextlib.suppress(TaskCancelledError):  # some had been carried out by then
+                ray.get(call)
+        told = ray.get(calls[1::2], timeout=20)
+        assert told == sorted(set(told))
+
+
+@pytest.mark.live
+def test_an_interrupted_call_holds_up_nothing(tally: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
+    under_way = tally.add.remote("a")
+    monkeypatch.setattr(ray_calls, "Command", Mock(side_effect=KeyboardInterrupt))
+    with pytest.raises(KeyboardInterrupt):
+        tally.add.remote("a")
+    monkeypatch.undo()
+    assert ray.get([under_way, tally.add.remote("a")], timeout=20) == [1, 2]
+
+
+@pytest.mark.live
+def test_a_signal_handler_calls_in_the_midst_of_another_call(tally: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Or a ``__del__``. It can not wait for that one."""
+    told = []
+
+    def interrupted(*arguments: Any) -> Command:
+        monkeypatch.undo()
+        told.extend([tally.add("b"), ray.get(tally.add.remote("b")), tally.add("b")])
+        return Command(*arguments)
+
+    monkeypatch.setattr(ray_calls, "Command", interrupted)
+    assert ray.get(tally.add.remote("a")) == 1
+    assert told == [1, 2, 3]
+
+
+@pytest.mark.live
+def test_many_that_make_one_at_once_get_the_same(on_ray: str) -> None:
+    @ray.remote(num_cpus=0)
+    def make() -> int:
+        return ray.get(Tally.options(name="one", get_if_exists=True).remote().add.remote("a"))  # type: ignore[no-any-return]
+
+    assert sorted(ray.get([make.remote() for _ in range(5)])) == [1, 2, 3, 4, 5]
+    rayrdma.get_actor("one").stop()
+
+
+@pytest.mark.parametrize(
+    ("answering", "memories", "spare"),
+    [
+        ([3], 3, 0),
+        ([1, 1, 1], 3, 1),
+        ([1, 1], 3, 0),
+        ([2, 1], 3, 0),
+        ([1], 3, -1),
+        ([], 3, -1),
+        ([2, 2, 1], 5, 1),
+        ([1] * 5, 5, 2),
+    ],
+)
+def test_it_says_how_many_machines_it_may_lose(answering: list[int], memories: int, spare: int) -> None:
+    assert may_lose(answering, memories) == spare
+
+
+@pytest.mark.live
+@pytest.mark.versions
+def test_its_status_is_shown(tally: Handle, capsys: pytest.CaptureFixture[str]) -> None:
+    ray.get(tally.add.remote("a"))
+    with tally.join() as joined:
+        joined.add("a")
+        wait_for(lambda: all(tally.status().replicas.values()), "all replicas to answer, else one passes for joined")
+        assert main(["status", "tally"]) == 0
+        assert f"joined     pid {os.getpid()}\n" in (shown := capsys.readouterr().out)
+    assert shown.startswith(f"tally  {__name__}.Tally\n")
+    assert "leads" in shown
+    os.kill(tally.status().leader.pid, signal.SIGKILL)
+    assert main(["status", "--json", "--wait", "whole"]) == 0
+    (status,) = json.loads(capsys.readouterr().out)
+    assert (status["memories"], sum(map(bool, status["replicas"].values())), status["may_lose"]) == (3, 3, 0)
+    assert main(["status", "nobody"]) == 64
+    assert capsys.readouterr().err == "rayrdma: there is no object 'nobody'; there are tally\n"
+
+
+@pytest.mark.live
+def test_a_replica_may_leave_a_large_state_to_the_others(tally: Handle) -> None:
+    *_, host = gateways_of("tally").values()
+    ray.get(host.hold.remote(False))
+    assert (tally.add("a"), ray.get([tally.add.remote("a") for _ in range(9)])[-1]) == (1, 10)
+    ray.get(host.hold.remote(True))
+    wait_for(lambda: ray.get(host.replicas.remote())[0].applied == tally.status().applied, "it to come back")
+
+
+SMALL, LARGE = 1 << 20, 1 << 27
+
+
+@pytest.mark.parametrize(
+    ("sizes", "told"),
+    [
+        ([SMALL, SMALL, SMALL], {}),
+        ([LARGE, LARGE, LARGE], {"tally/replica-2": False}),
+        ([LARGE, LARGE, None], {}),
+        ([SMALL, SMALL, None], {"tally/replica-2": True}),
+    ],
+)
+def test_two_replicas_hold_a_large_state(
+    sizes: list[int | None], told: dict[str, bool], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    names, asked = ["tally", "tally/replica-1", "tally/replica-2"], {}
+    hosts = {name: SimpleNamespace(hold=SimpleNamespace(remote=partial(asked.__setitem__, name))) for name in names}
+    replicas = {
+        name: ReplicaStatus(0, 1, name == "tally", 9, 0.0, (), "", size, 1)
+        for name, size in zip(names, sizes, strict=True)
+        if size
+    }
+    monkeypatch.setattr(manager_actor, "gateways_of", lambda name: hosts)
+    status: Any = SimpleNamespace(replicas=replicas, size=sizes[0])
+    manager_actor.ObjectManager._spare(SimpleNamespace(_name="tally"), status)  # type: ignore[arg-type]
+    assert asked == told
+
+
+@pytest.mark.live
+@pytest.mark.versions
+def test_each_call_is_carried_out_once_whoever_is_killed(tally: Handle) -> None:
+    """Replicas, the one that leads and takes the calls first, while a hundred of them are under way."""
+    done = 0
+
+    def calls() -> list[Any]:
+        nonlocal done
+        done += 100
+        return [tally.add.remote("a") for _ in range(100)]
+
+    assert ray.get(calls()) == list(range(1, 101))
+    replicas = [replica for replica in tally.status().replicas.values() if replica]
+    replicas.sort(key=lambda replica: not replica.leads)
+    for pid in [replica.pid for replica in replicas]:
+        answers = calls()
+        ray.wait(answers, num_returns=10)
+        os.kill(pid, signal.SIGKILL)
+        assert ray.get(answers, timeout=60) == list(range(done - 99, done + 1))
+    assert ray.get(tally.count.remote("a")) == done
+
+
+@rayrdma.replicated()
+class Rolling:
+    def __init__(self) -> None:
+        self.last = 0
+
+    def count(self) -> None:
+        self.last += 1
+
+    def roll(self) -> None:
+        self.last = os.getpid()
+
+
+@rayrdma.replicated(replicas=2, state_bytes=8 << 20)
+class Store:
+    def __init__(self, size: int = 0) -> None:
+        self.data = [bytes(size)]
+
+    def put(self, data: bytes) -> None:
+        self.data.append(data)
+
+    @rayrdma.read
+    def size(self) -> int:
+        return sum(map(len, self.data))
+
+    def last(self) -> bytes:
+        return self.data[-1]
+
+    def leave(self) -> None:
+        raise SystemExit
+
+    def end(self) -> None:
+        os._exit(1)
+
+
+@pytest.fixture
+def store(on_ray: str) -> Iterator[Handle]:
+    store = Store.options(name="store").remote()
+    yield store
+    store.stop()
+
+
+@pytest.mark.live
+def test_a_large_state_is_brought_back(store: Handle) -> None:
+    with pytest.raises(UsageError, match=r"the state would take 9\d+ bytes, and may take 8388608: .* state_bytes"):
+        Store.options(name="larger").remote(9_000_000)
+    with store.join(leads=True) as joined:
+        joined.put(bytes(3_000_000))
+        assert len(ray.get(store.last.remote())) == 3_000_000
+        for _ in range(15):
+            joined.put(bytes(200_000))
+        for _ in range(1_100):  # more slots than the ring has: they can only be had as a snapshot
+            joined.put(b".")
+        replicas = wait_for(lambda: known(store), "the replicas to answer")
+        for replica in replicas:
+            os.kill(replica.pid, signal.SIGKILL)
+    wait_for(lambda: known(store), "the replicas to come back")
+    assert ray.get(store.size.remote()) == 6_001_100
+
+
+@pytest.mark.live
+def test_nothing_is_lost_or_done_twice_when_leaders_die_while_it_grows(on_ray: str) -> None:
+    """Past the size from which on one follower alone copies the state, and back."""
+    log = Log.remote()
+    for part in range(120):
+        assert log.append(part, bytes(40_000)) == part + 1
+        if part % 40 == 20:
+            leader = wait_for(lambda: log.status().leader, "somebody to lead")
+            os.kill(leader.pid, signal.SIGKILL)
+    assert log.parts() == list(range(120))
+    assert log.clear() == 120
+    assert log.append(0, b"") == 1
+    log.stop()
+
+
+@rayrdma.replicated()
+class Log:
+    def __init__(self) -> None:
+        self.entries: list[tuple[int, bytes]] = []
+
+    def append(self, part: int, data: bytes) -> int:
+        self.entries.append((part, data))
+        return len(self.entries)
+
+    def clear(self) -> int:
+        count = len(self.entries)
+        self.entries.clear()
+        return count
+
+    @rayrdma.read
+    def parts(self) -> list[int]:
+        return [part for part, _ in self.entries]
+
+
+@ray.remote(num_cpus=0)
+class Leading:
+    def __init__(self, store: Handle) -> None:
+        self.joined = store.join(leads=True)
+
+    def put(self, data: bytes) -> int:
+        self.joined.put(data)
+        return os.getpid()
+
+    def leads(self) -> bool:
+        return self.joined.status().leads
+
+
+@pytest.mark.live
+def test_whoever_leads_may_be_stopped_and_no_method_ends_it(store: Handle) -> None:
+    with pytest.raises(MethodError, match="SystemExit"):
+        ray.get(store.leave.remote())
+    with store.join(leads=True) as joined:  # it leaves, and its process lives on
+        joined.put(b".")
+    leading = Leading.remote(store)
+    pid = ray.get(leading.put.remote(bytes(600_000)))
+    wait_for(lambda: ray.get(leading.leads.remote()), "it to lead")
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        # More than there is room to keep answers for, while it is not known that they came.
+        answers = ray.get([store.last.remote() for _ in range(40)], timeout=30)
+    finally:
+        os.kill(pid, signal.SIGCONT)
+        ray.kill(leading)
+    assert set(map(len, answers)) == {600_000}
+
+
+@pytest.mark.live
+def test_what_kills_all_its_replicas_can_be_stopped(on_ray: str) -> None:
+    store = Store.remote()
+    (before,) = wait_for(lambda: [replica for replica in known(store) if replica.leads], "one that leads")
+    ended = store.end.remote()
+    wait_for(lambda: before.pid not in [replica.pid for replica in known(store)], "its death")
+    store.stop()
+    with pytest.raises((ActorDiedError, EnvironmentProblem)):
+        ray.get(ended)
+
+
+def known(store: Handle) -> list[ReplicaStatus]:
+    """The replicas, if all of them answer."""
+    replicas = [replica for replica in store.status().replicas.values() if replica is not None]
+    return replicas if len(replicas) == 2 else []
+
+
+@pytest.mark.live
+def test_a_method_that_depends_on_its_process_is_named(on_ray: str) -> None:
+    def replicas() -> list[ReplicaStatus]:
+        return [replica for replica in rolling.status().replicas.values() if replica is not None]
+
+    rolling = Rolling.options(name="rolling").remote()
+    wait_for(lambda: len(replicas()) == 3, "all replicas")  # who comes later may have a snapshot of another one's state
+    with rolling.join() as joined:
+        for _ in range(600):  # the states are compared now and then
+            joined.count()
+            joined.roll()
+        troubles = wait_for(lambda: [replica.trouble for replica in replicas() if replica.trouble], "one to see it")
+    assert troubles[0].startswith("Rolling.roll differs between processes: ")
+    rolling.stop()
+
+
+@pytest.mark.live
+def test_what_was_stopped_is_stopped_for_all(on_ray: str) -> None:
+    assert repr(Tally) == "ReplicatedClass(Tally)"
+    tally = Tally.remote()
+    joined = tally.join()
+    assert joined.add("a") == 1
+    tally.stop()
+    with pytest.raises(EnvironmentProblem, match="the object was stopped, or Ray has ended on this machine"):
+        joined.add("a")
+    for use in partial(tally.add, "a"), partial(tally.add.remote, "a"), tally.status, tally.join, tally.upgrade:
+        with pytest.raises(ActorDiedError, match=r"^the object was stopped, or Ray has ended"):
+            use()
+    with pytest.raises(ValueError, match="there is no replicated actor 'Tally-"):
+        rayrdma.get_actor(f"{tally}".split("'")[1])
+    wait_for(lambda: not [thread for thread in threading.enumerate() if thread.name == "replica"], "its replica to end")
+
+
+@pytest.mark.live
+def test_who_stops_an_object_twice_ends_no_other_one(on_ray: str) -> None:
+    first = Tally.options(name="tally").remote()
+    first.stop()
+    second = Tally.options(name="tally").remote()
+    first.stop()
+    with pytest.raises(ActorDiedError, match=r"^the object was stopped"):
+        first.upgrade()
+    wait_for(lambda: len([replica for replica in second.status().replicas.values() if replica]) == 3, "all replicas")
+    second.stop()
+
+
+class Property:
+    @property
+    def size(self) -> int:
+        return 0
+
+
+class Waiting:
+    async def wait(self) -> None: ...
+
+
+class Stopping:
+    def stop(self) -> None: ...
+
+
+class Refusing:
+    class Refused(ValueError):
+        """Others in a class are no methods."""
+
+
+@pytest.mark.parametrize(
+    ("kind", "message"),
+    [
+        (Property, r"^Property\.size can not be replicated: it is a property, async or a generator; make it a plain"),
+        (Waiting, r"^Waiting\.wait can not be replicated: "),
+        (Stopping, r"^Stopping\.stop has a name that every handle uses for itself; take another one$"),
+    ],
+)
+def test_what_can_not_be_replicated_is_said_at_once(kind: type, message: str) -> None:
+    with pytest.raises(UsageError, match=message):
+        rayrdma.replicated()(kind)
+    rayrdma.replicated()(Refusing)
+
+
+@pytest.mark.parametrize(
+    ("wrong", "message"),
+    [
+        (lambda: rayrdma.replicated(Stopping), r"^Stopping\.stop has a name that every handle uses for itself; "),
+        (lambda: rayrdma.replicated(replicas="3"), r"^an object needs a replica and a memory, not '3' and 3; "),
+        (lambda: rayrdma.replicated(state_bytes=0), r"^a log can not have state_bytes=0; give at least 1$"),
+        (lambda: rayrdma.replicated(state_bytes="1 MB"), r"^state_bytes is a whole number, not '1 MB'$"),
+        (lambda: rayrdma.replicated(machines=1.5), r"^the number of machines is a whole number from 1 on, not 1\.5$"),
+        (
+            lambda: rayrdma.Queue(1.5),
+            r"^the maxsize of a Queue, which comes before its name, is a whole number, not 1\.5$",
+        ),
+        (lambda: rayrdma.Semaphore("gpus"), r"^the value of a Semaphore, which .* is a whole number, not 'gpus'$"),
+        (lambda: rayrdma.Barrier(0), r"^the number of parties of a Barrier is a whole number from 1 on, not 0$"),
+        (lambda: rayrdma.get_actor(3), r"^the name of an object is a text, not 3$"),
+        (lambda: rayrdma.get_actor("\ud800"), r"^the name '\\ud800' is not text in UTF-8, as Ray needs it$"),
+        (lambda: rayrdma.Dict({"a": 1}), r"^the name of an object is a text, not \{'a': 1\}$"),
+        (lambda: rayrdma.Lock("upload", lease=-1), r"^a lease is a number of seconds above 0, not -1; 10 are usual$"),
+        (lambda: rayrdma.Lock("upload", lease="10"), r"^a lease is a number of seconds above 0, not '10'; "),
+    ],
+)
+def test_a_slip_is_said_in_one_line(wrong: Callable[[], Any], message: str) -> None:
+    with pytest.raises(UsageError, match=message):
+        wrong()

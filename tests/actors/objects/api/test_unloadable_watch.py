@@ -1,0 +1,41 @@
+"""A watch of an actor that its pool cannot load raises the reason, instead of retrying forever."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from rayrdma.actors.objects.api.handle import Handle
+from rayrdma.actors.objects.client.blocking import packed
+from rayrdma.actors.objects.refs.pooled_ref import MemberInfo
+from rayrdma.replication.consensus.waits import WaitCall
+from rayrdma.replication.pools.member_table import NotHere
+from rayrdma.replication.serde.calls import raised
+
+
+class Unloadable(MemberInfo):
+    """A member that is still in its pool. As in a real pool, only a command reveals why it cannot be loaded."""
+
+    def __init__(self) -> None:
+        reads = {"count": True}
+        self.name, self.address, self.waits = "tally", "@0", 0
+        self.spec = SimpleNamespace(reads=reads, only_reads=reads.get, skips_log=reads.get, pack=packed, origin="0")
+        self.callers = SimpleNamespace(call=self.call)
+
+    def call(self, method: str, arguments: bytes, reads: bool, *_: Any) -> bytes:
+        return raised(NotHere() if reads else ModuleNotFoundError("No module named 'shop'"))
+
+    def wait(self, call: WaitCall, timeout: float) -> bytes:
+        self.waits += 1
+        assert self.waits < 10, "it retries forever"
+        return raised(NotHere())
+
+    def follow(self, timeout: float | None = None) -> Unloadable:
+        return self
+
+
+def test_on_change_raises_why_the_pool_cannot_load_the_actor() -> None:
+    with pytest.raises(ModuleNotFoundError, match="shop"):
+        Handle(Unloadable()).count.on_change(print)

@@ -1,0 +1,223 @@
+"""Who calls an object while its leaders die: what the next one is told, and in which order."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import subprocess
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+from typing import Any
+
+import msgspec
+import pytest
+
+from rayrdma.actors.objects.client.abandoned_calls import AbandonedCommands
+from rayrdma.actors.objects.client.async_session import AsyncCaller
+from rayrdma.actors.objects.client.blocking import LogClient, Teller
+from rayrdma.actors.objects.client.session_pool import Caller
+from rayrdma.replication.consensus.entries import Command
+from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Response
+from rayrdma.replication.consensus.sessions import Opened, RequestRefused
+from rayrdma.transports.local_socket import LocalSocket, LocalSocketClient
+
+_decode = msgspec.msgpack.Decoder(ClientRequest).decode
+
+
+class Folder:
+    """Of a log with one process, which has this socket and this number of the operating system."""
+
+    moved = False
+
+    def __init__(self, path: Path, pid: int) -> None:
+        self._path, self._pid = str(path), pid
+
+    def expect(self) -> None:
+        """It is there."""
+
+    def next_after(self, process: int) -> int:
+        return 0
+
+    def pid(self, process: int) -> int:
+        return self._pid
+
+    def connect(self, process: int) -> LocalSocketClient:
+        return LocalSocketClient(self._path)
+
+
+class Leader:
+    """Takes requests, and answers as the test says."""
+
+    def __init__(self, path: Path) -> None:
+        self._socket = LocalSocket(str(path), first=1)
+
+    async def asked(self) -> ClientRequest:
+        while (envelope := self._socket.receive()) is None:
+            await asyncio.sleep(0)
+        self._client = envelope.sender
+        return _decode(envelope.payload)
+
+    def answer(self, asked: ClientRequest, answer: Any) -> None:
+        self._socket.send(self._client, 0, 0, Response(asked.number, answer))
+
+    def die(self) -> None:
+        self._socket.close()
+
+
+def async_caller(path: Path, pid: int) -> AsyncCaller:
+    return AsyncCaller(Folder(path, pid), lambda: None, AbandonedCommands(), lambda: None)  # type: ignore[arg-type]
+
+
+class RefusingReplica:
+    """Leads, and refuses everything while the log is full."""
+
+    leader = 0
+
+    def __init__(self) -> None:
+        self.full, self.carried_out = False, []
+
+    def ask(self, request: Any) -> Any:
+        if self.full:
+            return RequestRefused("full")
+        if isinstance(request, Command):
+            self.carried_out.append((request.number, request.method))
+            return b""
+        return Opened(1)
+
+
+def test_a_number_that_was_refused_twice_is_used_before_the_next_one(tmp_path: Path) -> None:
+    """Else the log would wait for it, and refuse all later calls of that thread."""
+    replica = RefusingReplica()
+    caller = Caller(Folder(tmp_path, 0), replica, lambda: None, AbandonedCommands())  # type: ignore[arg-type]
+    caller._session = 1
+    replica.full = True
+    assert [caller.command("add", b""), caller.command("add", b"")] == [RequestRefused("full")] * 2
+    replica.full = False
+    assert caller.command("add", b"") == b""
+    assert replica.carried_out == [(1, "nothing"), (2, "add")]
+
+
+def test_after_an_interrupted_call_the_next_one_has_a_connection_of_its_own(tmp_path: Path) -> None:
+    """Half an answer may be left on the old one."""
+
+    class Interrupted:
+        closed = False
+
+        def send(self, request: ClientRequest) -> None:
+            raise KeyboardInterrupt
+
+        def close(self) -> None:
+            self.closed = True
+
+    connections = [Interrupted(), Interrupted()]
+    left = iter(connections)
+    folder = Folder(tmp_path, os.getpid())
+    folder.connect = lambda process: next(left)  # type: ignore[assignment, method-assign, return-value]
+    client = LogClient(folder)  # type: ignore[arg-type]
+    for connection in connections:
+        with pytest.raises(KeyboardInterrupt):
+            client.ask(Command(1, 1, 1, "add", b""))
+        assert connection.closed
+
+
+def test_the_next_leader_is_told_of_refused_calls_in_their_places(tmp_path: Path) -> None:
+    """The log waits for their numbers, and has those behind them asked for again until they come."""
+
+    async def calls() -> None:
+        leader = Leader(tmp_path / "socket")
+        caller = async_caller(tmp_path / "socket", os.getpid())
+        answers = [caller.call(method, b"", reads=False, stale=False) for method in ("give", "give", "add")]
+        leader.answer(await leader.asked(), Opened(5))
+        asked = [await leader.asked() for _ in answers]
+        assert [each.request for each in asked] == [
+            Command(5, number, 1, method, b"") for number, method in enumerate(("give", "give", "add"), 1)
+        ]
+        for each in asked[:2]:
+            leader.answer(each, RequestRefused("too large"))
+        assert [await answer for answer in answers[:2]] == 2 * [RequestRefused("too large")]
+        for _ in range(2):
+            await leader.asked()
+        leader.die()
+        leader = Leader(tmp_path / "socket")
+        for number, method in enumerate(("nothing", "nothing", "add"), 1):
+            while (each := await leader.asked()).request.number < number:
+                pass  # on a busy machine it is asked twice
+            assert each.request == Command(5, number, 1, method, b"")
+            leader.answer(each, method.encode())
+        assert await answers[2] == b"add"
+        leader.die()
+
+    asyncio.run(calls())
+
+
+def test_a_read_comes_after_what_waits_for_a_session(tmp_path: Path) -> None:
+    async def calls() -> None:
+        leader = Leader(tmp_path / "socket")
+        caller = async_caller(tmp_path / "socket", os.getpid())
+        answers = [
+            caller.call("add", b"", reads=False, stale=False),
+            caller.call("count", b"", reads=True, stale=False),
+        ]
+        leader.answer(await leader.asked(), Opened(5))
+        for request in Command(5, 1, 1, "add", b""), ReadCall("count", b"", False):
+            asked = await leader.asked()
+            assert asked.request == request
+            leader.answer(asked, request.method.encode())
+        assert await asyncio.gather(*answers) == [b"add", b"count"]
+        leader.die()
+
+    asyncio.run(calls())
+
+
+def test_a_killed_leader_is_left_before_its_connection_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The kernel takes some time to close what it had open."""
+    monkeypatch.setattr("rayrdma.actors.objects.client.async_session.PATIENCE", 60.0)
+
+    async def call() -> None:
+        leader = Leader(tmp_path / "socket")
+        with subprocess.Popen(["sleep", "60"]) as process:
+            caller = async_caller(tmp_path / "socket", process.pid)
+            caller.call("count", b"", reads=True, stale=False)
+            first = await leader.asked()
+            process.kill()
+            assert await leader.asked() == first, "it asks whoever is there now"
+        leader.die()
+
+    asyncio.run(call())
+
+
+def test_threads_tell_one_leader_after_the_other(tmp_path: Path) -> None:
+    leader, over = Leader(tmp_path / "socket"), False
+    teller = Teller(Folder(tmp_path / "socket", os.getpid()))  # type: ignore[arg-type]
+
+    def tell() -> None:
+        while not over:
+            teller.tell([Command(5, 1, 1, "add", b"")])
+
+    with ThreadPoolExecutor() as threads:
+        telling = [threads.submit(tell) for _ in range(3)]
+        for _ in range(200):
+            leader.die()
+            leader = Leader(tmp_path / "socket")
+        over = True
+    for thread in telling:
+        thread.result()
+    leader.die()
+
+
+def test_a_leader_that_died_before_it_was_connected_to_is_left(tmp_path: Path) -> None:
+    class Left(Folder):
+        def next_after(self, process: int) -> int:
+            return process + 1
+
+        def connect(self, process: int) -> LocalSocketClient:
+            if process == 0:
+                raise ProcessLookupError
+            return super().connect(process)
+
+    leader, command = Leader(tmp_path / "socket"), Command(5, 1, 1, "add", b"")
+    teller = Teller(Left(tmp_path / "socket", os.getpid()))  # type: ignore[arg-type]
+    for _ in range(2):
+        teller.tell([command])
+    assert asyncio.run(leader.asked()).request == command
+    leader.die()

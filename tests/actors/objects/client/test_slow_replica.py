@@ -1,0 +1,55 @@
+"""A caller on another node keeps its connection to a replica that is only slow."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Any
+
+import pytest
+
+from rayrdma.actors.objects.client.blocking import MOST_PATIENCE, packed, result
+from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.transports.tcp import TcpCaller, TcpServer
+from tests.actors.leftovers import PATIENCE
+from tests.actors.log_double import LogDouble, log  # noqa: F401
+
+
+class FarFolder:
+    """Reaches the log over TCP, and counts the connections. Each one costs a key exchange."""
+
+    moved = reads_near = whole = False
+
+    def __init__(self, double: LogDouble) -> None:
+        server = TcpServer("tcp://127.0.0.1:*", lambda process: "secret", lambda *_: None, lambda process: double.path)
+        self._address, self.connections = f"{server.address}|secret", 0
+        self.expect, self.next_after = double.expect, double.next_after
+
+    def pid(self, process: int) -> None:
+        return None
+
+    def connect(self, process: int) -> TcpCaller:
+        self.connections += 1
+        return TcpCaller(self._address, process)
+
+
+@pytest.mark.live
+@pytest.mark.parametrize("in_loop", [False, True])
+def test_a_slow_replica_costs_no_further_key_exchange(log: LogDouble, in_loop: bool) -> None:  # noqa: F811
+    """The last response takes longer than any one attempt, so a caller that reconnects would never get it."""
+    folder = FarFolder(log)
+    callers = Callers("journal", folder)
+
+    async def add(entry: str) -> Any:
+        if in_loop:
+            return result(await callers.in_loop().call("add", packed((entry,), {}), False, False))
+        return result(callers.call("add", packed((entry,), {}), False, PATIENCE / 4))
+
+    async def calls() -> None:
+        await add("fast")
+        log.delay_s = 0.3
+        await add("slow")
+        log.delay_s = MOST_PATIENCE + 0.1
+        assert await add("slower") == ["fast", "slow", "slower"]
+
+    asyncio.run(asyncio.wait_for(calls(), PATIENCE / 2))
+    assert folder.connections == 1

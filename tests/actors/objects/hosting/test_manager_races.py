@@ -1,0 +1,51 @@
+"""The manager's repair jobs do not mistake the end of their actor or node for a failure."""
+
+from __future__ import annotations
+
+import threading
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.hosting import manager_actor
+from rayrdma.actors.objects.hosting.manager_actor import ObjectManager
+
+
+def manager_of(actor_id: str, removed: bool = False) -> Any:
+    manager: Any = object.__new__(ObjectManager)
+    manager._spec, manager._stopped = SimpleNamespace(origin=actor_id, machines=("a", "b", "c")), threading.Event()
+    manager._folder = SimpleNamespace(removed=removed)
+    return manager
+
+
+@pytest.mark.parametrize(
+    ("orphaned", "removed", "error", "reported"),
+    [
+        (True, False, FileNotFoundError("present"), False),
+        (False, True, FileNotFoundError("present"), False),
+        (False, False, FileNotFoundError("present"), True),
+        (False, True, ValueError("a bug"), True),
+    ],
+    ids=["node ended", "directory removed", "file missing", "other error"],
+)
+def test_a_health_check_reports_only_unexpected_errors(
+    monkeypatch: pytest.MonkeyPatch, orphaned: bool, removed: bool, error: Exception, reported: bool
+) -> None:
+    monkeypatch.setattr(manager_actor, "_is_orphaned", lambda: orphaned)
+    with manager_of("checked", removed)._attempt("health check"):
+        raise error
+    failures = background_failures.failures("checked")
+    background_failures.forget("checked")
+    assert bool(failures) == reported
+
+
+def test_a_stop_during_a_placement_check_is_not_taken_for_lost_memories(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Handling that loss would recreate the memories' Ray actors, and exit before the storage is deleted."""
+    monkeypatch.setattr(manager_actor, "_is_orphaned", lambda: False)
+    manager, steps = manager_of("stopped"), []
+    manager._spec.memories, manager._spec.storage = 3, "a storage"
+    manager._folder.lose, manager._release = lambda: steps.append("mark"), lambda: steps.append("release")
+    manager._mend(SimpleNamespace(find_emptied=manager._stopped.set, left=lambda: 0, lose=lambda: steps.append("lose")))
+    assert steps == []

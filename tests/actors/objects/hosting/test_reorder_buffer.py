@@ -1,0 +1,35 @@
+"""Commands that come to an actor before those that they follow."""
+
+from __future__ import annotations
+
+from concurrent.futures import ThreadPoolExecutor
+
+from rayrdma.actors.objects.hosting.reorder_buffer import Turns
+from rayrdma.replication.consensus.entries import Command
+from rayrdma.replication.consensus.sessions import AskAgain
+
+CALLS, THREADS = 100, 8
+
+
+def test_each_has_its_turn_though_few_can_wait() -> None:
+    """They come in the wrong order, and Ray makes those again that had to leave."""
+    last, told, waiting = 0, {}, [*range(CALLS, 0, -1)]
+
+    def ask(command: Command) -> int:
+        nonlocal last
+        if command.number > last + 1:
+            raise AskAgain(early=True)
+        last = max(last, command.number)
+        return command.number
+
+    turns = Turns(ask, THREADS // 2, patience=0.001)
+    with ThreadPoolExecutor(THREADS) as threads:
+        for _ in range(2):
+            calls = {number: threads.submit(turns.answer, Command(1, number, 1, "", b"")) for number in waiting}
+            waiting = []
+            for number, call in calls.items():
+                try:
+                    told[number] = call.result()
+                except AskAgain:
+                    waiting.append(number)
+    assert (told, waiting) == ({number: number for number in range(1, CALLS + 1)}, [])

@@ -1,0 +1,20 @@
+"""An object on several machines says it at once if something between them keeps connections away."""
+
+from __future__ import annotations
+
+import pytest
+
+from rayrdma.actors.objects.node import port_check
+from rayrdma.actors.objects.node.log_directory import MachineShare
+from rayrdma.model.errors import EnvironmentProblem
+from tests.actors.heads import free_port
+
+
+def test_a_port_that_is_closed_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(port_check, "this_machine", lambda: "here")
+    port = free_port()
+    here = MachineShare("here", 0, (0, 2), (0, 8), "")
+    there = MachineShare("there", 1, (1,), (8, 16), f"tcp://127.0.0.1:{port}|key|secret")
+    port_check.expect_open((here,))
+    with pytest.raises(EnvironmentProblem, match=rf"^port {port} of 127\.0\.0\.1 can not be reached from this machine"):
+        port_check.expect_open((here, there))

@@ -1,0 +1,627 @@
+"""What a new cluster begins with, where an object has a storage."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import random
+import secrets
+import socket
+import subprocess
+import threading
+import time
+import uuid
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from queue import SimpleQueue
+from types import SimpleNamespace
+from typing import Any
+
+import cloudpickle
+import msgspec
+import pytest
+import ray
+from ray.exceptions import GetTimeoutError
+from ray.experimental.internal_kv import _internal_kv_del
+
+import rayrdma
+from rayrdma.actors.objects.client.blocking import LogClient, result
+from rayrdma.actors.objects.code.bundle import code_of
+from rayrdma.actors.objects.hosting.placement import end
+from rayrdma.actors.objects.node.log_directory import LogFolder, MachineShare
+from rayrdma.actors.objects.persistence import storage_config
+from rayrdma.actors.objects.persistence.ownership import begin_epoch, end_epoch, expect_stored_here, show_life
+from rayrdma.actors.objects.persistence.records import Settings, last_sign, read_snapshot, similar_names
+from rayrdma.actors.objects.persistence.storage_config import TOLD, tell_that_it_ends
+from rayrdma.actors.objects.refs.actor_ref import find
+from rayrdma.actors.objects.replica.runner import LocalReplica
+from rayrdma.actors.objects.replica.wal_writer import StoredLog
+from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Storage
+from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
+from rayrdma.actors.objects.spec.names import names
+from rayrdma.actors.process.omega import is_ending
+from rayrdma.actors.ray_support.nodes import NAMESPACE
+from rayrdma.cli import main
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
+from rayrdma.replication.consensus.sessions import AskAgain
+from rayrdma.replication.lifecycle.replay import read_stored_batch
+from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.state_machine.actor_machine import UPGRADE, OtherCode
+from rayrdma.storage.files import files_in, run
+from rayrdma.storage.journal import Get, Journal, Moved, Put, SignOfLife, claim, read_epoch, snapshot_name
+from rayrdma.storage.paths import place_of
+from tests.actors import decorated_shop
+from tests.actors.leftovers import wait_for
+from tests.actors.shop import Shop, next_version
+from tests.actors.storage_kills import StorageKills
+
+
+def spec_of(place: Path, kind: type = Shop) -> ObjectSpec:
+    shop = kind()
+    code = code_of(kind, {"sell": False}, shop)
+    storage = Storage("shop", place_of(str(place), "shop"))
+    first = cloudpickle.dumps(shop)
+    return ObjectSpec("Shop", {"sell": False}, first, 3, 3, shape_for(NO_LIMIT), ("here",), code=code, storage=storage)
+
+
+def begin(spec: ObjectSpec) -> tuple[ObjectSpec, int]:
+    """The object as a cluster begins with it, and how much it has sold."""
+    assert spec.storage is not None
+    begun = begin_epoch(spec, spec.storage)
+    return begun, cloudpickle.loads(begun.first).sold
+
+
+HOUR = 3_600 * 10**9
+"""In nanoseconds."""
+
+
+def sell(spec: ObjectSpec, *numbers: int) -> None:
+    """As the leader of a cluster: one number an hour, from now on."""
+    assert spec.storage is not None
+    now = time.time_ns()
+    batches = [Batch(now, 0, (Open("a"),))]
+    for number, sold in enumerate(numbers, 1):
+        batches.append(Batch(now + number * HOUR, 0, (Command(1 << 20, number, number, "sell", pack((sold,))),)))
+    files, journal = files_in(spec.storage.place), Journal(spec.storage.epoch, "leader")
+    run(files, journal.begin(0))
+    run(files, journal.store([*map(ENCODE, batches)]))
+
+
+def test_the_next_cluster_has_what_was_answered_until_the_object_is_stopped(tmp_path: Path) -> None:
+    first, sold = begin(spec_of(tmp_path))
+    assert sold == 0
+    sell(first, 3, 4)
+    again, sold = begin(first)
+    assert (sold, again.storage) == (0, first.storage), "the same cluster, whose actor was started again"
+    second, sold = begin(spec_of(tmp_path))
+    assert sold == 7
+    sell(second, 1)
+    third, sold = begin(spec_of(tmp_path))
+    assert sold == 8
+    assert third.storage is not None
+    end_epoch(third.storage)
+    assert begin(spec_of(tmp_path))[1] == 0
+
+
+def test_states_are_kept_until_somebody_says_another_time(tmp_path: Path) -> None:
+    settings = Settings(3, 3, None, NO_LIMIT, {}, {}, False)
+    spec = spec_of(tmp_path)
+    assert spec.storage is not None
+    for keep, kept in (60.0, 60.0), (None, 60.0), (None, 60.0), (0.0, 0.0), (None, 0.0):
+        said = replace(spec.storage, settings=msgspec.structs.replace(settings, keep=keep), keep=keep or 0.0)
+        begun = begin_epoch(replace(spec, birth=uuid.uuid4().hex), said).storage
+        assert begun is not None
+        assert begun.keep == kept
+
+
+@contextmanager
+def log_of(spec: ObjectSpec) -> Iterator[LogFolder]:
+    """The log of an object, on three memories of this machine; it needs no Ray."""
+    folder = LogFolder(f"rayrdma-{secrets.token_hex(8)}")
+    folder.make(spec.shape, spec.processes, until=os.getpid())
+    try:
+        memories = MemorySet(0, (0, 1, 2))
+        whole = MachineShare("here", 0, memories.memories, (0, spec.processes), "")
+        folder.take((whole,), whole)
+        folder.settle(memories)
+        yield folder
+    finally:
+        folder.remove()
+
+
+def test_a_process_that_leads_as_soon_as_it_is_back_stores_what_the_log_holds(tmp_path: Path) -> None:
+    first, _ = begin(spec_of(tmp_path))
+    with log_of(first) as folder:
+        for number in (1, 2):
+            replica = LocalReplica(folder, first, partial(folder.claim_id, process=0))
+            client = LogClient(folder)
+            command = Command(client.open("a"), number, number, "sell", pack((3,)))
+            assert result(client.ask(command)) == 3 * number
+            replica.leave()
+    assert begin(spec_of(tmp_path))[1] == 6
+
+
+def test_who_asks_in_the_leaders_process_hears_only_what_is_stored(tmp_path: Path, monkeypatch: Any) -> None:
+    """With memories on other machines a slot is decided while its caller waits, and not as it is asked for."""
+    first, _ = begin(spec_of(tmp_path))
+    with log_of(first) as folder:
+        local = LocalReplica(folder, first, partial(folder.claim_id, process=0))
+        session, replica = LogClient(folder).open("a"), local._incarnation.replica
+
+        class DecidedLater(SimpleQueue):
+            def get(self, timeout: float) -> Any:
+                with local._turn:
+                    replica.propose()
+                return super().get()
+
+        monkeypatch.setattr(replica, "ask", partial(replica.ask, more=True))
+        monkeypatch.setattr("rayrdma.actors.objects.replica.runner.SimpleQueue", DecidedLater)
+        assert result(local.ask(Command(session, 1, 1, "sell", pack((3,))))) == 3
+        local.leave()
+    assert begin(spec_of(tmp_path))[1] == 3
+
+
+def leading(spec: ObjectSpec, slots: Sequence[int]) -> StoredLog:
+    """What stores the log of a replica that was told of these slots, and leads now. Its thread does not run."""
+    assert spec.storage is not None
+    last = slots[-1]
+    log = StoredLog(
+        replace(spec.storage, flush_seconds=1_000), None, lambda: (last, b""), lambda: False, lambda: None, ""
+    )
+    leader = SimpleNamespace(tail=last, prepared=SimpleNamespace(done=True))
+    clock, sessions = SimpleNamespace(elapsed=time.monotonic_ns), SimpleNamespace(machine=None, size=0)
+    state = SimpleNamespace(clock=clock, sessions=sessions, now=lambda: 0)
+    log.attach(SimpleNamespace(leader=leader, shape=spec.shape, state=state))
+    for slot in slots:
+        state.on_applied(slot, batch := Batch(slot, 0, ()), ENCODE(batch))
+    return log
+
+
+def stored_slots(spec: ObjectSpec) -> tuple[int, list[int]]:
+    """The slot of the snapshot, and what the batches after it were said to be when they were decided."""
+    assert spec.storage is not None
+    there = run(files_in(spec.storage.place), read_epoch(spec.storage.epoch))
+    return there.slot, [read_stored_batch(batch)[0].time for batch in there.batches]
+
+
+def test_what_a_replica_has_from_a_snapshot_is_no_batch(tmp_path: Path) -> None:
+    first, _ = begin(spec_of(tmp_path))
+    log = leading(first, [1, 2, 5, 6])
+    log._awaited = True
+    log._go_on()
+    assert stored_slots(first) == (6, [])
+
+
+def test_what_a_predecessor_has_stored_is_not_stored_as_what_follows(tmp_path: Path) -> None:
+    first, _ = begin(spec_of(tmp_path))
+    before = leading(first, [1, 2])
+    before._awaited = True
+    before._go_on()
+    log = leading(first, [1, 2, 3])
+    log._go_on()
+    log._quick = True
+    log._store_at_once()
+    assert stored_slots(first) in [(0, [1, 2]), (0, [1, 2, 3])]
+
+
+@pytest.mark.parametrize(("flush_seconds", "stored"), [(0.1, 3), (1_000.0, 0)])
+def test_who_would_rather_lose_something_does_not_wait(tmp_path: Path, flush_seconds: float, stored: int) -> None:
+    first = spec_of(tmp_path)
+    first, _ = begin(replace(first, storage=replace(first.storage, flush_seconds=flush_seconds)))
+    with log_of(first) as folder:
+        replica = LocalReplica(folder, first, partial(folder.claim_id, process=0))
+        client = LogClient(folder)
+        assert result(client.ask(Command(client.open("a"), 1, 1, "sell", pack((3,))))) == 3
+        if stored:
+            wait_for(lambda: not replica.status().unstored, "the storage")
+        status = replica.status()  # a session was opened too, and a slow machine may have repeated a request
+        assert status.applied >= 2
+        assert status.unstored == (0 if stored else status.applied)
+        replica.leave()
+    assert begin(spec_of(tmp_path))[1] == stored
+
+
+def test_who_does_not_wait_for_the_storage_is_told_nothing_by_a_cluster_that_was_replaced(tmp_path: Path) -> None:
+    first = spec_of(tmp_path)
+    first, _ = begin(replace(first, storage=replace(first.storage, flush_seconds=1_000.0)))
+    with log_of(first) as folder:
+        replica = LocalReplica(folder, first, partial(folder.claim_id, process=0))
+        client = LogClient(folder)
+        session = client.open("a")
+        run(files_in(first.storage.place), claim("another cluster"))
+        wait_for((folder.path / "elsewhere").exists, "the first cluster to look")
+        command = Command(session, 1, 1, "sell", pack((3,)))
+        assert isinstance(replica.ask(command), AskAgain), "who has joined the object hears the same as others"
+        with pytest.raises(Moved):
+            client.ask(command)
+        replica.leave()
+
+
+def test_the_next_cluster_has_the_class_that_the_object_was_upgraded_to(tmp_path: Path) -> None:
+    first, _ = begin(spec_of(tmp_path))
+    sell(first, 3)
+    assert first.storage is not None
+    upgrade = Command(1 << 20, 2, 2, UPGRADE, pack((ENCODE(code_of(next_version(), {"count": True})),)))
+    files, journal = files_in(first.storage.place), Journal(first.storage.epoch, "successor")
+    run(files, journal.begin(0))
+    run(files, journal.store([ENCODE(Batch(3, 0, (upgrade,)))]))
+    for _ in range(2):
+        second, sold = begin(spec_of(tmp_path))
+        assert (sold, second.reads) == (3, {"count": True})
+        assert cloudpickle.loads(second.first).count() == -3
+
+
+NO_PROCESS = 1 << 30
+"""Linux gives no process such a number."""
+
+
+@contextmanager
+def alive(spec: ObjectSpec) -> Iterator[None]:
+    """As a cluster in another container, which has this host's name but not its processes."""
+    assert spec.storage is not None
+    ended, files = threading.Event(), files_in(spec.storage.place)
+    name = f"{spec.storage.epoch:08}/alive-leader"
+
+    def show(count: int) -> None:
+        files.carry_out(Put(name, ENCODE(SignOfLife(socket.gethostname(), NO_PROCESS, time.time() + count))))
+
+    def go_on() -> None:
+        for count in range(1, 1_000):
+            if ended.wait(0.1):
+                return
+            show(count)
+
+    show(0)
+    thread = threading.Thread(target=go_on)
+    thread.start()
+    try:
+        yield
+    finally:
+        ended.set()
+        thread.join()
+
+
+def test_a_cluster_that_lives_keeps_its_objects_unless_they_are_taken_over(tmp_path: Path) -> None:
+    first, _ = begin(spec_of(tmp_path))
+    again = spec_of(tmp_path)
+    with alive(first):
+        with pytest.raises(EnvironmentProblem, match=r"'shop' is alive on .*, in a Ray that"):
+            begin(again)
+        begin(replace(again, storage=replace(again.storage, take_over=True)))
+    with pytest.raises(Moved):
+        show_life(first)
+
+
+def forget_files(place: Path) -> None:
+    next(place.rglob("*.snapshot")).unlink()
+
+
+def use_newer_version(place: Path) -> None:
+    file = next(place.rglob("*.snapshot"))
+    file.write_bytes(b"rayrdma2" + bytes(16) + file.read_bytes()[24:])
+
+
+@pytest.mark.parametrize(
+    ("damage", "told"),
+    [
+        (forget_files, "all snapshots of epoch 1 are missing; put a backup in its place"),
+        (use_newer_version, "a newer version of rayrdma has written it"),
+    ],
+)
+def test_what_can_not_be_read_is_neither_lost_nor_begun_anew(
+    tmp_path: Path, damage: Callable[[Path], None], told: str
+) -> None:
+    sell(begin(spec_of(tmp_path))[0], 3)
+    damage(tmp_path)
+    there = {*tmp_path.rglob("*")}
+    for _ in range(2):
+        with pytest.raises(EnvironmentProblem, match=told):
+            begin(spec_of(tmp_path))
+    assert {*tmp_path.rglob("*")} == there
+
+
+def test_a_class_that_is_gone_and_another_class_are_named(tmp_path: Path) -> None:
+    spec = spec_of(tmp_path)
+    assert spec.storage is not None
+    begin_epoch(replace(spec, first=b"\x80\x05cmodule_that_is_gone\nShop\n.", birth="before"), spec.storage)
+    with pytest.raises(EnvironmentProblem, match=r"cannot be opened here: ModuleNotFoundError: .*module_that_is_gone"):
+        begin(spec)
+    with pytest.raises(UsageError, match=r"'shop' is the name of a Shop in .*, not of a Cart"):
+        begin(replace(spec, kind="Cart"))
+
+
+def as_another_python(spec: ObjectSpec) -> None:
+    """Have another version of Python have stored the object, which has pickled code that does not run here."""
+    assert spec.storage is not None
+    files, name = files_in(spec.storage.place), snapshot_name(spec.storage.epoch, 0)
+    (state,) = files.carry_out(Get(name))
+    files.carry_out(Put(name, ENCODE(msgspec.structs.replace(read_snapshot(state), python="3.0"))))
+
+
+def test_another_python_takes_classes_from_their_modules(tmp_path: Path) -> None:
+    spec = replace(spec_of(tmp_path, decorated_shop.Shop._kind), kind=decorated_shop.Shop.label)
+    for sold in (3, 6):
+        begun, _ = begin(replace(spec, birth=str(sold)))
+        sell(begun, 3)
+        as_another_python(begun)
+    begun, sold = begin(spec)
+    assert (sold, cloudpickle.loads(begun.code.kind)().sell(1)) == (6, 1)
+
+
+def test_another_python_refuses_a_class_that_no_module_has(tmp_path: Path) -> None:
+    spec = spec_of(tmp_path, next_version())
+    as_another_python(begin_epoch(spec, spec.storage))
+    there = {*tmp_path.rglob("*")}
+    with pytest.raises(EnvironmentProblem, match=r"here: classes and functions of a script, .* stored by Python 3\.0$"):
+        begin(spec_of(tmp_path))
+    assert {*tmp_path.rglob("*")} == there
+
+
+def test_of_two_clusters_that_begin_at_once_one_hears_of_the_other(tmp_path: Path) -> None:
+    first, _ = begin(replace(spec_of(tmp_path), birth="first"))
+    show_life(first)
+    assert first.storage is not None
+    assert last_sign(files_in(first.storage.place)).pid == os.getpid(), "there is no leader yet"
+    run(files_in(first.storage.place), claim("second"))
+    with pytest.raises(Moved):
+        show_life(first)
+
+
+@pytest.mark.live
+def test_who_makes_an_object_hears_in_one_line_why_it_can_not_be_stored(
+    on_ray: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    folder = tmp_path / ("x" * 256)
+    monkeypatch.setenv("RAYRDMA_STORAGE_PATH", str(folder))
+    with pytest.raises(EnvironmentProblem, match=f"^the storage {folder}.* does not work: File name too long$"):
+        rayrdma.Counter("refused")
+
+
+def test_a_file_in_place_of_the_storage_is_refused_before_a_ray_is_started(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (tmp_path / "file").touch()
+    monkeypatch.setenv("RAYRDMA_STORAGE_PATH", str(tmp_path / "file" / "objects"))
+    for make in (rayrdma.Counter, rayrdma.Group):
+        with pytest.raises(UsageError, match=f"^{tmp_path}/file is a file; a storage_path is a folder, or a bucket"):
+            make("refused")
+
+
+@pytest.mark.parametrize(
+    ("path", "told"),
+    [(Path("s3://bucket/a"), "^s3:/bucket/a lacks a slash"), ("~nobody-here/a", "a home folder that is not known")],
+)
+def test_what_only_looks_like_a_folder_is_refused(path: Path | str, told: str) -> None:
+    with pytest.raises(UsageError, match=told):
+        place_of(path, "shop")
+
+
+def test_a_machine_that_has_another_folder_there_begins_nothing(tmp_path: Path) -> None:
+    """A machine that is lost would else leave the object to one that has nothing of it."""
+    storage = begin(spec_of(tmp_path / "here"))[0].storage
+    assert storage is not None
+    expect_stored_here(storage)
+    there = replace(storage, place=place_of(tmp_path / "there", "shop"))
+    with pytest.raises(OtherCode, match=r"holds no replica: 'shop' is not in .*/there/shop-\w+ on this machine; "):
+        expect_stored_here(there)
+    with pytest.raises(EnvironmentProblem, match=r"^'shop' is not in .* on this machine; all need the same "):
+        begin_epoch(spec_of(tmp_path / "there"), there, again=True)
+    assert not (tmp_path / "there").exists()
+
+
+def test_a_path_that_depends_on_the_process_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("RAYRDMA_STORAGE_PATH", "objects")
+    with pytest.raises(UsageError, match=r"^RAYRDMA_STORAGE_PATH=objects would be another folder for each process; "):
+        rayrdma.Counter("refused")
+
+
+@pytest.fixture
+def stored_job(on_ray: str, tmp_path: Path) -> Iterator[None]:
+    """All that this process makes is stored."""
+    rayrdma.init(storage_path=tmp_path, keep=0)
+    yield
+    rayrdma.init(storage_path="")
+
+
+def lose(name: str, pid: int) -> None:
+    """End all of an object but what is stored, as the end of its Ray does.
+
+    Args:
+        pid: of the process that leads.
+    """
+    info = find(name)
+    end(name)
+    ray.kill(info.gateways.manager)
+    info.folder().remove()
+    wait_for(lambda: is_ending(pid), "who led to end")
+
+
+@pytest.mark.live
+@pytest.mark.versions
+def test_the_next_cluster_finds_an_object_by_its_name(
+    stored_job: None, tmp_path: Path, capfd: Any, caplog: pytest.LogCaptureFixture
+) -> None:
+    settings = rayrdma.Dict("settings", shares=None)
+    settings["rate"] = 0.1
+    assert not caplog.messages
+    assert rayrdma.Dict("settings", storage_path=tmp_path / "other")["rate"] == 0.1
+    place, other = (place_of(path, "settings") for path in (tmp_path, tmp_path / "other"))
+    (told,) = caplog.messages
+    assert told.startswith(f"'settings' was made before, and is stored in {place}, not in {other}; ")
+    shop = rayrdma.replicated(replicas=2)(Shop).options(name="shop").remote()
+    assert shop.sell(3) == 3
+    assert find("settings").spec.storage.settings.keep == 0, "as init said"
+    rayrdma.replicated(replicas=2, keep=60)(Shop).options(name="shop", get_if_exists=True).remote()
+    assert caplog.messages[1:] == ["'shop' has keep=0, and keep=60 from the next Ray on"]
+    assert shop.status().storage == place_of(tmp_path, "shop")
+    assert main(["status", "shop"]) == 0
+    assert f"{place_of(tmp_path, 'shop')}, 0 calls not there yet" in " ".join(capfd.readouterr().out.split())
+    for name in ("settings", "shop"):
+        lose(name, find(name).status().leader.pid)
+    with pytest.raises(ValueError, match=r"no replicated actor 'shpo'; .*; similar ones that are stored: shop$"):
+        rayrdma.get_actor("shpo")
+    again = rayrdma.Dict("settings")
+    assert dict(again) == {"rate": 0.1}
+    again.stop()
+    rayrdma.init(storage_path=tmp_path, keep=60)
+    shop = rayrdma.get_actor("shop")
+    assert find("shop").spec.storage.keep == 60
+    assert (shop.sell(4), len(shop.status().replicas)) == (7, 2)
+    shop.stop()
+    with pytest.raises(ValueError, match="there is no replicated actor 'shop'"):
+        rayrdma.get_actor("shop")
+
+
+@pytest.mark.live
+@pytest.mark.parametrize("shares", [None, "pool"])
+def test_a_handle_goes_on_with_an_object_that_was_lost(
+    stored_job: None, shares: str | None, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    shop = rayrdma.replicated(shares=shares)(Shop).options(name="shop").remote()
+    idle, remote, stops = (rayrdma.get_actor("shop") for _ in range(3))
+    assert (shop.sell(1), idle.sell(1), ray.get(remote.sell.remote(1))) == (1, 2, 3)
+    status = wait_for(lambda: (status := shop.status()).whole and status, "all replicas")
+    lose(status.pool or "shop", status.leader.pid)
+    wait_for(lambda: all(is_ending(replica.pid) for replica in status.replicas.values()), "all of them to end")
+    monkeypatch.setattr("rayrdma.actors.objects.api.handle.PAUSE", 3_600)
+    with pytest.raises(ray.exceptions.ActorDiedError, match=r"^'shop' was lost during this call, and is back from its"):
+        shop.sell(100)
+    monkeypatch.setattr("rayrdma.actors.objects.api.handle.PAUSE", 0)
+    assert (shop.sell(1), idle.sell(1), ray.get(remote.sell.remote(1))) == (4, 5, 6)
+    stops.stop()
+    another = rayrdma.replicated(shares=shares)(Shop).options(name="shop").remote()
+    with pytest.raises(ray.exceptions.ActorDiedError, match="was stopped"):
+        shop.sell(1)
+    assert another.sell(1) == 1
+    another.stop()
+
+
+@pytest.mark.live
+def test_what_another_cluster_took_is_found_again_when_that_has_ended(stored_job: None) -> None:
+    parts = rayrdma.Counter("parts")
+    assert parts.add() == 1
+    pool = parts._actor.status().pool
+    spec = find(pool).spec_to_begin()
+    assert spec.storage is not None
+    begin_epoch(replace(spec, birth="another"), replace(spec.storage, take_over=True))
+    with pytest.raises(Moved, match="get it by its name again"):
+        parts.add()
+    wait_for(lambda: pool not in names(), "the cluster to give way")
+    with pytest.raises(Moved):  # a handle does not take it back
+        parts.add()
+    parts = rayrdma.Counter("parts")
+    assert parts.add() == 2
+    parts.stop()
+
+
+@pytest.mark.live
+def test_that_objects_end_is_said_once(on_ray: str, caplog: pytest.LogCaptureFixture) -> None:
+    _internal_kv_del(TOLD, namespace=NAMESPACE)
+    storage_config._asked.clear()
+    for name, storage_path in ("knows it", ""), ("first", None):
+        rayrdma.Counter(name, storage_path=storage_path).stop()
+    tell_that_it_ends("second")
+    (said,) = caplog.messages
+    assert said.startswith("'first' is not stored, and ends with this Ray; ")
+
+
+@pytest.mark.live
+def test_the_next_cluster_has_what_a_group_agreed_on(stored_job: None) -> None:
+    lamp = rayrdma.Region("lamp", registers=1, permission=rayrdma.everyone(1))
+    trainers = partial(rayrdma.Group, "trainers", processes=1, regions=[lamp], store_registers=True)
+
+    @ray.remote(num_cpus=0, max_calls=1)
+    def agree(value: str) -> tuple[str, int]:
+        me = trainers().join(0)
+        assert me.process.compare_and_swap(1, "lamp", 0, None, value) in (None, "first")
+        assert me.process.read(1, "lamp", 0) == "first"
+        return me.agree("best", value), os.getpid()
+
+    agreed, pid = ray.get(agree.remote("first"), timeout=60)
+    lose("trainers", pid)
+    with pytest.raises(ValueError, match="'trainers' is stored, but not alive; to go on make the group of 1 processes"):
+        rayrdma.get_actor("trainers")
+    assert (agreed, ray.get(agree.remote("second"), timeout=60)[0]) == ("first", "first")
+    trainers().stop()
+
+
+def test_a_similar_name_is_found_in_a_bucket_as_in_a_folder(tmp_path: Path) -> None:
+    begin(spec_of(tmp_path))
+    for path in (str(tmp_path), tmp_path.as_uri()):
+        assert [similar_names(place_of(path, name)) for name in ("sh/op", "cart")] == [["shop"], []]
+
+
+def test_names_that_differ_only_in_case_have_different_places() -> None:
+    assert place_of("/a", "Shop").lower() != place_of("/a", "shop").lower()
+    assert place_of("s3://bucket/a/", "a/b\n").startswith("s3://bucket/a/a-b--")
+
+
+READY_MADE = (
+    *(rayrdma.Agreement, rayrdma.Counter, rayrdma.Dict, rayrdma.Queue),
+    *(rayrdma.Election, rayrdma.Lock, rayrdma.Semaphore, partial(rayrdma.Barrier, 2)),
+)
+
+
+@pytest.mark.parametrize("make", [rayrdma.replicated(storage_path="/tmp")(Shop).remote, *READY_MADE])
+def test_who_is_to_be_found_again_needs_a_name(make: Callable[..., object]) -> None:
+    with pytest.raises(UsageError, match="an object that is stored is found again by its name"):
+        make(**{"storage_path": "/tmp"} if make in READY_MADE else {})
+
+
+@pytest.mark.parametrize("wrong", [{"flush_seconds": -1}, {"keep": "a day"}])
+def test_what_is_no_time_is_refused(wrong: dict[str, object]) -> None:
+    for tell in (rayrdma.replicated, partial(rayrdma.replicated(Shop).options, name="shop"), partial(rayrdma.init, "")):
+        with pytest.raises(UsageError, match=" is a number of seconds, not "):
+            tell(**wrong)
+
+
+@pytest.fixture
+def small_disk(tmp_path: Path) -> Iterator[Path]:
+    """With room for a megabyte."""
+    if subprocess.run(["mount", "-t", "tmpfs", "-o", "size=1m", "small", tmp_path], capture_output=True).returncode:
+        pytest.skip("needs root, to mount a small disk")
+    yield tmp_path
+    subprocess.run(["umount", "--lazy", tmp_path], check=True)
+
+
+@pytest.mark.live
+def test_calls_wait_while_the_disk_is_full(on_ray: str, small_disk: Path) -> None:
+    shop = rayrdma.replicated(storage_path=small_disk)(Shop).options(name="shop").remote()
+    assert shop.sell(1) == 1
+    others = small_disk / "others"
+    with others.open("wb", buffering=0) as file, contextlib.suppress(OSError):
+        while True:
+            file.write(bytes(1 << 12))
+    with contextlib.suppress(GetTimeoutError):
+        while True:  # the last page of the stream has some room
+            shop.sell.options(timeout=0.5)(1)
+    wait_for(lambda: "No space left on device" in str(shop.status()), "the status to say why nobody is answered")
+    others.unlink()
+    sold = shop.sell(1)
+    lose("shop", find("shop").status().leader.pid)
+    shop = rayrdma.replicated(storage_path=small_disk)(Shop).options(name="shop", get_if_exists=True).remote()
+    assert shop.sell(1) == sold + 1
+    shop.stop()
+
+
+@pytest.mark.live
+def test_nothing_is_lost_when_all_of_ray_stands_still_or_is_killed() -> None:
+    kills = StorageKills(counters=20)
+    for number in (2, 3):
+        kills.run("shm", number, random.Random(number))
+    kills.summary()
+    assert kills.answers
+
+
+def test_a_failover_during_the_first_slot_keeps_the_first_snapshot(tmp_path: Path) -> None:
+    first, _ = begin(spec_of(tmp_path))
+    log = leading(first, [0])
+    log._batches.clear()
+    log._replica.leader.tail = 1
+    log._go_on()
+    assert (log.trouble, begin(first)[1]) == ("", 0)

@@ -1,0 +1,77 @@
+"""The sessions of calls through Ray: they are reused, and they outlast a slow argument."""
+
+from __future__ import annotations
+
+import uuid
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+
+import pytest
+import ray
+from ray.exceptions import GetTimeoutError
+
+import rayrdma
+from rayrdma.actors.objects.client.blocking import LogClient
+from tests.actors.handle_features import Tally
+from tests.actors.leftovers import PATIENCE, wait_for
+
+pytestmark = pytest.mark.live
+
+
+@pytest.fixture
+def tally(on_ray: str, request: pytest.FixtureRequest) -> Iterator[Any]:
+    made = rayrdma.replicated(shares=getattr(request, "param", None))(Tally).options(name="tally").remote()
+    yield made
+    made.stop()
+
+
+@ray.remote(num_cpus=0)
+def slow_argument(released: Path) -> str:
+    wait_for(released.exists, "the test to release the argument")
+    return "slow"
+
+
+def spy(monkeypatch: pytest.MonkeyPatch, name: str) -> list[Any]:
+    """Return a list that gets the result of each call of a `LogClient` method."""
+    results, method = [], getattr(LogClient, name)
+    monkeypatch.setattr(LogClient, name, lambda *args: results.append(value := method(*args)) or value)
+    return results
+
+
+def open_sessions(tally: Any, count: int) -> None:
+    with tally._info.callers.one() as caller:
+        for _ in range(count):
+            caller.client.open(uuid.uuid4().hex)
+
+
+@pytest.mark.parametrize("tally", [None, "pool"], indirect=True)
+def test_sessions_are_reused_and_kept_alive(tally: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("rayrdma.actors.objects.refs.ray_calls.SESSION_CHECK_AFTER_S", 0)
+    monkeypatch.setattr("rayrdma.actors.objects.refs.pooled_ref.FRESH", 0)
+    most, opened, filled = tally._info.spec.shape.sessions, spy(monkeypatch, "open"), spy(monkeypatch, "fill")
+    assert ray.get(tally.add.remote("idle")) == 1
+    opened.clear()
+    assert [ray.get(tally.add.remote("idle")) for _ in range(3)] == [2, 3, 4]
+    assert not opened
+
+    open_sessions(tally, 2 * most)
+    assert ray.get(tally.add.remote("idle")) == 5, "an evicted session is replaced"
+
+    slow = rayrdma.get_actor("tally").add.remote(slow_argument.remote(tmp_path / "released"))  # the handle is dropped
+    for _ in range(2):
+        filled.clear()
+        wait_for(lambda: len(filled) > 1, "the session to be kept alive")
+        open_sessions(tally, most * 2 // 3)
+    (tmp_path / "released").touch()
+    assert ray.get(slow, timeout=PATIENCE) == 1
+
+
+def test_no_handle_overtakes_a_call_that_timed_out_waiting_for_its_argument(tally: Any, tmp_path: Path) -> None:
+    other = rayrdma.get_actor("tally")
+    with pytest.raises(GetTimeoutError):
+        tally.add.options(timeout=0.05)(slow_argument.remote(tmp_path / "released"))
+    with pytest.raises(GetTimeoutError):
+        other.add.options(timeout=0.2)("slow", 100)
+    (tmp_path / "released").touch()
+    assert other.add("slow", 10) == 11

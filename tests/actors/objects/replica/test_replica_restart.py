@@ -1,0 +1,215 @@
+"""A replica that is interrupted or fails restarts by itself, and its status says so meanwhile. No test needs Ray."""
+
+from __future__ import annotations
+
+import errno
+import os
+import subprocess
+import sys
+import threading
+from collections.abc import Iterator
+from contextlib import ExitStack
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from rayrdma.actors.objects.client.blocking import NOTHING, result
+from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.node.log_directory import LogFolder
+from rayrdma.actors.objects.persistence.ownership import begin_epoch
+from rayrdma.actors.objects.replica import incarnation, runner
+from rayrdma.actors.objects.replica.runner import RESTART_JOB, RUN_JOB, LocalReplica
+from rayrdma.actors.objects.replica.status import NO_PART
+from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.replication.serde.calls import pack
+from tests.actors.interrupted_shop import InterruptedShop, pending
+from tests.actors.leftovers import wait_for
+from tests.actors.objects.persistence.test_storing import begin, log_of, spec_of
+
+TIMEOUT_S = 30.0
+NO_SPACE = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+
+class Cluster:
+    """A leader and a follower in this process."""
+
+    def __init__(self, stack: ExitStack, spec: ObjectSpec) -> None:
+        self.spec, self.folder = spec, stack.enter_context(log_of(spec))
+        self.leader = LocalReplica(self.folder, spec, partial(self.folder.claim_id, process=0))
+        stack.callback(self.leader.leave)
+        self.follower = LocalReplica(self.folder, spec, partial(self.folder.claim_id, process=1))
+        stack.callback(self.follower.leave)
+        self.remote, self.joined = Callers("shop", self.folder), Callers("shop", self.folder, self.leader)
+        assert self.sell(1) == 1
+        wait_for(lambda: self.leader.leads, "a leader")
+
+    def sell(self, number: int) -> int:
+        return result(self.remote.call("sell", pack([number]), False, TIMEOUT_S))
+
+    def failures(self) -> dict[str, str]:
+        return background_failures.failures(self.spec.origin)
+
+
+@pytest.fixture
+def cluster(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+    monkeypatch.setattr(runner, "RESTART_DELAY_S", 0.02)
+    monkeypatch.setattr(runner, "STABLE_AFTER_S", 0.5)
+    spec = spec_of(tmp_path, InterruptedShop)
+    stored = getattr(request, "param", "") == "stored"
+    with ExitStack() as stack:
+        yield Cluster(
+            stack, begin_epoch(spec, spec.storage) if stored else replace(spec, storage=None, present=spec.code)
+        )
+
+
+@pytest.mark.parametrize("cluster", ["stored", "in memory"], indirect=True)
+@pytest.mark.parametrize(
+    ("interrupt", "phase"), [(KeyboardInterrupt, "apply"), (SystemExit, "apply"), (KeyboardInterrupt, "try_call")]
+)
+def test_an_interrupt_in_a_method_of_a_joined_leader_blocks_no_caller(
+    cluster: Cluster, interrupt: type[BaseException], phase: str, tmp_path: Path
+) -> None:
+    if phase == "apply":  # the leader tries only the first calls of a method on a copy
+        for _ in range(20):
+            cluster.joined.call("sell_two", NOTHING, False, TIMEOUT_S)
+    before = cluster.sell(0)
+    pending.append(interrupt)
+    with pytest.raises(interrupt) as raised:
+        result(cluster.joined.call("sell_two", NOTHING, False, TIMEOUT_S))
+    assert phase in [frame.name for frame in raised.traceback]
+    sold = cluster.sell(0)
+    assert sold in (before, before + 2), "the interrupted call is applied entirely or not at all"
+    assert result(cluster.joined.call("count", NOTHING, True, TIMEOUT_S)) == sold
+    assert result(cluster.joined.call("sell", pack([10]), False, TIMEOUT_S)) == sold + 10
+    wait_for(lambda: cluster.leader.leads, "the replica to lead again")
+    assert cluster.failures() == {}
+    if cluster.spec.storage is not None:
+        cluster.leader.leave()
+        cluster.follower.leave()
+        assert begin(spec_of(tmp_path, InterruptedShop))[1] == sold + 10
+
+
+def test_an_interrupt_while_a_follower_catches_up_leaves_no_half_applied_call(cluster: Cluster) -> None:
+    joined, follower = Callers("shop", cluster.folder, cluster.follower), cluster.follower
+    parked, resume = threading.Event(), threading.Event()
+    follower._incarnation.rest = lambda seconds: parked.set() or resume.wait()  # only the caller steps it now
+    try:
+        wait_for(parked.is_set, "the follower's thread to pause")
+        assert result(cluster.remote.call("sell_two", NOTHING, False, TIMEOUT_S)) == 3
+        pending.append(KeyboardInterrupt)
+        with pytest.raises(KeyboardInterrupt):
+            joined.call("count", NOTHING, True, TIMEOUT_S)
+        assert result(joined.call("count", NOTHING, True, TIMEOUT_S)) == 3
+        assert follower.snapshot() is None
+    finally:
+        resume.set()
+    wait_for(lambda: not follower.status().restarting, "the follower to restart")
+    assert result(joined.call("count", NOTHING, True, TIMEOUT_S)) == 3
+
+
+@pytest.mark.parametrize("cluster", ["stored"], indirect=True)
+@pytest.mark.parametrize(
+    ("owner", "step"),
+    [
+        (LogFolder, "_lock"),
+        (LogFolder, "attach"),
+        (incarnation, "LocalSocket"),
+        (incarnation, "connect_pulses"),
+        (LogFolder, "appear"),
+    ],
+)
+def test_a_restart_that_fails_is_shown_and_retried(
+    cluster: Cluster, owner: Any, step: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    with monkeypatch.context() as full:
+        full.setattr(owner, step, failing := Mock(side_effect=NO_SPACE))
+        cluster.leader._incarnation.process.step = Mock(side_effect=RuntimeError("a bug"))
+        wait_for(lambda: failing.call_count > 3, "several restarts")
+        status = cluster.leader.status()
+        assert (status.process, status.leads, status.restarting) == (NO_PART, False, True)
+        assert status.trouble.startswith("/dev/shm is full on ")
+        assert cluster.failures() == {RUN_JOB: "RuntimeError: a bug", RESTART_JOB: status.trouble}
+        assert cluster.sell(2) == 3
+        assert result(cluster.joined.call("sell", pack([4]), False, TIMEOUT_S)) == 7
+    wait_for(lambda: cluster.leader.leads and not cluster.failures(), "the replica to recover")
+    assert cluster.sell(1) == 8
+    assert [record.getMessage().partition(":")[0] for record in caplog.records] == [
+        "replica failed",
+        "replica start failed",
+    ]
+    threads = lambda: [thread for thread in threading.enumerate() if thread.name in ("omega-p0", "storage")]  # noqa: E731
+    wait_for(lambda: len(threads()) <= 3, "the threads of failed restarts to end")
+
+
+def test_an_error_between_two_steps_does_not_end_the_replica(cluster: Cluster) -> None:
+    before = cluster.leader._incarnation
+    before.rest = Mock(side_effect=OSError(errno.EMFILE, os.strerror(errno.EMFILE)))
+    wait_for(lambda: cluster.leader._incarnation is not before and cluster.leader.leads, "a restart")
+    assert "Too many open files" in cluster.leader.status().trouble
+    assert cluster.sell(1) == 2
+
+
+@pytest.mark.parametrize("cluster", ["stored"], indirect=True)
+@pytest.mark.parametrize("thread", ["heartbeat", "storage"])
+def test_a_replica_restarts_if_one_of_its_threads_has_ended(cluster: Cluster, thread: str) -> None:
+    before = cluster.leader._incarnation
+    (before.omega.stop if thread == "heartbeat" else before.stored.close)()
+    wait_for(lambda: cluster.leader._incarnation is not before and cluster.leader.leads, "a restart")
+    assert cluster.sell(1) == 2
+
+
+def test_a_leader_callback_that_raises_is_reported_and_stops_no_heartbeat(cluster: Cluster) -> None:
+    cluster.follower._elected = Mock(side_effect=KeyError("rank"))
+    before = cluster.follower._incarnation
+    cluster.leader.leave()
+    assert cluster.sell(1) == 2
+    assert wait_for(cluster.failures, "the report") == {"on_leader_change callback": "KeyError: 'rank'"}
+    assert before.omega.is_alive()
+
+
+FULL_SHARED_MEMORY = """
+import contextlib, os
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from unittest.mock import Mock
+
+from rayrdma.actors.objects.replica.runner import LocalReplica
+from rayrdma.actors.objects.client.blocking import LogClient
+from rayrdma.actors.objects.replica.watchdog import SharedNotes
+from tests.actors.leftovers import wait_for
+from tests.actors.objects.persistence.test_storing import log_of, spec_of
+
+spec = spec_of(Path("/unused"))
+spec = replace(spec, storage=None, present=spec.code)
+with log_of(spec) as folder:
+    replica = LocalReplica(folder, spec, partial(folder.claim_id, process=0))
+    session = LogClient(folder).open("first")
+    replica._incarnation.process.step = Mock(side_effect=RuntimeError)
+    wait_for(lambda: not folder.pid(0), "the incarnation to end")
+    with contextlib.suppress(OSError), open("/dev/shm/filler", "wb", buffering=0) as filler:
+        while True:
+            filler.write(bytes(1 << 20))
+    try:
+        SharedNotes(folder.path)  # must not die of SIGBUS
+    except OSError as error:
+        print(error.strerror)
+    wait_for(lambda: replica.status().trouble.startswith("/dev/shm is full"), "the failed restart")
+    os.unlink("/dev/shm/filler")
+    print(LogClient(folder).open("first") == session)
+    replica.leave()
+"""
+
+
+@pytest.mark.live
+def test_a_replica_restarts_once_a_full_dev_shm_has_space_again() -> None:
+    small = 'mount -t tmpfs -o size=64m tmpfs /dev/shm && exec "$0" -c "$1"'
+    command = ["unshare", "--map-root-user", "--mount", "sh", "-c", small, sys.executable, FULL_SHARED_MEMORY]
+    done = subprocess.run(command, capture_output=True, text=True, cwd=Path(__file__).parents[4], timeout=120)
+    assert done.stdout == "No space left on device\nTrue\n", done.stderr
+    assert done.stderr.count("replica start failed: /dev/shm is full on ") == 1

@@ -1,0 +1,64 @@
+"""The log over shared memory, where a command is answered within the call that asks for it."""
+
+from __future__ import annotations
+
+from contextlib import closing
+from typing import Any
+
+from rayrdma.actors.objects.client.blocking import read_reply
+from rayrdma.benchmarks.log import ADD, GET, SteppedReplica, log_folder
+from rayrdma.replication.consensus.entries import Command, Open
+from rayrdma.replication.consensus.serving import ClientRequest
+from rayrdma.replication.consensus.sessions import Growth
+from rayrdma.replication.serde.calls import unpack
+from rayrdma.transports.local_socket import LocalSocketClient
+
+COMMANDS = 3_000
+"""More than the stack has levels."""
+
+
+def test_who_is_answered_may_ask_at_once() -> None:
+    with log_folder() as folder, closing(SteppedReplica(folder, 0)) as leader:
+        leader.open()
+
+        def answered(answer: Any) -> None:
+            leader.answer(answer)
+            if leader.number < COMMANDS:
+                leader.replica.ask(leader.command(), answered)
+
+        leader.replica.ask(leader.command(), answered)
+        while leader.answered < COMMANDS:
+            leader.step()
+        assert leader.count == COMMANDS
+
+
+def test_requests_that_have_come_together_are_decided_in_one_slot() -> None:
+    with log_folder() as folder, closing(SteppedReplica(folder, 0)) as leader:
+        leader.open()
+        clients = [LocalSocketClient(folder.socket_path(0)) for _ in range(10)]
+
+        def ask_all(requests: list[Any]) -> list[Any]:
+            for client, request in zip(clients, requests, strict=True):
+                client.send(ClientRequest(1, request))
+            leader.step()
+            return [read_reply(client.receive(1) or b"").answer for client in clients]
+
+        leader.step()  # it lets them in
+        sessions = [opened.session for opened in ask_all([Open(str(number)) for number in range(10)])]
+        leader.replica.state.sessions.known["add"] = Growth()  # else the first call would be tried, and decided alone
+        decided = leader.replica.state.applied
+        *added, read = ask_all([*(Command(session, 1, 1, "add", ADD) for session in sessions[1:]), GET])
+        assert leader.replica.state.applied == decided + 1
+        assert [unpack(answer) for answer in added] == [*range(1, 10)]
+        assert unpack(read) == 9, "a read sees what was asked for before it"
+
+
+def test_who_waits_for_an_answer_gets_it_though_somebody_hands_in_the_same() -> None:
+    """A caller through Ray hands its command to the leader, and Ray's actor asks for the answer."""
+    with log_folder() as folder, closing(SteppedReplica(folder, 0)) as leader:
+        asks, hands_in = (LocalSocketClient(folder.socket_path(0)) for _ in range(2))
+        leader.step()  # it lets them in
+        asks.send(ClientRequest(1, Open("caller")))
+        hands_in.send(ClientRequest(0, Open("caller")))
+        leader.step()
+        assert read_reply(asks.receive(1) or b"").number == 1

@@ -1,0 +1,43 @@
+"""What waits for a slot."""
+
+from __future__ import annotations
+
+from typing import Any
+
+from rayrdma.replication.consensus.entries import Command, CommandPart, LogShape, Open
+from rayrdma.replication.consensus.requests import Requests
+from rayrdma.replication.consensus.sessions import AskAgain
+
+
+def growth(method: str, arguments: bytes) -> int:
+    return len(arguments)
+
+
+def test_who_asks_again_for_what_waits_adds_nothing_and_is_the_one_who_is_told() -> None:
+    """Else clients that are slow to be answered would make the log slower and slower."""
+    requests = Requests(LogShape(entry_bytes=256), growth)
+    told: list[Any] = []
+    long = Command(1, 1, 1, "put", b"x" * 400)
+    for time in range(3):
+        for name, request in (("open", Open("me")), ("long", long)):
+            requests.add(request, lambda answer, who=(name, time): told.append((who, answer)))  # type: ignore[misc]
+    slots = []
+    while requests.waiting:
+        slots.append(requests.take())
+        for tell in requests.proposed:
+            tell(len(slots))
+    assert slots[0] == (Open("me"),)
+    assert [part.index for (part,) in slots[1:] if isinstance(part, CommandPart)] == list(range(len(slots) - 1))
+    assert told == [(("open", 2), 1), (("long", 2), len(slots))]
+
+
+def test_whoever_waits_is_told_when_the_term_ends() -> None:
+    requests = Requests(LogShape(), growth)
+    told: list[Any] = []
+    requests.add(Open("one"), told.append)
+    requests.take()
+    requests.add(Open("two"), told.append)
+    requests.dismiss(AskAgain())
+    requests.dismiss(AskAgain())
+    assert [type(answer) for answer in told] == [AskAgain, AskAgain]
+    assert not requests.waiting

@@ -1,0 +1,111 @@
+"""V1: a replay that differs from the acknowledged execution is reported, and no other replay is."""
+
+from itertools import count
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from rayrdma.model.regions import ENCODE
+from rayrdma.mutants.diff import read_patches
+from rayrdma.mutants.mutant import mutate
+from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
+from rayrdma.replication.consensus.sessions import POSITIONS, Sessions
+from rayrdma.replication.lifecycle import outcomes, replay
+from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.outbox import MAIL, Message, Receive
+
+LIBRARY = SimpleNamespace(function=None)
+
+
+class Ledger:
+    def __init__(self):
+        self.rows = []
+
+    def keep(self):
+        self.rows.append(LIBRARY.function())
+
+    def show(self):
+        return LIBRARY.function()
+
+    def grow(self):
+        self.rows += range(100_000)
+
+    def ignore(self, padding):
+        pass
+
+
+def gone():
+    raise AttributeError("gone")
+
+
+def started():
+    machine = ObjectMachine(Ledger())
+    return Sessions(machine, 8, MemorySet(0, ()), room=1 << 20, tidy=1 << 20), machine
+
+
+def differences(calls, first, later, leads=True, module=replay):
+    """Execute calls with one library function and replay them with another. Only a leader takes digests."""
+    requests = [Open("a"), *(Command(POSITIONS, n, n, name, pack(args)) for n, (name, *args) in enumerate(calls, 1))]
+    LIBRARY.function, (sessions, machine), stored = first, started(), []
+    recorder = module.OutcomeRecorder(sessions, machine, lambda: leads, lambda: 0)
+    for slot, request in enumerate(requests, 1):
+        sessions.size += 100_000 * (getattr(request, "method", "") == "grow")  # as a leader's trial would find
+        sessions.apply(slot, batch := Batch(slot, 0, (request,), 0))
+        stored.append(recorder.stored_batch(ENCODE(batch), 0))
+    LIBRARY.function, replayed = later, module.Replay(*started(), "Ledger")
+    for slot, data in enumerate(stored, 1):
+        replayed.apply(slot, *module.read_stored_batch(data))
+    return [*replayed.differences().values()]
+
+
+KEEP, SHOW = ("keep",), ("show",)
+MESSAGE = MAIL + "keep", ENCODE(Receive("sender", [Message("keep", pack(), number=1)]))
+CASES = [
+    ([KEEP], int, gone, False, "Ledger.keep raises AttributeError: gone, but it returned None"),
+    ([KEEP], gone, int, False, "Ledger.keep returns None, but it raised AttributeError"),
+    ([SHOW], int, str, False, "Ledger.show returns '', but it returned 0"),
+    ([KEEP], int, str, True, "Ledger.keep produces a different state"),
+    ([("ignore", bytes(100_000)), KEEP], int, str, True, "Ledger.keep produces a different state"),
+    ([MESSAGE], int, gone, False, "a message to Ledger.keep raises AttributeError: gone, but it succeeded"),
+    ([KEEP, SHOW], gone, gone, True, None),
+    ([SHOW], lambda: {1, 9}, lambda: {9, 1}, False, None),
+    ([SHOW, SHOW], int, str, True, None),
+    ([SHOW, ("grow",), SHOW], int, str, True, None),
+    ([("grow",), SHOW], int, str, True, "Ledger.show returns '', but it returned 0"),
+]
+
+
+def check(module):
+    for calls, first, later, leads, expected in CASES:
+        found = differences(calls, first, later, leads, module)
+        assert [each.startswith(f"replaying {expected}") for each in found] == [True] * bool(expected), f"V1: {found}"
+
+
+def test_exactly_the_replays_that_differ_are_reported():
+    check(replay)
+
+
+@pytest.mark.parametrize("bug", read_patches(Path(__file__).with_name("replay.diff")), ids=lambda each: each.name)
+def test_a_mutant_is_caught(bug):
+    with pytest.raises(AssertionError, match=bug.told_by):
+        check(SimpleNamespace(**mutate(replay, bug.name, bug.edits, {}, [outcomes])))
+
+
+def test_digests_stay_within_their_share_of_the_time():
+    (sessions, machine), ticks, step_ns = started(), count(10**6), 1_000_000
+    recorder = replay.OutcomeRecorder(sessions, machine, lambda: True, lambda: next(ticks) * step_ns)
+    sessions.apply(1, Batch(1, 0, (Open("a"),), 0))
+    commands = tuple(Command(POSITIONS, number, number, "ignore", pack((0,))) for number in range(1, 5_001))
+    sessions.apply(2, batch := Batch(2, 0, commands, 0))
+    _, stored = replay.read_stored_batch(recorder.stored_batch(ENCODE(batch), 0))
+    digests = sum(bool(outcome.state) for outcome in stored.outcomes)  # each call and each digest takes one step
+    assert 100 <= digests <= 125
+
+
+def test_a_batch_without_outcomes_is_replayed_and_its_errors_are_listed():
+    LIBRARY.function, replayed = gone, replay.Replay(*started(), "Ledger")
+    batch = Batch(1, 0, (Open("a"), Command(POSITIONS, 1, 1, "keep", pack())))
+    replayed.apply(1, *replay.read_stored_batch(ENCODE(batch)))
+    assert (replayed.differences(), replayed.unverified) == ({}, {"Ledger.keep": "AttributeError: gone"})

@@ -1,0 +1,80 @@
+"""A pool without processes: a leader's sessions, and commands for them."""
+
+from __future__ import annotations
+
+from itertools import count
+
+import cloudpickle
+
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
+from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, key_of
+from rayrdma.replication.pools.members import pack_state
+from rayrdma.replication.pools.pool_machine import MAKE, Pool
+from rayrdma.replication.pools.sessions import sessions_of
+from rayrdma.replication.serde.calls import pack, unpack
+from rayrdma.replication.state_machine.actor_machine import READS, Moment
+
+SECOND, ROOMY = 10**9, 1 << 40
+_origins = count(1)
+
+
+def pooled(kind, ready_made=False):
+    methods = {name: getattr(getattr(kind, name), READS, False) for name in dir(kind) if not name.startswith("_")}
+    return ENCODE(PooledClass(cloudpickle.dumps(kind), kind.__name__, methods, ready_made))
+
+
+def making(value, name="", ready_made=False, atomic=False, state_bytes=ROOMY, ttl=0.0):
+    """The origin of a new member, and the arguments of the command that makes it."""
+    origin, kind = f"{next(_origins):016x}", pooled(type(value), ready_made)
+    known = name or origin, origin, type(value).__name__, "", atomic, state_bytes, ttl, key_of(kind), not ready_made
+    return origin, (ENCODE(MemberRecord(*known, pack_state(value))), kind)
+
+
+def replica(load=lambda code, alone: cloudpickle.loads(code), **options):
+    return sessions_of(Pool(load, lambda: False, **options), 9, MemorySet(0, (0,)), room=1 << 20, tidy=1 << 20)
+
+
+class Led:
+    """The replica that leads, with one caller.
+
+    Attributes:
+        log: the batches so far.
+        most: the bytes that the pool may take.
+    """
+
+    def __init__(self, **options):
+        self.sessions, self.log, self.time, self.most, self.number = replica(**options), [], SECOND, ROOMY, 0
+        self.pool = self.sessions.machine
+        self.sessions.present = lambda: Moment(self.time, 0, self.sessions.outages)
+        self.session = self.decide(Open("caller"))[0].session
+
+    def decide(self, *requests):
+        slot = len(self.log) + 1
+        self.log.append(Batch(self.time, 0, self.sessions.proposal(slot, self.time, requests, self.most, 0), 0))
+        return self.sessions.apply(slot, self.log[-1])
+
+    def command(self, method, *args):
+        self.number += 1
+        return Command(self.session, self.number, self.number, method, pack(args))
+
+    def ask(self, method, *args):
+        return unpack(self.decide(self.command(method, *args))[0])
+
+    def call(self, origin, method, *args):
+        return self.ask(f"{method}@{origin}", *args)
+
+    def read(self, origin, method, *args):
+        return unpack(self.sessions.read(f"{method}@{origin}", pack(args)))
+
+    def make(self, value, **options):
+        origin, arguments = making(value, **options)
+        self.ask(MAKE, *arguments)
+        return origin
+
+    def follower(self, **options):
+        """A replica that has carried out the log so far."""
+        sessions = replica(**options)
+        for slot, batch in enumerate(self.log, 1):
+            sessions.apply(slot, batch)
+        return sessions

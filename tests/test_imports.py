@@ -1,0 +1,191 @@
+"""Imports run one way: a package imports only the layers below it, and only the libraries that belong to it."""
+
+from __future__ import annotations
+
+import ast
+import subprocess
+import sys
+from collections.abc import Iterator
+from graphlib import TopologicalSorter
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[1]
+REPLICATION = "serde", "consensus", "state_machine", "pools", "lifecycle", "harness"
+FRAMEWORK = (
+    *("common", "node", "code", "spec", "persistence", "client", "replica", "hosting", "refs", "services", "directory"),
+    *("api", "primitives"),
+)
+LAYERS: tuple[tuple[str, ...], ...] = (
+    ("model", "version", "legacy"),
+    *((f"replication/{package}",) for package in REPLICATION[:-1]),
+    ("protocols", "replication/harness"),
+    ("faults", "inputs/text"),
+    ("transports", "storage", "checks", "clusters", "simulator/batch", "mutants"),
+    ("inputs",),
+    ("actors/process", "actors/ray_support", "simulator"),
+    *((f"actors/objects/{package}",) for package in FRAMEWORK),
+    ("actors/laboratory",),
+    ("results",),
+    ("experiment",),
+    ("studies/scale", "studies/exploration", "studies/impossibility", "studies/mutation_score", "studies/topology"),
+    ("studies/tradeoff",),
+    ("studies/claims", "studies/doctor", "benchmarks"),
+    ("cli",),
+    ("__main__", "__init__"),
+)
+"""From the bottom up. Packages in the same layer do not import each other."""
+
+LAYER = {package: layer for layer, packages in enumerate(LAYERS) for package in packages}
+
+ONLY_IN = {
+    "ray": ("actors/ray_support/", "actors/objects/", "actors/laboratory/", "clusters/", "transports/ray_channel.py"),
+    "pyverbs": ("transports/verbs/device.py",),
+    "zmq": (
+        "transports/guard.py",
+        "transports/links.py",
+        "transports/sockets.py",
+        "transports/tcp.py",
+        "transports/verbs/handshake.py",
+    ),
+    "nacl": ("model/signatures.py", "transports/sealed.py"),
+    "typer": ("cli/",),
+}
+"""Where a library may be imported: parts of paths inside the package."""
+
+
+def modules() -> dict[str, ast.Module]:
+    """The package's modules by their path in it; actors/ and clusters/ stand beside it and belong to it."""
+    files = {path.relative_to(ROOT / "rayrdma").as_posix(): path for path in (ROOT / "rayrdma").rglob("*.py")}
+    for beside in ("actors", "clusters"):
+        files |= {path.relative_to(ROOT).as_posix(): path for path in (ROOT / beside).rglob("*.py")}
+    return {name: ast.parse(path.read_text(), str(path)) for name, path in sorted(files.items())}
+
+
+MODULES = modules()
+
+
+def package_of(module: str) -> str:
+    """Return the entry of `LAYERS` that a module belongs to, given its name below ``rayrdma``."""
+    parts = module.split(".")
+    return next((name for name in ("/".join(parts[:depth]) for depth in (3, 2, 1)) if name in LAYER), "__init__")
+
+
+def package_of_file(path: str) -> str:
+    return package_of(path.removesuffix(".py").replace("/", "."))
+
+
+def imports(path: str) -> Iterator[tuple[str, int]]:
+    """The full names that a module imports, wherever in it, with the line."""
+    package = ["rayrdma", *path.split("/")[:-1]]
+    for node in ast.walk(MODULES[path]):
+        if isinstance(node, ast.Import):
+            yield from ((alias.name, node.lineno) for alias in node.names)
+        elif isinstance(node, ast.ImportFrom):
+            base = package[: len(package) - node.level + 1] if node.level else []
+            module = ".".join([*base, *([node.module] if node.module else [])])
+            for alias in node.names:
+                yield f"{module}.{alias.name}", node.lineno
+
+
+def imported_packages(path: str) -> Iterator[tuple[str, int]]:
+    for name, line in imports(path):
+        package, _, module = name.partition(".")
+        if package == "rayrdma":
+            yield package_of(module), line
+
+
+def test_a_package_imports_only_the_layers_below() -> None:
+    # A group can also run a protocol: `run` loads what that takes when it is called.
+    allowed = {("actors/objects/primitives/group.py", "actors/laboratory")}
+    upwards = [
+        f"{path}:{line}: {package} must not import {other}"
+        for path in MODULES
+        for package in [package_of_file(path)]
+        for other, line in imported_packages(path)
+        if other != package and LAYER[other] >= LAYER[package] and (path, other) not in allowed
+    ]
+    assert not upwards
+
+
+def test_a_library_is_imported_only_where_it_belongs() -> None:
+    elsewhere = [
+        f"{path}:{line}: {name} belongs to {places}"
+        for path in MODULES
+        for name, line in imports(path)
+        if (places := ONLY_IN.get(name.split(".", 1)[0])) and not any(place in path for place in places)
+    ]
+    assert not elsewhere
+
+
+def test_no_modules_import_each_other_in_a_circle() -> None:
+    """Not for types alone either. The error names them."""
+    named = {
+        f"rayrdma.{path.removesuffix('.py').replace('/', '.')}".removesuffix(".__init__"): path for path in MODULES
+    }
+    compiled = {".".join(stub.relative_to(ROOT).with_suffix("").parts) for stub in (ROOT / "rayrdma").rglob("*.pyi")}
+    there = compiled | named.keys()
+    imported = {
+        module: {name if name in there else name.rpartition(".")[0] for name, _ in imports(path)} - {module}
+        for module, path in named.items()
+    }
+    TopologicalSorter(imported).prepare()
+
+
+def test_what_the_simulator_runs_does_no_io() -> None:
+    """No clock, no files, no network, no randomness of their own but a process's seeded one."""
+    banned = {"time", "os", "io", "socket", "asyncio", "threading", "secrets", "subprocess", "pathlib", "logging"}
+    allowed = {
+        "replication/state_machine/actor_machine.py": {"time"},  # of now(), for classes that are tested by themselves
+        "replication/serde/pickling.py": {"io"},  # BytesIO
+    }
+    for path in MODULES:
+        if path.startswith(("model/", "protocols/", "replication/", "storage/journal.py")):
+            used = {name.split(".", 1)[0] for name, _ in imports(path)}
+            assert banned & used == allowed.get(path, set()), path
+
+
+@pytest.mark.parametrize(
+    ("module", "unneeded"),
+    [
+        ("checks.observation", ("protocols",)),
+        ("actors.objects.api.decorator", ("protocols", "checks", "simulator", "actors.laboratory")),
+        ("actors.objects.primitives.locks", ("protocols", "checks", "simulator", "actors.laboratory")),
+        ("actors.objects.primitives.group", ("protocols", "checks", "simulator", "actors.laboratory")),
+    ],
+)
+def test_who_uses_one_thing_does_not_load_the_others(module: str, unneeded: tuple[str, ...]) -> None:
+    """Each process that holds a replica loads the objects; only a group that runs a protocol loads the laboratory."""
+    code = f"import sys, rayrdma.{module}; print(*sys.modules)"
+    loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True, text=True).stdout.split()
+    assert f"rayrdma.{module}" in loaded
+    assert not {f"rayrdma.{other}" for other in unneeded} & set(loaded)
+
+
+def test_every_package_has_a_layer() -> None:
+    there = {package_of_file(path) for path in MODULES if not path.endswith("__init__.py")}
+    assert "__init__" not in there, "give it a layer in LAYERS"
+    assert {"model", "protocols", "checks", "faults", "simulator", "transports", "actors/objects/api"} <= there
+
+
+def test_an_upward_import_is_seen() -> None:
+    assert ("experiment", 1) in _packages_of("from rayrdma.experiment import Experiment", "model/x.py")
+    assert ("experiment", 1) in _packages_of("from .. import experiment", "model/x.py")
+    assert ("studies/claims", 1) in _packages_of("import rayrdma.studies.claims.table", "results/x.py")
+    assert ("studies/claims", 2) in _packages_of("def f():\n    from ..claims import Table", "studies/scale/x.py")
+
+
+def _packages_of(source: str, path: str) -> list[tuple[str, int]]:
+    MODULES[path] = ast.parse(source)
+    try:
+        return list(imported_packages(path))
+    finally:
+        del MODULES[path]
+
+
+def test_actors_and_clusters_are_seen_inside_the_package() -> None:
+    for beside in ("actors", "clusters"):
+        link = ROOT / "rayrdma" / beside
+        assert link.is_symlink()
+        assert link.resolve() == ROOT / beside
