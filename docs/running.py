@@ -24,7 +24,7 @@ from sphinx.errors import SphinxError
 from rayrdma.cli import main
 
 ROOT = Path(__file__).parent.parent
-PAGES = ("tutorial/", "reference/")
+PAGES = ("laboratory/tutorial/", "reference/")
 DIAGRAM = re.compile(r"^  diagram +(\S+)\n", re.MULTILINE)
 PATHS = re.compile(r"^  (?:folder|diagram) .*\n", re.MULTILINE)
 """What says where something was written: elsewhere, when somebody reads this."""

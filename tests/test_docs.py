@@ -19,11 +19,14 @@ from tests.cli.command import environment
 
 ROOT = Path(__file__).parent.parent
 README = (ROOT / "README.md").read_text(encoding="utf-8")
-TEXT = "\n".join(page.read_text(encoding="utf-8") for page in sorted((ROOT / "docs").glob("*.md")))
+PAGES = sorted(page for folder in ("docs", "docs/laboratory") for page in (ROOT / folder).glob("*.md"))
+TEXT = "\n".join(page.read_text(encoding="utf-8") for page in PAGES)
 CODE = re.findall(r"```python\n(.*?)```", TEXT, re.DOTALL)
 ON_RAY = "import ray\n"
 STORAGE = (ROOT / "docs" / "storage.md").read_text(encoding="utf-8")
-TUTORIAL = "\n".join(page.read_text(encoding="utf-8") for page in sorted((ROOT / "docs" / "tutorial").glob("*.md")))
+TUTORIAL = "\n".join(
+    page.read_text(encoding="utf-8") for page in sorted((ROOT / "docs/laboratory/tutorial").glob("*.md"))
+)
 COMMANDS = [
     line[2:].partition("#")[0].strip()
     for block in re.findall(r"```console\n(.*?)```", TEXT.replace(STORAGE, ""), re.DOTALL)

@@ -48,6 +48,8 @@ def test_garbage_that_looks_like_copies_of_too_few_registers():
 
 
 def test_the_manual_says_what_each_behaviour_is_for():
-    rows = re.findall(r"^\| (any|`[^|]*`) \| (`.*`) \|$", (ROOT / "docs/byzantine.md").read_text(), re.MULTILINE)
+    rows = re.findall(
+        r"^\| (any|`[^|]*`) \| (`.*`) \|$", (ROOT / "docs/laboratory/byzantine.md").read_text(), re.MULTILINE
+    )
     told = {name: re.findall("`(.*?)`", whom) for whom, names in rows for name in re.findall("`(.*?)`", names)}
     assert told == {name: made_for(behaviour) for name, behaviour in BEHAVIOURS.items()}
