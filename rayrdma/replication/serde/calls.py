@@ -111,12 +111,35 @@ def with_answer(arguments: tuple[Sequence[Any], dict[str, Any]], said: Any) -> b
     return pack((*args, _exception(said) if isinstance(said, Raised) else said), kwargs)
 
 
+def _raised_record(answer: bytes) -> Raised | None:
+    """Return the `Raised` record in a packed result, or None if the call returned a value."""
+    with suppress(Exception):  # a result that cannot be loaded is a user's value, because a `Raised` always loads
+        if answer.find(b"Raised", 0, SHORT) >= 0 and isinstance(record := load(answer), Raised):
+            return record
+    return None
+
+
 def error_in(answer: bytes) -> str:
-    """The text of the exception that an answer is; empty if it is none."""
-    with suppress(Exception):  # a value that can not be loaded is no exception either
-        if answer.find(b"Raised", 0, SHORT) >= 0 and isinstance(said := load(answer), Raised):
-            return said.text
-    return ""
+    """Return ``"ClassName: message"`` of the exception in a packed result, or an empty string if the call returned.
+
+    The text is for people. To find out which exception was raised, use `raised_in`.
+    """
+    return "" if (record := _raised_record(answer)) is None else record.text
+
+
+def error_class_name(text: str) -> str:
+    """Return the exception's class name in a text that `error_in` returned."""
+    return text.partition(":")[0]
+
+
+def raised_in(answer: bytes, error_type: type[Exception]) -> bool:
+    """Return whether a packed result holds an exception of the given type or of a subclass."""
+    if (record := _raised_record(answer)) is None:
+        return False
+    try:
+        return isinstance(pickle.loads(record.error), error_type)
+    except Exception:  # the exception was too large or cannot be pickled, so only its class name was kept
+        return error_class_name(record.text) == error_type.__name__
 
 
 def unreadable(error: Exception) -> type[Exception]:
