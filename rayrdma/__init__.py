@@ -13,7 +13,7 @@ if TYPE_CHECKING:
     from rayrdma.actors.objects.api.decorator import Handle, ReplicatedClass, get_actor, read, replicated
     from rayrdma.actors.objects.api.joined import Joined
     from rayrdma.actors.objects.api.messages import cancel, send
-    from rayrdma.actors.objects.api.transactions import together
+    from rayrdma.actors.objects.api.transactions import together, transaction
     from rayrdma.actors.objects.persistence.storage_config import init
     from rayrdma.actors.objects.primitives.barriers import Barrier
     from rayrdma.actors.objects.primitives.collections import Agreement, Counter, Dict
@@ -60,7 +60,7 @@ _MODULES = {
     "actors.objects.primitives.queues": "Queue",
     "actors.objects.api.decorator": "Handle ReplicatedClass get_actor read replicated",
     "actors.objects.replica.status": "MailStatus PoolStatus ReplicaStatus Status",
-    "actors.objects.api.transactions": "together",
+    "actors.objects.api.transactions": "together transaction",
     "actors.objects.api.messages": "cancel send",
     "actors.objects.persistence.storage_config": "init",
     "checks.observation": "Check Observation Violation",
@@ -151,6 +151,7 @@ __all__ = [
     "MailStatus",
     "PoolStatus",
     "together",
+    "transaction",
 ]
 
 

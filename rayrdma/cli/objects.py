@@ -30,7 +30,8 @@ RunningRay = Annotated[str | None, typer.Option(envvar="RAY_ADDRESS", help="Of a
 class Awaited(StrEnum):
     """What --wait waits for."""
 
-    WHOLE = "whole"
+    HEALTHY = "healthy"
+    WHOLE = "whole"  # the former name of HEALTHY
 
 
 def status(
@@ -39,7 +40,10 @@ def status(
     address: RunningRay = None,
     wait: Annotated[
         Awaited | None,
-        typer.Option(help="Until there are objects, and each has a leader, and all its machines and replicas."),
+        typer.Option(
+            metavar="healthy",
+            help="Wait until actors exist and each has a leader, all its nodes and all its replicas.",
+        ),
     ] = None,
     timeout: Annotated[float, typer.Option(min=0, help="Seconds after which --wait ends with exit code 2.")] = 300.0,
 ) -> int:
@@ -49,14 +53,14 @@ def status(
 
     with ray_session(address or RUNNING):
         until, found = time.monotonic() + timeout, overview(name)
-        while (waits := wait is not None and not _are_whole(found)) and time.monotonic() < until:
+        while (waits := wait is not None and not _are_healthy(found)) and time.monotonic() < until:
             time.sleep(TICK)
             found = overview(name)
         put(found, as_json, partial(_show, name is not None))
     return BLOCKED if waits else 0
 
 
-def _are_whole(found: list[Status]) -> bool:
+def _are_healthy(found: list[Status]) -> bool:
     """A restart that has lost all objects must not go on, so there has to be one."""
     return bool(found) and all(each.whole for each in found)
 

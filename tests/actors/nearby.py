@@ -112,7 +112,7 @@ class Call:
         return self
 
 
-def nearby(storage_path: None, shares: str) -> Callable[[type], Any]:
+def nearby(storage_path: None, pool: str) -> Callable[[type], Any]:
     """In place of `replicated`, for `ReadyMade`."""
 
     def decorate(kind: type) -> Any:

@@ -44,8 +44,8 @@ from rayrdma.actors.objects.code.reference_check import expect_lasting
 from rayrdma.actors.objects.directory.create import (
     NewMember,
     as_found,
+    check_pool_name,
     expect_free,
-    expect_shares,
     known_member,
     make_alone,
     make_member,
@@ -102,6 +102,8 @@ def replicated(
     keep: float | None = None,
     shares: str | None = None,
     ttl: float | None = None,
+    *,
+    pool: str | None = None,
 ) -> Callable[[type], ReplicatedClass]: ...
 def replicated(
     replicas: int | type = 3,
@@ -116,6 +118,8 @@ def replicated(
     keep: float | None = None,
     shares: str | None = None,
     ttl: float | None = None,
+    *,
+    pool: str | None = None,
 ) -> Callable[[type], ReplicatedClass] | ReplicatedClass:
     """Make a class replicated: ``@replicated`` before it, or ``@replicated(replicas=5)``.
 
@@ -135,9 +139,10 @@ def replicated(
         flush_seconds: how much of what was answered last may be lost with the cluster: then calls need not wait for the
             storage. None: nothing, and in a bucket one second.
         keep: seconds for which `rayrdma backup --at` can have each state of the object again.
-        shares: the name of a pool. All objects that say it live in the same processes, where one costs next to nothing.
-            None: each object has processes of its own.
+        shares: the former name of ``pool``.
         ttl: seconds after its last call at which an object is gone, as if it were stopped. None: never.
+        pool: the name of a pool. All actors in a pool run in the same processes, so each one costs almost nothing.
+            None: each actor is stand-alone, with its own processes.
     Raises:
         UsageError: it has a method that can not be replicated; or there is to be no replica, or no memory; or it
             shares a pool, and says what its own processes are to be like.
@@ -165,8 +170,9 @@ def replicated(
         keep,
         _ttl(ttl),
     )
-    _expect_pool(shares, settings)
-    return lambda kind: ReplicatedClass(kind, settings, storage_path, shares)
+    pool = _pool_argument(pool, shares)
+    _check_pool(pool, settings)
+    return lambda kind: ReplicatedClass(kind, settings, storage_path, pool=pool)
 
 
 def _ttl(ttl: float | None) -> float:
@@ -175,17 +181,30 @@ def _ttl(ttl: float | None) -> float:
     return float(ttl or 0)
 
 
-def _expect_pool(shares: str | None, settings: Settings) -> None:
-    """Raise UsageError if an object can not share this pool."""
-    expect_shares(shares)
+def _pool_argument(pool: str | None, shares: str | None) -> str | None:
+    """Return the pool name that was passed as ``pool=`` or as its former name ``shares=``, or None if neither was."""
+    if pool is not None and shares is not None:
+        check_same_pool(pool, shares)
+    return shares if pool is None else pool
+
+
+def check_same_pool(pool: str | None, shares: str | None) -> None:
+    """Raise UsageError if ``pool=`` and its former name ``shares=``, which were both passed, have different values."""
+    if pool != shares:
+        raise UsageError(f"pool={pool!r:.80} conflicts with shares={shares!r:.80}, its former name. Remove shares=.")
+
+
+def _check_pool(pool: str | None, settings: Settings) -> None:
+    """Raise UsageError if the pool name is invalid, or if the settings require a stand-alone actor."""
+    check_pool_name(pool)
     for option in OWN_PROCESSES:
-        if shares is not None and getattr(settings, option) != getattr(USUAL, option):
+        if pool is not None and getattr(settings, option) != getattr(USUAL, option):
             raise either_or(option)
 
 
 def either_or(option: str) -> UsageError:
-    """The error of an object that is to share a pool, and says one of `OWN_PROCESSES`."""
-    return UsageError(f"{option}= means processes of its own, and shares= those of a pool; leave out one of them")
+    """Return the error for an actor that is given both a pool and one of the options in `OWN_PROCESSES`."""
+    return UsageError(f"{option}= applies only to a stand-alone actor and cannot be used with pool=. Remove {option}=.")
 
 
 def read(method: T) -> T:
@@ -224,9 +243,16 @@ class ReplicatedClass:
     """
 
     def __init__(
-        self, kind: type, settings: Settings, storage_path: str | Path | None, shares: str | None = None
+        self,
+        kind: type,
+        settings: Settings,
+        storage_path: str | Path | None,
+        shares: str | None = None,
+        *,
+        pool: str | None = None,
     ) -> None:
-        self._kind, self._settings, self._shares = kind, settings, shares
+        self._kind, self._settings = kind, settings
+        self._shares = _pool_argument(pool, shares)  # the pool name; stored pickles fix the attribute's name
         self._storage_path = hide_credentials(storage_path)
         self.ready_made = False
         self._name, self._get_if_exists = "", False
@@ -249,13 +275,15 @@ class ReplicatedClass:
         storage_path: str | Path | None = None,
         flush_seconds: float | None = None,
         keep: float | None = None,
-        shares: str | None = None,
+        pool: str | None = None,
         ttl: float | None = None,
+        shares: str | None = None,
     ) -> ReplicatedClass:
         """The same with a name, by which any job of the namespace finds the object; None: of that of this job.
 
         Args:
-            storage_path, flush_seconds, keep, shares, ttl: as `replicated` takes them; None: as it was told there.
+            storage_path, flush_seconds, keep, pool, ttl: as `replicated` takes them; None: as it was told there.
+            shares: the former name of ``pool``.
         """
         expect_seconds(flush_seconds=flush_seconds, keep=keep)
         named = copy.copy(self)
@@ -263,9 +291,9 @@ class ReplicatedClass:
             expect_name(name, namespace)
             expect_free(name)
             named._name, named._get_if_exists, named._namespace = name, get_if_exists, namespace
-        if shares is not None:
-            _expect_pool(shares, self._settings)
-            named._shares = shares
+        if (pool := _pool_argument(pool, shares)) is not None:
+            _check_pool(pool, self._settings)
+            named._shares = pool
         if storage_path is not None:
             named._storage_path = hide_credentials(storage_path)
         given = {"flush_seconds": flush_seconds, "keep": keep, "ttl": _ttl(ttl) or None}
@@ -309,7 +337,7 @@ class ReplicatedClass:
         return first
 
     def _make_member(
-        self, shares: str, value: Any, space: str | None, name: str, storage: Storage | None
+        self, pool: str, value: Any, space: str | None, name: str, storage: Storage | None
     ) -> Handle | None:
         """The object in a pool; None: it is one for processes of its own."""
         state = self._checked(value, first_state(value), storage)
@@ -330,7 +358,7 @@ class ReplicatedClass:
             watched=not self.ready_made,
             state=state,
         )
-        new = NewMember(shares, record, pooled, storage)
+        new = NewMember(pool, record, pooled, storage)
         info = inside(make_member, name, new, self._get_if_exists, self._storage_path == "")
         return None if info is None else self._handle(info, version)
 

@@ -1,4 +1,4 @@
-"""One step over several objects that share a pool."""
+"""Transactions: atomic calls to several actors of one pool."""
 
 from __future__ import annotations
 
@@ -18,23 +18,23 @@ from rayrdma.replication.serde.calls import unpack
 from rayrdma.replication.state_machine.actor_machine import is_inside
 
 
-def together(*calls: Any, timeout: float | None = None) -> list[Any]:
-    """Make calls of objects that share a pool in one step: ``together((a.take, 3), (b.put, 3))``.
+def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
+    """Execute calls to actors of one pool atomically: ``transaction((a.take, 3), (b.put, 3))``.
 
-    Nobody sees some of them without the others. If one raises an exception, so does this, and none has changed or sent
-    anything.
+    No caller sees the effects of only some of the calls. If one call raises an exception, the transaction raises it,
+    no actor is changed, and no message is sent.
 
     Args:
-        calls: each is a tuple of a method and its arguments, or a `functools.partial`. Ready-made objects take the
-            methods that they take as messages.
-        timeout: seconds after which this raises GetTimeoutError. The step may be carried out all the same.
+        calls: each is a tuple of a method and its arguments, or a `functools.partial`. A primitive supports the same
+            methods here as in `send`.
+        timeout: seconds after which GetTimeoutError is raised. The transaction may still be executed afterwards.
     Returns:
-        What each has returned.
+        The results of the calls, in order.
     Raises:
-        UsageError: the objects are not in one pool.
+        UsageError: the actors are not all in one pool.
     """
     if is_inside():
-        raise UsageError("a method needs no together: its calls of objects of its pool are one step")
+        raise UsageError("a replicated method is already a transaction over its pool. Call the actors directly.")
     parts = [_part(call) for call in calls]
     if not parts:
         return []
@@ -62,6 +62,10 @@ def together(*calls: Any, timeout: float | None = None) -> list[Any]:
             handles[0]._recover(first, error, repeatable=False)
 
 
+together = transaction
+"""The former name of `transaction`."""
+
+
 def _first_apart(handles: list[Handle]) -> Handle | None:
     """Return the first handle that does not lead to the same pool as all before it."""
     birth = handles[0]._info.spec.birth
@@ -74,7 +78,7 @@ def _part(call: Any) -> tuple[Handle, str, tuple[Any, ...], dict[str, Any]]:
     method, args, kwargs = as_call(method, tuple(rest), {})
     if not isinstance(method, Method):
         raise UsageError(
-            f"together takes methods of objects with their arguments, as in together((a.take, 3), (b.put, 3)), not "
+            "transaction takes actor methods with their arguments, as in transaction((a.take, 3), (b.put, 3)), not "
             f"{call!r:.60}"
         )
     return method._handle, method._name, tuple(map(_value, args)), {name: _value(each) for name, each in kwargs.items()}

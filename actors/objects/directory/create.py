@@ -13,7 +13,7 @@ from ray.exceptions import GetTimeoutError, RayActorError
 from rayrdma.actors.objects.directory.lookup import open_pool, pooled, spec_of
 from rayrdma.actors.objects.directory.name_lock import NameLock, NameLockLost
 from rayrdma.actors.objects.directory.pool_registry import ENDED, ENDS, FIRST_TIMEOUT_S, give_up, known_pool, pool_name
-from rayrdma.actors.objects.persistence.pool_replay import PREFIX, SHARES
+from rayrdma.actors.objects.persistence.pool_replay import POOL_NAME_PATTERN, PREFIX
 from rayrdma.actors.objects.persistence.storage_config import tell_that_it_ends, tell_where
 from rayrdma.actors.objects.refs.actor_ref import ObjectInfo, expect_kind, make, taken
 from rayrdma.actors.objects.refs.pooled_ref import MemberInfo, PoolInfo
@@ -38,21 +38,21 @@ class NewMember(NamedTuple):
     """An object that is to be made in a pool.
 
     Attributes:
-        shares: the name of the pool.
+        pool: the pool's name, as the user passed it in ``pool=``.
         pooled: its `PooledClass`, encoded.
         storage: of the object, as it would be alone.
     """
 
-    shares: str
+    pool: str
     record: MemberRecord
     pooled: bytes
     storage: Storage | None
 
 
-def expect_shares(shares: str | None) -> None:
+def check_pool_name(pool: str | None) -> None:
     """Raise UsageError if no pool can have this name."""
-    if shares is not None and not (isinstance(shares, str) and re.fullmatch(SHARES, shares)):
-        raise UsageError(f"shares is a name of up to 60 letters, digits and hyphens, as 'shop', not {shares!r:.80}")
+    if pool is not None and not (isinstance(pool, str) and re.fullmatch(POOL_NAME_PATTERN, pool)):
+        raise UsageError(f"pool must be a name of up to 60 letters, digits and hyphens, like 'shop', not {pool!r:.80}")
 
 
 def expect_free(name: str) -> None:
@@ -61,11 +61,11 @@ def expect_free(name: str) -> None:
         raise UsageError(f"names as {name!r} are those of rayrdma's own actors; take another one")
 
 
-def known_member(shares: str, name: str, storage: Storage | None) -> MemberInfo | None:
+def known_member(pool: str, name: str, storage: Storage | None) -> MemberInfo | None:
     """The member of this full name, if it is in the pool in which this process would make it. That takes one read."""
-    if (pool := known_pool(pool_name(shares, storage))) is not None:
+    if (running := known_pool(pool_name(pool, storage))) is not None:
         with contextlib.suppress(GetTimeoutError, *ENDED):  # the caller falls back to `make_member`
-            return _touched(pool.find(name, timeout=FIRST_TIMEOUT_S))
+            return _touched(running.find(name, timeout=FIRST_TIMEOUT_S))
     return None
 
 
@@ -89,11 +89,11 @@ def make_member(name: str, new: NewMember, get_if_exists: bool, meant_to_end: bo
     record, until = new.record, time.monotonic() + ENDS
     while True:
         with contextlib.nullcontext() if record.namespace is None else NameLock(record.name) as lock:
-            found = False if record.namespace is None else pooled(record.name, name, new.storage, new.shares)
+            found = False if record.namespace is None else pooled(record.name, name, new.storage, new.pool)
             if found is True:
                 return None
             try:
-                info = _touched(found) if found else _make_in(open_pool(new.shares, new.storage), new, lock)
+                info = _touched(found) if found else _make_in(open_pool(new.pool, new.storage), new, lock)
             except LACKING:  # this job's processes may have what those of the pool lack
                 return None
             except NameLockLost:
@@ -103,7 +103,7 @@ def make_member(name: str, new: NewMember, get_if_exists: bool, meant_to_end: bo
                     raise
                 info = None
             except (NotHere, *ENDED) as error:  # the pool has just ended
-                give_up(pool_name(new.shares, new.storage), error, until)
+                give_up(pool_name(new.pool, new.storage), error, until)
                 info = None
         if info is not None:
             break

@@ -111,9 +111,9 @@ def _restore(
 
 
 def _restore_member(
-    name: str, short: str, storage: Storage, shares: str = "", asked: Collection[str] = ()
+    name: str, short: str, storage: Storage, pool: str = "", asked: Collection[str] = ()
 ) -> MemberInfo | None:
-    """The member of a stored pool. Unless that runs here, or is that of ``shares``, it is only read at first.
+    """The member of a stored pool. Unless that runs here, or is named ``pool``, it is only read at first.
 
     Args:
         asked: pools of this Ray that have said that they have none.
@@ -121,11 +121,11 @@ def _restore_member(
     until = time.monotonic() + ENDS
     while True:
         try:
-            for pool, place in stored_pools(storage_path_of(storage.place), ended=True).items():
-                its = pool.removeprefix(PREFIX)
+            for stored, place in stored_pools(storage_path_of(storage.place), ended=True).items():
+                its = stored.removeprefix(PREFIX)
                 if (running := pool_name(its, storage)) in asked or not is_stored(place):
                     continue
-                if its == shares or running in named() or name in stored_names(place):
+                if its == pool or running in named() or name in stored_names(place):
                     found = find_in_pool(open_pool(its, storage), name, short)
                     if isinstance(found, MemberInfo):
                         return found
@@ -134,39 +134,39 @@ def _restore_member(
             give_up(running, error, until)
 
 
-def pooled(name: str, short: str, storage: Storage | None, shares: str = "") -> MemberInfo | bool:
+def pooled(name: str, short: str, storage: Storage | None, pool: str = "") -> MemberInfo | bool:
     """The member that has a full name, alive or stored; else whether an object with processes of its own has it.
 
     Args:
         short: the name without its namespace.
         storage: where an object of this name would be stored.
-        shares: the pool that it would be in.
+        pool: the name of the pool that the actor would be created in, or empty.
     """
     there = named()
     if (member := find_member(name, short, there)) is not None:
         return member
-    asked = [pool for pool in pools_among(there) if known_pool(pool)]
+    asked = [running for running in pools_among(there) if known_pool(running)]
     if name in there or of_all(short, there) is not None:
         return True
     return storage is not None and (
-        is_stored(storage.place) or _restore_member(name, short, storage, shares, asked) or False
+        is_stored(storage.place) or _restore_member(name, short, storage, pool, asked) or False
     )
 
 
-def open_pool(shares: str, beside: Storage | None) -> PoolInfo:
+def open_pool(pool: str, beside: Storage | None) -> PoolInfo:
     """The pool of a name, which is made or restored if it does not run.
 
     Args:
         beside: the storage of an object that is to be in it.
     """
-    name = pool_name(shares, beside)
+    name = pool_name(pool, beside)
     if (known := known_pool(name)) is not None:
         return known
     storage, settings = None, USUAL
     if beside is not None:
         said = beside.settings or USUAL
         settings = msgspec.structs.replace(USUAL, flush_seconds=said.flush_seconds, keep=said.keep)
-        storage = replace(beside.of(PREFIX + shares, settings), take_over=beside.take_over)
+        storage = replace(beside.of(PREFIX + pool, settings), take_over=beside.take_over)
     spec = replace(spec_of(POOL, EMPTY, NO_CODE, settings, storage, None), keeper=partial(PoolKeeper, spec_of))
     return remember(pool_of(make(name, spec, True)))
 

@@ -48,11 +48,11 @@ _known: dict[str, tuple[tuple[str, str] | None, PoolInfo]] = {}
 """The pools that this process has found, each with the connection to Ray that it had then."""
 
 
-def pool_name(shares: str, storage: Storage | None) -> str:
+def pool_name(pool: str, storage: Storage | None) -> str:
     """What a pool is called in its Ray. Each storage has pools of its own."""
     path = "" if storage is None else storage_path_of(storage.place)
     where = path and f".{blake2b(path.encode(), digest_size=4).hexdigest()}"
-    return f"{PREFIX}{shares}{where}"
+    return f"{PREFIX}{pool}{where}"
 
 
 def known_pool(name: str) -> PoolInfo | None:

@@ -16,8 +16,8 @@ import msgspec
 
 from rayrdma.actors.objects.persistence.pool_replay import (
     POOL,
+    POOL_NAME_PATTERN,
     PREFIX,
-    SHARES,
     alone,
     in_stored,
     is_stored,
@@ -244,7 +244,7 @@ def restore(storage_path: str, name: str, file: Path, replace: bool = False) -> 
 
 def _expect_free_names(storage_path: str, name: str, backup: Backup) -> None:
     """See that a pool which is to be restored under a name has no object whose name another one has there."""
-    if not re.fullmatch(SHARES, name.removeprefix(PREFIX)):
+    if not re.fullmatch(POOL_NAME_PATTERN, name.removeprefix(PREFIX)):
         raise UsageError(f"the name of a pool is {PREFIX} and up to 60 letters, digits and hyphens, not {name!r}")
     members = in_stored(name, Stored(0, backup.slot, ENCODE(backup.snapshot), (), {}), kinds, verify=False)
     others = {each for pool, place in stored_pools(storage_path).items() if pool != name for each in read_names(place)}

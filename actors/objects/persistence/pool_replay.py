@@ -54,9 +54,9 @@ T = TypeVar("T")
 POOL = "pool"
 """The kind of an object that is a pool."""
 PREFIX = "rayrdma.pool."
-"""The names of pools begin with this, and go on with what their members say as ``shares``."""
-SHARES = r"[A-Za-z0-9-]{1,60}"
-"""What that may be."""
+"""The prefix of a pool's actor name. The name that users pass as ``pool=`` follows it."""
+POOL_NAME_PATTERN = r"[A-Za-z0-9-]{1,60}"
+"""The valid values of ``pool=``."""
 NAMED = 20
 """So many objects an error names."""
 STALE = 10.0
@@ -72,7 +72,7 @@ read_export = msgspec.msgpack.Decoder(tuple[MemberRecord, PooledClass]).decode
 def stored_pools(storage_path: str, ended: bool = False) -> dict[str, str]:
     """The places of the pools that are stored there, by their names; with ``ended`` also of those that were."""
     folders = _FOLDER.findall("\n".join(files_in(storage_path).names() or ()))
-    places = {PREFIX + shares: place_of(storage_path, PREFIX + shares) for shares in folders}
+    places = {PREFIX + pool: place_of(storage_path, PREFIX + pool) for pool in folders}
     return {name: place for name, place in places.items() if ended or is_stored(place)}
 
 

@@ -26,7 +26,7 @@ from typing import Any, ClassVar, TypedDict, Unpack
 
 import ray
 
-from rayrdma.actors.objects.api.decorator import OWN_PROCESSES, Handle, either_or, replicated
+from rayrdma.actors.objects.api.decorator import OWN_PROCESSES, Handle, check_same_pool, either_or, replicated
 from rayrdma.actors.objects.directory.create import DEFAULT
 from rayrdma.actors.objects.directory.recovery import GONE, is_final
 from rayrdma.actors.objects.node.log_directory import ObjectStopped
@@ -49,9 +49,11 @@ NOT_YET = digest_of(dump(False, "the answer"))
 class Options(TypedDict, total=False):
     """What all of them take by keyword, as `rayrdma.replicated` does.
 
-    They share the pool ``default``, unless one of the last five, or ``shares=None``, says processes of their own.
+    They share the pool ``default``, unless one of the last five, or ``pool=None``, says processes of their own.
+    ``shares`` is the former name of ``pool``.
     """
 
+    pool: str | None
     shares: str | None
     ttl: float | None
     replicas: int
@@ -87,11 +89,15 @@ class ReadyMade:
         """Get it, or make it; ``args`` are those of the state."""
         if unknown := sorted(options.keys() - Options.__optional_keys__):
             raise TypeError(f"{type(self).__name__}() got an unexpected keyword argument {unknown[0]!r}")
+        if "shares" in options:
+            options = options.copy()
+            shares = options.pop("shares")
+            check_same_pool(options.setdefault("pool", shares), shares)
         if own := [option for option in OWN_PROCESSES if option in options]:
-            if options.get("shares") is not None:
+            if options.get("pool") is not None:
                 raise either_or(own[0])
         else:
-            options = {"shares": DEFAULT} | options
+            options = {"pool": DEFAULT} | options
         made = replicated(storage_path=storage_path, **options)(self._replicated)
         made.label, made.ready_made = f"{type(self).__name__}({', '.join(map(repr, args))})", True
         if name is not None:
@@ -124,7 +130,7 @@ class ReadyMade:
         if method not in self._messages:
             able = ", ".join(self._messages) or "none"
             raise UsageError(
-                f"{type(self).__name__}.{method} is not for send or together; of its methods these are: {able}"
+                f"{type(self).__name__}.{method} cannot be used in send() or transaction(). Supported methods: {able}"
             )
         command, *arguments = self._messages[method](*args, **kwargs)
         return getattr(self._actor, command), tuple(arguments)

@@ -310,9 +310,10 @@ def test_its_status_is_shown(tally: Handle, capsys: pytest.CaptureFixture[str]) 
     assert shown.startswith(f"tally  {__name__}.Tally\n")
     assert "leads" in shown
     os.kill(tally.status().leader.pid, signal.SIGKILL)
-    assert main(["status", "--json", "--wait", "whole"]) == 0
+    assert main(["status", "--json", "--wait", "healthy"]) == 0
     (status,) = json.loads(capsys.readouterr().out)
     assert (status["memories"], sum(map(bool, status["replicas"].values())), status["may_lose"]) == (3, 3, 0)
+    assert main(["status", "--wait", "whole"]) == 0  # the former name
     assert main(["status", "nobody"]) == 64
     assert capsys.readouterr().err == "rayrdma: there is no object 'nobody'; there are tally\n"
 

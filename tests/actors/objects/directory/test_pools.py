@@ -96,15 +96,18 @@ def test_who_make_one_name_in_several_pools_at_once_get_one_object(on_ray):
         (lambda: rayrdma.Counter("x" * 10**7), "^the name 'x{20}'... has 10,000,000 characters; take one of 4,096"),
         (lambda: rayrdma.Counter("rayrdma.pool.default"), "are those of rayrdma's own actors"),
         (lambda: rayrdma.Counter("a/replica-0"), "are those of rayrdma's own actors"),
-        (lambda: rayrdma.Counter(shares="a b"), "^shares is a name of up to 60 letters, digits and hyphens"),
-        (lambda: rayrdma.Counter(shares=True), "^shares is a name"),
-        (lambda: rayrdma.Lock(shares="a", replicas=3), "^replicas= means processes of its own, and shares="),
-        (lambda: rayrdma.replicated(machines=1)(dict).options(shares="a"), "^machines= means processes of its own"),
+        (lambda: rayrdma.Counter(shares="a b"), "^pool must be a name of up to 60 letters, digits and hyphens"),
+        (lambda: rayrdma.Counter(shares=True), "^pool must be a name"),
+        (lambda: rayrdma.Lock(shares="a", replicas=3), "^replicas= applies only to a stand-alone actor .* pool="),
+        (
+            lambda: rayrdma.replicated(machines=1)(dict).options(shares="a"),
+            "^machines= applies only to a stand-alone actor",
+        ),
         *(
             (lambda ttl=ttl: rayrdma.Queue(ttl=ttl), "^ttl is a number of seconds above 0")
             for ttl in (0, "1", float("nan"))
         ),
-        (lambda: rayrdma.together(3), r"^together takes methods of objects with their arguments, as in .*, not 3$"),
+        (lambda: rayrdma.together(3), r"^transaction takes actor methods with their arguments, as in .*, not 3$"),
     ],
 )
 def test_what_can_not_be_is_refused_before_a_ray_is_started(make, told):

@@ -76,7 +76,7 @@ def test_a_ready_made_object_gets_messages_from_a_process_that_has_joined(relay)
         heard(relay, 3)
     assert jobs.get_nowait_batch(3) == [0, 1, 2]
     with pytest.raises(
-        rayrdma.UsageError, match=r"Queue\.get is not for send or together; of its methods these are: put"
+        rayrdma.UsageError, match=r"Queue\.get cannot be used in send\(\) or transaction\(\)\. Supported methods: put"
     ):
         relay.tell(jobs, "get")
     relay.tell("jobs", "put", "by name")
