@@ -1,1 +1,1 @@
-"""What runs are held against. `registry` knows the checks of every protocol, and loads them all."""
+"""Checks of finished runs. `registry` imports all of them and knows which apply to each protocol."""

@@ -1,8 +1,11 @@
-"""The invariants of Aligned Paxos, read off the messages that were sent and what was done to the memories.
+"""Checks of Aligned Paxos, based on the messages and memory operations in a trace.
 
-L1 to L6 of `rayrdma.protocols.aligned_paxos`, over agents of both kinds, and those that hold at an agent of one kind.
-A number is a ballot. Its acceptors are the n + m agents: memories that ack (b, b, value), and processes that send
-`Accepted`.
+This module checks L1 to L6 of `rayrdma.protocols.aligned_paxos`. An *agent* is a process or a memory, and all n + m
+agents are acceptors. A *number* is a proposal number, or ballot. A memory accepts number b by acknowledging the write
+of (b, b, value), and a process by sending `Accepted`.
+
+The invariants of Paxos that concern only processes, and those of Protected Memory Paxos that concern only memories, are
+checked as well.
 """
 
 from __future__ import annotations
@@ -37,7 +40,7 @@ from .protected_memory_paxos import (
 
 
 class Answer(NamedTuple):
-    """At a position in the trace a proposer had the promise or the acceptance of an agent for its number."""
+    """An agent's promise or acceptance of a ballot, with the trace position at which the proposer received it."""
 
     position: int
     kind: type[Record]
@@ -46,7 +49,7 @@ class Answer(NamedTuple):
 
 
 class Heard(NamedTuple):
-    """The agents, "p0" or "m0", that had answered ``process`` when it proposed with this number, or decided."""
+    """The agents ("p0", "m0") that had responded to ballot ``number`` when ``process`` proposed or decided."""
 
     process: int
     number: int
@@ -57,12 +60,15 @@ class Heard(NamedTuple):
 
 
 def l1_one_value_a_number(observation: Observation) -> Violation | None:
-    """L1: a number is one process's own, and carries one value, whatever the kind of agent."""
+    """Check L1: each ballot belongs to one process and carries one value, in messages and writes alike."""
     return paxos.one_value_a_ballot("L1", _uses(observation))
 
 
 def l2_memories_keep_promises(observation: Observation) -> Violation | None:
-    """L2: a memory accepts nothing below a number that was announced there. (Of processes A3 says the same.)"""
+    """Check L2: a memory never accepts a ballot below one that was announced on it.
+
+    A3 of Paxos is the corresponding invariant for processes.
+    """
     promised: dict[int, int] = {}
     for _, event, slot in writes(observation, TookEffect):
         if event.response is ACK:
@@ -76,36 +82,39 @@ def l2_memories_keep_promises(observation: Observation) -> Violation | None:
 
 
 def l3_quorums_meet(observation: Observation) -> Violation | None:
-    """L3: any two sets of agents of which somebody heard before it went on share an agent."""
+    """Check L3: any two sets of agents that proposers relied on as quorums intersect, and each is a majority."""
     heard = list(_quorums(observation))
     need, agents = majority(observation.n + observation.memories), observation.n + observation.memories
     for one, other in itertools.combinations(heard, 2):
         if not one.agents & other.agents:
-            return Violation("L3", f"p{one.process} went on with {one}, p{other.process} with {other}")
+            return Violation("L3", f"p{one.process} relied on {one}, p{other.process} on {other}")
     for quorum in heard:
         if len(quorum.agents) < need:
-            return Violation("L3", f"p{quorum.process} went on with {quorum}, which is no majority of {agents} agents")
+            return Violation("L3", f"p{quorum.process} relied on {quorum}, not a majority of {agents} agents")
     return None
 
 
 def l4_chosen_value_stays(observation: Observation) -> Violation | None:
-    """L4: once a majority of the agents accepted (b, v), whatever is proposed with a number above b is v."""
+    """Check L4: once a majority of the agents accepted value v in ballot b, every higher ballot proposes v."""
     return paxos.chosen_value_stays("L4", _uses(observation), _choices(observation))
 
 
 def l5_decisions_were_chosen(observation: Observation) -> Violation | None:
-    """L5: what is decided, a majority of the agents had accepted in one number (the rest the outcome checks say)."""
+    """Check L5: a majority of the agents had accepted each decided value in a single ballot.
+
+    Agreement and validity are left to the checks in `outcome`.
+    """
     return paxos.decisions_were_chosen("L5", _choices(observation), decisions(observation))
 
 
 def l6_one_round_trip(observation: Observation) -> Violation | None:
-    """L6: in a common-case run the first decision comes after 2 delays: one write a memory and nothing else there."""
+    """Check L6: in the common case, the first decision takes 2 delays and each memory sees only one write."""
     return one_round_trip(observation, "L6")
 
 
 @once
 def _uses(observation: Observation) -> list[BallotUse]:
-    """The numbers that processes use in messages, and in writes as they are issued."""
+    """Return every use of a ballot in a sent message or an issued write, in trace order."""
     return sorted((*paxos.proposed(observation), *uses(observation, Issued)), key=itemgetter(0))
 
 
@@ -120,15 +129,19 @@ def _choices(observation: Observation) -> list[Chosen]:
 
 
 def _answers(observation: Observation) -> Iterator[Answer]:
-    """What proposers came to hear. A memory's promise is its slots, read after the announcement was acked there."""
+    """Yield the promises and acceptances that proposers received.
+
+    A memory sends no messages. Its promise is the response to a read of its slots that follows the acknowledged
+    announcement of the ballot on that memory.
+    """
     slots = {(event.process, event.number): slot for _, event, slot in writes(observation, Issued)}
     reads = {
         (event.process, event.number) for _, event in events(observation, Issued) if event.operation is READ_REGION
     }
-    announced: dict[tuple[int, int], int] = {}  # (process, memory) -> the number last announced there
-    for position, told in events(observation, Delivered):
-        if isinstance(told.message, Promise | Accepted):
-            yield Answer(position, type(told.message), told.message.ballot, f"p{told.sender}")
+    announced: dict[tuple[int, int], int] = {}  # (process, memory) -> the last ballot announced there
+    for position, delivery in events(observation, Delivered):
+        if isinstance(delivery.message, Promise | Accepted):
+            yield Answer(position, type(delivery.message), delivery.message.ballot, f"p{delivery.sender}")
     for position, event in events(observation, Responded):
         if event.response is NAK:
             continue
@@ -143,26 +156,26 @@ def _answers(observation: Observation) -> Iterator[Answer]:
 
 
 def _quorums(observation: Observation) -> Iterator[Heard]:
-    """Of whom each proposer had heard when it first proposed with a number, and when it decided with one."""
+    """Yield the agents that a proposer had heard from when it first proposed in a ballot, and when it decided."""
     answers = list(_answers(observation))
 
     def heard(process: int, number: int, kind: type[Record], until: int) -> Heard:
         agents = (a.agent for a in answers if a.position < until and a.kind is kind and a.number == number)
         return Heard(process, number, frozenset(agents))
 
-    began: dict[tuple[int, int], int] = {}  # (process, number) -> where it first proposed with it
+    began: dict[tuple[int, int], int] = {}  # (process, ballot) -> trace position of the first proposal
     for position, process, number, proposed, _ in _uses(observation):
         if number == proposed and (process, number) not in began:
             began[process, number] = position
-            if number != FIRST_PROPOSAL:  # the least one needs nobody's promise
+            if number != FIRST_PROPOSAL:  # the lowest ballot needs no promises
                 yield heard(process, number, Promise, position)
-    told = [
+    learned = [
         (position, event.process)
         for position, event in events(observation, Delivered)
         if type(event.message) is Decision
     ]
     for position, process, _ in decisions(observation):
-        if not any(before < position and other == process for before, other in told):
+        if not any(before < position and other == process for before, other in learned):
             own = (number for (other, number), since in began.items() if other == process and since < position)
             yield heard(process, max(own, default=0), Accepted, position)
 

@@ -1,4 +1,8 @@
-"""The invariants of Ben-Or and HBO, read off the messages: H1 to H5 of `rayrdma.protocols.ben_or`, and a threshold."""
+"""Checks of Ben-Or and Hybrid Ben-Or (HBO), based on the messages in a trace.
+
+The invariants H1 to H5 are defined in `rayrdma.protocols.ben_or`. H6 adds the majority threshold. In HBO a process also
+sends votes on behalf of its neighbours.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +16,7 @@ from .observation import Check, Observation, Violation, notes
 
 
 def _votes(observation: Observation, what: type[Sent] | type[Delivered]) -> Iterator[tuple[int, Phase, int, int, Vote]]:
-    """(who sent or received it, phase, round, on whose behalf, the vote), in the order of the trace."""
+    """Yield (sender or receiver, phase, round, process represented, vote) for each vote, in trace order."""
     for event in observation.trace or ():
         if type(event) is what and type(event.message) in (Report, Proposal):
             phase: Phase = type(event.message)
@@ -21,27 +25,27 @@ def _votes(observation: Observation, what: type[Sent] | type[Delivered]) -> Iter
 
 
 def h1_one_vote_for_a_process(observation: Observation) -> Violation | None:
-    """H1: all that is said on behalf of a process in a phase is one value."""
-    said: dict[tuple[Phase, int, int], tuple[int, Vote]] = {}
+    """Check H1: all votes sent on behalf of one process in one phase of a round are equal."""
+    first_votes: dict[tuple[Phase, int, int], tuple[int, Vote]] = {}
     for process, phase, round, owner, vote in _votes(observation, Sent):
-        first, known = said.setdefault((phase, round, owner), (process, vote))
+        first, known = first_votes.setdefault((phase, round, owner), (process, vote))
         if vote != known:
             where = f"in phase {phase.__name__} of round {round} p{first} and p{process}"
-            return Violation("H1", f"{where} say {known} and {vote} on behalf of p{owner}")
+            return Violation("H1", f"{where} sent {known} and {vote} on behalf of p{owner}")
     return None
 
 
 def h2_one_proposal_a_round(observation: Observation) -> Violation | None:
-    """H2: no two values are proposed in a round."""
+    """Check H2: at most one value is proposed in each round."""
     proposed: dict[int, Vote] = {}
     for process, phase, round, _, vote in _votes(observation, Sent):
         if phase is Proposal and vote != UNSURE and proposed.setdefault(round, vote) != vote:
-            return Violation("H2", f"in round {round} p{process} proposes {vote}, somebody else {proposed[round]}")
+            return Violation("H2", f"in round {round} p{process} proposes {vote}, another process {proposed[round]}")
     return None
 
 
 def h4_received_one_vote_for_a_process(observation: Observation) -> Violation | None:
-    """H4: nobody receives two values for one process in a phase."""
+    """Check H4: no process receives two different votes for the same process in one phase of a round."""
     heard: dict[tuple[int, Phase, int, int], Vote] = {}
     for process, phase, round, owner, vote in _votes(observation, Delivered):
         known = heard.setdefault((process, phase, round, owner), vote)
@@ -51,7 +55,7 @@ def h4_received_one_vote_for_a_process(observation: Observation) -> Violation | 
 
 
 def h5_all_go_on_with_what_was_decided(observation: Observation) -> Violation | None:
-    """H5: after the round in which v was decided, nobody reports anything but v."""
+    """Check H5: after the round in which v was decided, every report carries v."""
     decided = first_decision(observation)
     if decided is None:
         return None
@@ -64,30 +68,36 @@ def h5_all_go_on_with_what_was_decided(observation: Observation) -> Violation | 
 
 
 def first_decision(observation: Observation) -> tuple[int, Vote] | None:
-    """The first round in which somebody decided by itself, and what."""
+    """Return (round, value) of the earliest round in which a process decided on its own, or None if none did.
+
+    A decision that was learned from another process does not count.
+    """
     decided = {event.process: event.value for event in observation.decisions}
     noted = (event for _, event in notes(observation, DECIDED_IN) if event.process in decided)
     return min(((event.value, decided[event.process]) for event in noted), default=None)
 
 
 def h6_more_than_half_are_represented(observation: Observation) -> Violation | None:
-    """H6: who goes on from a phase has heard the votes of more than n/2 processes, and decides what as many vote."""
+    """Check H6: a process needs the votes of more than n/2 processes to leave a phase.
+
+    To decide a value on its own, it needs proposals of that value from more than n/2 processes.
+    """
     heard: dict[tuple[int, Phase, int], dict[int, Vote]] = {}
-    told: set[int] = set()
+    learned: set[int] = set()
     for event in observation.trace or ():
         if type(event) is Delivered:
             message = event.message
             if isinstance(message, Decision):
-                told.add(event.process)
+                learned.add(event.process)
             elif isinstance(message, Report | Proposal):
                 heard.setdefault((event.process, type(message), message.round), {}).update(message.votes)
         elif type(event) is Sent and isinstance(event.message, Report | Proposal):
             phase, round = _before(event.message)
             votes = heard.get((event.process, phase, round), {})
             if round and 2 * len(votes) <= observation.n:
-                what = f"p{event.process} went on from phase {phase.__name__} of round {round}"
-                return Violation("H6", f"{what}, represented {len(votes)} of {observation.n}")
-        elif type(event) is Decided and event.process not in told:
+                what = f"p{event.process} left phase {phase.__name__} of round {round}"
+                return Violation("H6", f"{what} with the votes of {len(votes)} of {observation.n} processes")
+        elif type(event) is Decided and event.process not in learned:
             proposals = [
                 votes for (process, phase, _), votes in heard.items() if (process, phase) == (event.process, Proposal)
             ]

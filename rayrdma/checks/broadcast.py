@@ -1,8 +1,11 @@
-"""The invariants of broadcast without equivocation (I1 to I5 of `rayrdma.protocols.broadcast`).
+"""Checks of broadcast without equivocation (I1 to I5 of `rayrdma.protocols.broadcast`).
 
-What was broadcast and delivered is in the trace; what is certified is read off the books. A signature of a correct
-process is genuine if that process has put it into its own book: no check here needs a key. Byzantine processes may
-have signed whatever bears their names, for they could.
+Broadcasts and deliveries are taken from the notes in the trace. Certificates are taken from the *books*: a book is the
+register in which a process publishes the messages, attestations and certificates that it holds. A message's *origin* is
+the process that broadcast it.
+
+The checks need no keys. A correct process's signature counts as genuine if that process wrote it to its own book. A
+Byzantine process's signature always counts as genuine, because such a process may sign anything.
 """
 
 from __future__ import annotations
@@ -19,13 +22,13 @@ from .observation import Check, Observation, Violation, notes
 
 
 def deliveries(observation: Observation) -> Iterator[tuple[int, int, Sent[Any]]]:
-    """(process, origin, message) of everything that correct processes delivered, in the order of time."""
+    """Yield (process, origin, message) for each delivery by a correct process, in time order."""
     for _, event in notes(observation, "deliver"):
         yield (event.process, *event.value)
 
 
 def i1_one_message_a_number(observation: Observation) -> Violation | None:
-    """I1: for each origin and number correct processes deliver at most one message."""
+    """Check I1: correct processes deliver at most one message for each origin and sequence number."""
     first: dict[tuple[int, int], tuple[int, Sent[Any]]] = {}
     for process, origin, sent in deliveries(observation):
         other, before = first.setdefault((origin, sent.number), (process, sent))
@@ -35,7 +38,7 @@ def i1_one_message_a_number(observation: Observation) -> Violation | None:
 
 
 def i2_numbers_without_a_gap(observation: Observation) -> Violation | None:
-    """I2: the numbers that a process delivers from an origin are 1, 2, 3, ..."""
+    """Check I2: each process delivers an origin's messages in the order 1, 2, 3, ..., without gaps."""
     last: dict[tuple[int, int], int] = {}
     for process, origin, sent in deliveries(observation):
         before = last.get((process, origin), 0)
@@ -46,22 +49,22 @@ def i2_numbers_without_a_gap(observation: Observation) -> Violation | None:
 
 
 def i3_what_is_delivered_was_broadcast(observation: Observation) -> Violation | None:
-    """I3: what is delivered from a correct origin, it broadcast under that number."""
-    said: set[tuple[int, bytes]] = set()
+    """Check I3: a message delivered from a correct origin was broadcast by it with that sequence number."""
+    broadcast: set[tuple[int, bytes]] = set()
     for event in observation.trace or ():
         if not isinstance(event, Noted) or event.process in observation.byzantine:
             continue
         if event.what == "broadcast":
-            said.add((event.process, ENCODE(event.value)))
+            broadcast.add((event.process, ENCODE(event.value)))
         elif event.what == "deliver":
             origin, sent = event.value
-            if origin not in observation.byzantine and (origin, ENCODE(sent)) not in said:
+            if origin not in observation.byzantine and (origin, ENCODE(sent)) not in broadcast:
                 return Violation("I3", f"p{event.process} delivered {sent!r}, which p{origin} never broadcast")
     return None
 
 
 def i4_one_certificate_a_number(observation: Observation) -> Violation | None:
-    """I4: for each origin and number at most one message has a valid certificate in any book that was ever written."""
+    """Check I4: across all books ever written, at most one message per origin and number has a valid certificate."""
     genuine: set[bytes] = set()
     certified: dict[tuple[int, int], bytes] = {}
     for holder, origin, slot in _slots(observation):
@@ -75,14 +78,15 @@ def i4_one_certificate_a_number(observation: Observation) -> Violation | None:
             if certified.setdefault((origin, message.number), named) != named:
                 return Violation(
                     "I4",
-                    f"p{holder} shows a certificate of another message {message.number} of p{origin} than one before",
+                    f"p{holder} wrote a certificate for a second, different message {message.number} of p{origin}",
                 )
     return None
 
 
 def _slots(observation: Observation) -> Iterator[tuple[int, int, Slot[Any]]]:
-    """(holder, origin, slot) of everything that was written into its holder's book, mostly once."""
-    seen: set[int] = set()  # a process writes the same objects again and again; the trace keeps them alive
+    """Yield (holder, origin, slot) for each slot that a process wrote to its own book, skipping most repeats."""
+    # Processes rewrite the same Python objects many times. The trace keeps them alive, so their ids are unique.
+    seen: set[int] = set()
     for event in observation.trace or ():
         if not isinstance(event, Issued) or event.operation is not WRITE or event.region != book_of(event.process):
             continue
@@ -97,7 +101,7 @@ def _slots(observation: Observation) -> Iterator[tuple[int, int, Slot[Any]]]:
 
 
 def _is_genuine(certificate: Certificate[Any], origin: int, observation: Observation, attestations: set[bytes]) -> bool:
-    """Whether f+1 processes attested to it, the correct ones among them in truth."""
+    """Return whether f+1 processes attested to the certificate's message, ignoring forged attestations."""
     message = certificate.message
     named = Attestation(origin, message.value.number, digest(message.value))
     signers = {
@@ -109,15 +113,20 @@ def _is_genuine(certificate: Certificate[Any], origin: int, observation: Observa
 
 
 def i5_all_deliver_the_same(observation: Observation) -> Violation | None:
-    """I5: when nothing can happen any more, the correct processes that are up have delivered the same."""
+    """Check I5: once no further event is possible, all live correct processes have delivered equally many messages.
+
+    The messages are counted separately for each origin.
+    """
     counts: dict[tuple[int, int], int] = {}
     for process, origin, _ in deliveries(observation):
         counts[process, origin] = counts.get((process, origin), 0) + 1
     for origin in range(observation.n):
-        most = max((counts.get((process, origin), 0) for process in observation.survivors), default=0)
+        max_count = max((counts.get((process, origin), 0) for process in observation.survivors), default=0)
         for process in observation.survivors:
-            if counts.get((process, origin), 0) < most:
-                return Violation("I5", f"p{process} never delivers message {most} of p{origin}, which others delivered")
+            if counts.get((process, origin), 0) < max_count:
+                return Violation(
+                    "I5", f"p{process} never delivers message {max_count} of p{origin}, which others delivered"
+                )
     return None
 
 
@@ -126,6 +135,6 @@ COPIES: tuple[Check, ...] = (
     i2_numbers_without_a_gap,
     i3_what_is_delivered_was_broadcast,
 )
-"""Invariants of both variants."""
+"""The invariants shared by both variants of the broadcast, with and without certificates."""
 BROADCAST: tuple[Check, ...] = (*COPIES, i4_one_certificate_a_number, i5_all_deliver_the_same)
-"""Invariants of the variant with certificates."""
+"""The invariants of the broadcast with certificates."""

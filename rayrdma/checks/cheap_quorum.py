@@ -1,7 +1,7 @@
-"""The invariants of Cheap Quorum (P19, section 4.2), read off what took effect in memory.
+"""Checks of Cheap Quorum (P19, section 4.2), based on the memory operations in a trace.
 
-A signature of a correct process is genuine if that process has put it into memory itself: no check here needs a key,
-and a forgery that was believed shows.
+The checks need no keys. A correct process's signature counts as genuine only if that process wrote it to memory itself,
+so a forgery that the protocol accepted is detected.
 """
 
 from __future__ import annotations
@@ -22,14 +22,17 @@ from .observation import Check, Observation, Violation, notes, once
 
 
 def aborts(observation: Observation) -> Iterator[tuple[int, Value, Evidence]]:
-    """Process, value and evidence of every correct process that aborted."""
+    """Yield (process, abort value, evidence) for each correct process that aborted."""
     for _, event in notes(observation, "abort"):
         yield (event.process, *event.value)
 
 
 @once
 def fast_decisions(observation: Observation) -> list[Decided]:
-    """What correct processes decided in Cheap Quorum. Who has aborted decides elsewhere, if it does."""
+    """Return the decisions that correct processes made in Cheap Quorum itself.
+
+    A decision made after the process aborted comes from the backup protocol and is left out.
+    """
     found: list[Decided] = []
     aborted: set[int] = set()
     for event in observation.trace or ():
@@ -41,7 +44,7 @@ def fast_decisions(observation: Observation) -> list[Decided]:
 
 
 def who_aborts_keeps_what_was_decided(observation: Observation) -> Violation | None:
-    """A2: if a correct process decided v, every correct process that aborts does so with v."""
+    """Check A2: if a correct process decided v, every correct process that aborts does so with v."""
     decisions = fast_decisions(observation)
     for process, value, _ in aborts(observation):
         for decided in decisions:
@@ -53,7 +56,7 @@ def who_aborts_keeps_what_was_decided(observation: Observation) -> Violation | N
 
 
 def who_aborts_after_a_follower_decided_has_a_proof(observation: Observation) -> Violation | None:
-    """A3: if a correct follower decided, every correct process that aborts holds a true proof of unanimity for it."""
+    """Check A3: if a correct follower decided v, every correct process that aborts has a unanimity proof of v."""
     followers = [decided for decided in fast_decisions(observation) if decided.process != LEADER]
     if not followers:
         return None
@@ -72,7 +75,7 @@ def _writes(observation: Observation) -> Iterator[Issued]:
 
 
 def proofs_are_of_one_value(observation: Observation) -> Violation | None:
-    """A4: all unanimity proofs in memory in which no correct process's copy is forged are for one value."""
+    """Check A4: all unanimity proofs in memory are for one value, ignoring those with a forged copy."""
     written: set[bytes] = set()
     proved: bytes | None = None
     for event in _writes(observation):
@@ -81,13 +84,17 @@ def proofs_are_of_one_value(observation: Observation) -> Violation | None:
         elif isinstance(event.argument, Proof):
             value = _genuine(event.argument, observation, written)
             if value is not None and proved is not None and value != proved:
-                return Violation("A4", f"p{event.process} wrote a proof of another value than one before")
+                return Violation("A4", f"p{event.process} wrote a proof whose value differs from an earlier proof's")
             proved = proved if value is None else value
     return None
 
 
 def _genuine(proof: Proof, observation: Observation, written: set[bytes]) -> bytes | None:
-    """The value that a proof is of, if the correct ones among all n have copied it."""
+    """Return the encoded value that a unanimity proof is for, or None if the proof is not genuine.
+
+    A genuine proof has one copy of the same value from each of the n processes, and every copy attributed to a correct
+    process is in ``written``.
+    """
     copies = proof.signed.value
     values = {ENCODE(copy.value.value) for copy in copies}
     signers = [copy.signer for copy in copies]
@@ -96,7 +103,10 @@ def _genuine(proof: Proof, observation: Observation, written: set[bytes]) -> byt
 
 
 def no_majority_acks_after_a_revocation(observation: Observation) -> Violation | None:
-    """A5: a write of the leader that was issued after a revocation completed is acked by no majority."""
+    """Check A5: no majority acknowledges a write that the leader issued after its permission was revoked.
+
+    A revocation counts once one process has completed it on a majority of the memories.
+    """
     need = majority(observation.memories)
     asked: dict[tuple[int, int, int], Any] = {}
     revoked: dict[int, set[int]] = {}
@@ -119,7 +129,7 @@ def no_majority_acks_after_a_revocation(observation: Observation) -> Violation |
 
 
 def the_leaders_permission_never_comes_back(observation: Observation) -> Violation | None:
-    """A6: once a memory has revoked it, nobody writes the leader's register there any more."""
+    """Check A6: after a memory revokes the leader's write permission, it never grants it again or accepts a write."""
     revoked: set[int] = set()
     for effect in replay(observation):
         event: TookEffect = effect.event

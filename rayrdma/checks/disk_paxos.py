@@ -1,8 +1,11 @@
-"""The invariants of Disk Paxos, read off what was done to the disks (D1 to D5 of `rayrdma.protocols.disk_paxos`).
+"""Checks of Disk Paxos (D1 to D5 of `rayrdma.protocols.disk_paxos`), based on the disk operations in a trace.
 
-A disk accepts a phase 2 block when its owner's next read of that disk has found no ballot above it. That the block
-stands on a majority of disks is not enough, unlike in Protected Memory Paxos: a process with a higher ballot may have
-read the disks just before the write.
+Each process owns one block per disk. A block holds ``mbal``, the owner's current ballot, and ``bal``, the last ballot
+in which it proposed an input.
+
+A disk counts as having accepted a phase 2 block once the owner's next read of that disk finds no higher ballot. Unlike
+in Protected Memory Paxos, writing the block to a majority of the disks is not enough: a process with a higher ballot
+may have read the disks just before the write.
 """
 
 from __future__ import annotations
@@ -21,7 +24,7 @@ from .paxos import Acceptance, BallotUse, Chosen, decisions
 
 
 def d1_ballots_never_decrease(observation: Observation) -> Violation | None:
-    """D1: in a block mbal and bal never decrease, and bal <= mbal."""
+    """Check D1: a block's mbal and bal never decrease, and bal <= mbal."""
     blocks: dict[tuple[int, int], Block] = {}
     for _, event, block in _writes(observation):
         key = event.memory, event.register
@@ -33,22 +36,22 @@ def d1_ballots_never_decrease(observation: Observation) -> Violation | None:
 
 
 def d2_one_input_a_ballot(observation: Observation) -> Violation | None:
-    """D2: a ballot is one process's own and carries one input."""
+    """Check D2: each ballot belongs to one process and carries one input."""
     return paxos.one_value_a_ballot("D2", _uses(observation))
 
 
 def d3_chosen_input_stays(observation: Observation) -> Violation | None:
-    """D3: once (b, v) is chosen, every block with bal above b carries v."""
+    """Check D3: once input v is chosen in ballot b, every block with bal above b carries v."""
     return paxos.chosen_value_stays("D3", _uses(observation), _choices(observation))
 
 
 def d4_decisions_were_chosen(observation: Observation) -> Violation | None:
-    """D4: what is decided was chosen before (that it is one value, and proposed, the outcome checks say)."""
+    """Check D4: each decided value was chosen earlier. Agreement and validity are left to the checks in `outcome`."""
     return paxos.decisions_were_chosen("D4", _choices(observation), decisions(observation))
 
 
 def d5_write_before_read(observation: Observation) -> Violation | None:
-    """D5: nobody reads a disk in a phase before its own write of that phase is on it."""
+    """Check D5: in each phase, a process reads a disk only after its own write to that disk has taken effect."""
     wrote: set[tuple[int, int]] = set()
     for _, event in events(observation, TookEffect):
         if event.region == BLOCKS:
@@ -63,7 +66,7 @@ def d5_write_before_read(observation: Observation) -> Violation | None:
 
 
 def _writes(observation: Observation) -> Iterator[tuple[int, TookEffect, Block]]:
-    """The blocks that were written, by position in the trace."""
+    """Yield (trace position, event, block) for each successful write of a block."""
     for position, event in events(observation, TookEffect):
         if event.operation is WRITE and event.response is ACK and isinstance(event.argument, Block):
             yield position, event, event.argument

@@ -1,9 +1,14 @@
-"""Registers into which nobody puts the same value twice: linearizability in O(n log n), however many clients there are.
+"""An O(n log n) linearizability check for registers that are never given the same value twice.
 
-Who found a value there then names who put it there (Gibbons and Korach, Testing shared memories, 1997). So a history
-falls into *blocks*: a write, who found its value, a compare-and-swap that found it and put another one there, who found
-that one, and so on. Nothing else can come in between. Of two blocks that one is first of which something responded
-before something of the other was invoked. If there are no two that each have to be first, there is an order of all.
+If all written values are distinct, a value that an operation observed identifies the operation that wrote it (Gibbons
+and Korach, Testing shared memories, 1997). The history then splits into *blocks*. A block is a write, the reads of its
+value, a compare-and-swap that replaced this value, the reads of the new value, and so on. No other operation can be
+linearized inside a block.
+
+Block A must precede block B if an operation of A responded before an operation of B was invoked. The blocks can be
+ordered unless two of them must each precede the other. The cost does not depend on the number of clients.
+
+Time is measured in line numbers of the history file.
 """
 
 from __future__ import annotations
@@ -23,10 +28,12 @@ NEVER = float("inf")
 
 
 class Step(msgspec.Struct, frozen=True, gc=False):
-    """An operation that takes effect between the lines ``invoked`` and ``ends``; if the latter is infinite, perhaps.
+    """An operation that takes effect between the lines ``invoked`` and ``ends``.
 
     Attributes:
-        finds, leaves: the value before it and, if it changes that, after it; or NOTHING: any.
+        ends: the line of the response. Infinite if the outcome is unknown; the operation may then never take effect.
+        finds: the value that the register must hold beforehand, or NOTHING if any value will do.
+        leaves: the value that the operation stores, or NOTHING if it does not change the register.
     """
 
     invoked: int
@@ -36,7 +43,10 @@ class Step(msgspec.Struct, frozen=True, gc=False):
 
 
 def steps(initial: Any, operations: Iterable[HistoryOperation]) -> list[Step] | None:
-    """The steps of operations that did not fail; None if this module can say nothing about them."""
+    """Convert operations that did not fail into steps, or return None if this module cannot check them.
+
+    It cannot check a history with a repeated value, a refused compare-and-set, or an operation other than a register's.
+    """
     found, left = [], {initial}
     for each in operations:
         known, span = each.outcome is OK, (each.invoked, each.ends)
@@ -65,44 +75,49 @@ def steps(initial: Any, operations: Iterable[HistoryOperation]) -> list[Step] | 
     return found
 
 
-def counterexample(initial: Any, some: Sequence[Step]) -> tuple[int, list[Any]] | None:
-    """The line until which nothing explains what responded; and what a read, instead of that response, could return."""
-    lines = sorted(int(step.ends) for step in some if step.ends != NEVER)
-    if not lines or explicable(initial, some, lines[-1]):
+def counterexample(initial: Any, all_steps: Sequence[Step]) -> tuple[int, list[Any]] | None:
+    """Find the first response that cannot be linearized, or return None if the steps are linearizable.
+
+    Returns:
+        The line of that response, and the values that a read in that operation's place could have returned.
+    """
+    lines = sorted(int(step.ends) for step in all_steps if step.ends != NEVER)
+    if not lines or explicable(initial, all_steps, lines[-1]):
         return None
-    line = lines[bisect_left(lines, True, key=lambda until: not explicable(initial, some, until))]
-    due = next(step for step in some if step.ends == line)
-    others = [step for step in some if step is not due and step.invoked < line]
-    makers = [Step(0, 0, leaves=initial), *(step for step in others if step.leaves is not NOTHING)]
-    overwritten = max(step.invoked for step in makers if step.ends < due.invoked)
-    candidates = [step.leaves for step in makers if step.ends >= overwritten]
+    line = lines[bisect_left(lines, True, key=lambda until: not explicable(initial, all_steps, until))]
+    due = next(step for step in all_steps if step.ends == line)
+    others = [step for step in all_steps if step is not due and step.invoked < line]
+    writers = [Step(0, 0, leaves=initial), *(step for step in others if step.leaves is not NOTHING)]
+    overwritten = max(step.invoked for step in writers if step.ends < due.invoked)
+    candidates = [step.leaves for step in writers if step.ends >= overwritten]
     reads = ((value, Step(due.invoked, line, finds=value)) for value in candidates)
     return line, [value for value, read in reads if explicable(initial, [*others, read], line)]
 
 
-def explicable(initial: Any, some: Iterable[Step], until: int) -> bool:
-    """Whether something explains all that responded up to a line."""
-    begun = [step for step in some if step.invoked < until]
-    makers = {step.leaves: step for step in begun if step.leaves is not NOTHING}
+def explicable(initial: Any, all_steps: Iterable[Step], until: int) -> bool:
+    """Return whether the history is linearizable up to and including line ``until``."""
+    begun = [step for step in all_steps if step.invoked < until]
+    writers = {step.leaves: step for step in begun if step.leaves is not NOTHING}
     effective = [step for step in begun if step.ends <= until]
-    made = {step.leaves for step in effective}
+    written = {step.leaves for step in effective}
     finders: dict[Any, list[Step]] = {}
     swaps: dict[Any, Step] = {}
-    for step in effective:  # which grows: of the others, those took effect that left what somebody found
-        if step.finds is not NOTHING and step.finds != initial and step.finds not in made:
-            if step.finds not in makers:
+    # The list grows during the loop: a pending step must have taken effect if another step observed its value.
+    for step in effective:
+        if step.finds is not NOTHING and step.finds != initial and step.finds not in written:
+            if step.finds not in writers:
                 return False
-            made.add(step.finds)
-            effective.append(makers[step.finds])
+            written.add(step.finds)
+            effective.append(writers[step.finds])
         if step.leaves is NOTHING:
             finders.setdefault(step.finds, []).append(step)
         elif step.finds is not NOTHING and swaps.setdefault(step.finds, step) is not step:
             return False
     zones = []
     linked = 0
-    for maker in (Step(0, 0, leaves=initial), *(step for step in effective if step.finds is NOTHING)):
+    for writer in (Step(0, 0, leaves=initial), *(step for step in effective if step.finds is NOTHING)):
         first, last = NEVER, 0
-        link: Step | None = maker
+        link: Step | None = writer
         while link is not None:
             linked += 1
             for group in ([link], finders.get(link.leaves, [])):
@@ -112,22 +127,24 @@ def explicable(initial: Any, some: Iterable[Step], until: int) -> bool:
                 first, last = min(first, soonest), max(last, *(step.invoked for step in group), 0)
             link = swaps.get(link.leaves)
         zones.append((first, last))
-    every_swap_in_a_block = linked == len(zones) + len(swaps)  # else some found only what others of them had left
+    # Swaps outside every block form a cycle: each observed a value that only another one of them stored.
+    every_swap_in_a_block = linked == len(zones) + len(swaps)
     return every_swap_in_a_block and _in_some_order(zones)
 
 
 def _in_some_order(zones: list[tuple[float, int]]) -> bool:
-    """Whether blocks can follow each other, given the first response in each and its last invocation.
+    """Return whether the blocks can be ordered, given each block's (first response, last invocation).
 
-    Where these come in this order, the block lasts from the one to the other; where not, it can be at any instant
-    between them. So of the former no two may overlap, and none of the latter may lie within one of them.
+    If the first response precedes the last invocation, the block must span the interval between them. Otherwise it can
+    be placed at any instant between the two. So no two spanning blocks may overlap, and no other block's interval may
+    lie inside a spanning block.
     """
-    lasting = sorted(zone for zone in zones if zone[0] < zone[1])
-    if any(last > first for (_, last), (first, _) in pairwise(lasting)):
+    spanning = sorted(zone for zone in zones if zone[0] < zone[1])
+    if any(last > first for (_, last), (first, _) in pairwise(spanning)):
         return False
     for first, last in zones:
         if first >= last:
-            before = bisect_left(lasting, (last,)) - 1
-            if before >= 0 and first < lasting[before][1]:
+            before = bisect_left(spanning, (last,)) - 1
+            if before >= 0 and first < spanning[before][1]:
                 return False
     return True

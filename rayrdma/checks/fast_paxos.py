@@ -1,7 +1,7 @@
-"""The invariants of Fast Paxos, read off the messages that were sent (F1 to F5 of `rayrdma.protocols.fast_paxos`).
+"""Checks of Fast Paxos (F1 to F5 of `rayrdma.protocols.fast_paxos`), based on the messages in a trace.
 
-A round is a ballot. A quorum is one of that kind of round, of the size that the protocol's file gives: what a run
-counted is not asked.
+A round is a ballot. The quorum sizes for fast and classic rounds come from the protocol's module, not from what the
+processes counted during the run.
 """
 
 from __future__ import annotations
@@ -14,30 +14,30 @@ from .paxos import Acceptance, Chosen, decisions, sent
 
 
 def f1_one_vote_a_round(observation: Observation) -> Violation | None:
-    """F1: an acceptor votes once a round, in none below its promise, and reports its last vote truly."""
+    """Check F1: an acceptor votes once per round, never below its promise, and reports its last vote correctly."""
     return paxos.acceptors_keep_promises("F1", sent(observation), paxos.proposed(observation))
 
 
 def f2_one_value_a_classic_round(observation: Observation) -> Violation | None:
-    """F2: a classic round is one coordinator's own and carries one value; nobody coordinates the fast one."""
+    """Check F2: each classic round belongs to one coordinator and carries one value. The fast round has none."""
     for _, process, round, _, _ in paxos.proposed(observation):
         if round <= FAST_ROUND:
-            return Violation("F2", f"p{process} coordinates round {round}, which is nobody's own")
+            return Violation("F2", f"p{process} coordinates round {round}, which must have no coordinator")
     return paxos.one_value_a_ballot("F2", paxos.proposed(observation))
 
 
 def f3_one_choice_a_round(observation: Observation) -> Violation | None:
-    """F3: at most one value is chosen in a round."""
+    """Check F3: at most one value is chosen in each round."""
     return paxos.one_choice_a_ballot("F3", _choices(observation))
 
 
 def f4_coordinators_pick_what_is_chosen(observation: Observation) -> Violation | None:
-    """F4: once v is chosen in a round, every later round's coordinator picks v."""
+    """Check F4: once v is chosen in a round, the coordinator of every later round picks v."""
     return paxos.chosen_value_stays("F4", paxos.proposed(observation), _choices(observation))
 
 
 def f5_decisions_were_chosen(observation: Observation) -> Violation | None:
-    """F5: what is decided, had been chosen in some round."""
+    """Check F5: each decided value was chosen earlier in some round."""
     return paxos.decisions_were_chosen("F5", _choices(observation), decisions(observation))
 
 

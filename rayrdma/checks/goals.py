@@ -1,7 +1,9 @@
-"""What must have happened at least once in a suite of runs: checks also pass where nothing happens.
+"""Coverage goals: situations that must occur at least once in a suite of runs.
 
-A goal is no property of a run: a run that does not meet it is a good one. A suite that never met one of its goals has
-not tried what it is there for, whatever its checks say.
+Checks also pass on runs in which nothing interesting happens. A single run need not meet any goal, but a suite that
+never meets one has not tested that situation, whatever its checks report.
+
+The goals' texts are keys in JSON output, so they must not change.
 """
 
 from __future__ import annotations
@@ -30,11 +32,11 @@ LEADER_CHANGED = "Omega names another leader before the first decision"
 NOT_BELIEVED = "a process is not believed"
 
 Writes = set[tuple[int, str, bytes]]
-"""What was written: (process, region, encoded value)."""
+"""A set of writes, each as (process, region, encoded value)."""
 
 
 def goals_of(protocol: type[Protocol]) -> list[str]:
-    """The goals that runs of a protocol can meet at all."""
+    """Return the goals that runs of this protocol are able to meet."""
     regions = protocol.regions(protocol.usual_processes)
     goals = []
     if protocol.elects:
@@ -54,13 +56,14 @@ def goals_of(protocol: type[Protocol]) -> list[str]:
     if any(region.legal_change is exclusive_write_to_caller for region in regions):
         goals.append(TOOK_OVER)
     fast_path_alone = issubclass(protocol, CheapQuorum) and not issubclass(protocol, FastAndRobust)
-    if protocol.byzantine and not fast_path_alone:  # which panics without a word
+    # Cheap Quorum alone panics without recording that it rejected a process.
+    if protocol.byzantine and not fast_path_alone:
         goals.append(NOT_BELIEVED)
     return goals
 
 
 def met(observation: Observation) -> set[str]:
-    """The goals that a traced run meets."""
+    """Return the goals that a traced run meets."""
     goals = set(_met(observation))
     return goals | replicated_log.replay_log(observation).goals if observation.protocol.clients else goals
 
@@ -68,10 +71,11 @@ def met(observation: Observation) -> set[str]:
 def _met(observation: Observation) -> Iterator[str]:
     written: Writes = set()
     refused: Writes = set()
-    writing: dict[tuple[int, int], str] = {}  # the region that a process has a write to a memory under way in
+    writing: dict[tuple[int, int], str] = {}  # (process, memory) -> the region of the write in flight
     revoked: set[tuple[int, int]] = set()
     before_crash: Writes = set()
-    encoded: dict[int, bytes] = {}  # by id: one value goes to many memories, and the trace keeps it alive
+    # Cached by id, because one value is written to many memories. The trace keeps it alive, so the id is unique.
+    encoded: dict[int, bytes] = {}
     took: set[int] = set()
     dead: set[int] = set()
     decided = False

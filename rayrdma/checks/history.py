@@ -1,16 +1,17 @@
-"""Histories: what clients asked of objects, when, and what came of it; and the files that hold them.
+"""Histories of client operations, and the file format that stores them.
 
-A history file is text in UTF-8, one JSON object a line. The first line is the header:
+A history records which operations clients invoked, in which order, and with which outcome. A history file is UTF-8 text
+with one JSON object per line. The first line is the header:
 
     {"format": "rayrdma-history", "version": 1, "object": "register"}
 
-``object`` says what clients operate on:
+``object`` names the data type that the clients operate on:
 
     register                    read, write
     compare-and-swap-register   read, write, compare_and_swap, compare_and_set
     text                        read, write, append
 
-The other lines are events, in the order in which they happened: invocations, and what came of them.
+The other lines are invocations and their outcomes, in the order in which they happened:
 
     {"event": "invoke", "client": "a", "key": "x", "operation": "write", "argument": 1}
     {"event": "invoke", "client": "b", "key": "x", "operation": "read", "argument": null}
@@ -18,20 +19,24 @@ The other lines are events, in the order in which they happened: invocations, an
     {"event": "unknown", "client": "a"}
     {"event": "end", "events": 4}
 
-Clients and keys are texts or whole numbers; every key has an object of its own, which holds null at first, a text "".
-Values are null, true, false, numbers, texts and lists of values, up to 100 deep, and compare as in Python (1 and true
-are one). ``read`` takes null and returns all that is there; ``write`` and ``append`` return null. The other two take
-``[expected, new]``: ``compare_and_swap`` returns the old value, ``compare_and_set`` true if it took place and false if
-it was refused, as many systems say no more than that.
+Clients and keys are strings or integers. Each key has its own instance of the data type, which starts as null, or as ""
+for ``text``. Values are null, true, false, numbers, strings, and lists of values nested up to 100 deep. They compare as
+in Python, so 1 equals true.
+
+``read`` takes null and returns the whole value. ``write`` and ``append`` return null. ``compare_and_swap`` and
+``compare_and_set`` take ``[expected, new]``. The former returns the old value. The latter returns true if it succeeded
+and false if it was refused, which is all that many systems report:
 
     {"event": "invoke", "client": "b", "key": "x", "operation": "compare_and_set", "argument": [1, 2]}
     {"event": "ok", "client": "b", "response": false}
 
-An event says what came of its client's last invocation: ``ok``, with the response; ``fail``: it never took effect, and
-never will; ``unknown``: it may take effect at any time after its invocation, also later, or never. The same holds for
-one without any such event. A client has one operation under way at a time, and may go on after any of the three. The
-last line says how many events there were, so that a file that was cut is known as one. No field may be left out, and
-there are no others.
+An outcome refers to its client's last invocation. ``ok`` carries the response. ``fail`` means that the operation did
+not take effect and never will. ``unknown`` means that it may take effect at any time after its invocation, or never. An
+invocation without an outcome also counts as unknown. A client has one operation in flight at a time, and may invoke the
+next one after any of the three outcomes.
+
+The last line gives the number of events, so that a truncated file is detected. All fields are required, and no others
+are allowed.
 """
 
 from __future__ import annotations
@@ -53,13 +58,13 @@ FORMAT = "rayrdma-history"
 VERSION = 1
 DEPTH = 100
 LONG = 60
-"""The most characters of a value that a message shows."""
+"""The maximum number of characters of a value that a message shows."""
 
 Name = str | int
 
 
 class HistoryOutcome(enum.Enum):
-    """What came of an operation."""
+    """The outcome of an operation."""
 
     OK = "ok"
     FAIL = "fail"
@@ -70,11 +75,12 @@ OK, FAIL, UNKNOWN = HistoryOutcome
 
 
 class HistoryOperation(msgspec.Struct, frozen=True):
-    """An operation of a client on the object of a key.
+    """One operation of a client on a key.
 
     Attributes:
-        invoked, responded: the numbers of these events' lines in a file, whose first event is on line 2; None: never.
-        response: of one that is ok.
+        invoked: the line number of the invocation in a history file, whose first event is on line 2.
+        responded: the line number of the outcome, or None if no outcome was recorded.
+        response: the operation's result. Only meaningful if the outcome is OK.
     """
 
     client: Name
@@ -88,23 +94,23 @@ class HistoryOperation(msgspec.Struct, frozen=True):
 
     def __str__(self) -> str:
         argument = "" if self.argument is None else f" {text_of(self.argument)}"
-        came = f"-> {text_of(self.response)}" if self.outcome is OK else f"({self.outcome.value})"
-        return f"{self.client} {self.operation}{argument} {came}"
+        outcome = f"-> {text_of(self.response)}" if self.outcome is OK else f"({self.outcome.value})"
+        return f"{self.client} {self.operation}{argument} {outcome}"
 
     @property
     def ends(self) -> float:
-        """The line after which it takes no effect any more; infinite if that is unknown."""
+        """The line after which the operation can no longer take effect, or infinity if its outcome is unknown."""
         return self.responded if self.responded is not None and self.outcome is not UNKNOWN else float("inf")
 
 
 class History:
-    """A history that is written down event by event.
+    """A history of client operations, recorded one event at a time.
 
     Args:
-        specification: what the objects are.
+        specification: the sequential data type that each key is expected to behave like.
 
     Attributes:
-        operations: in the order of their invocations.
+        operations: the recorded operations, in the order of their invocations.
     """
 
     def __init__(self, specification: Specification) -> None:
@@ -114,16 +120,17 @@ class History:
         self._under_way: dict[Name, int] = {}
 
     def invoke(self, client: Name, key: Name, operation: str, argument: Any = None) -> None:
-        """A client invokes an operation.
+        """Record that a client invokes an operation.
 
         Raises:
-            UsageError: it has one under way, or the object has no such operation.
+            UsageError: the client already has an operation in flight, or the specification does not allow this
+                operation or argument.
         """
         if client in self._under_way:
             other = self.operations[self._under_way[client]]
             raise UsageError(
-                f"client {client!r} invokes {operation}, but its {other.operation} of line {other.invoked} is under "
-                f"way; say first what came of that (ok, fail or unknown)"
+                f"client {client!r} invokes {operation}, but its {other.operation} of line {other.invoked} is still "
+                f"in flight; record its outcome first (ok, fail or unknown)"
             )
         known = self.specification.operations
         if operation not in known:
@@ -137,20 +144,20 @@ class History:
         self.operations.append(HistoryOperation(client, key, operation, argument, self._line))
 
     def ok(self, client: Name, response: Any = None) -> None:
-        """What a client has under way is done, with this response."""
+        """Record that the client's operation in flight completed with this response."""
         self._respond(client, OK, hashable(response))
 
     def fail(self, client: Name) -> None:
-        """What a client has under way never took effect, and never will."""
+        """Record that the client's operation in flight did not take effect and never will."""
         self._respond(client, FAIL)
 
     def unknown(self, client: Name) -> None:
-        """A client does not wait any more for what it has under way, which may take effect later, or never."""
+        """Record that the client stopped waiting for its operation, which may take effect later or never."""
         self._respond(client, UNKNOWN)
 
     def _respond(self, client: Name, outcome: HistoryOutcome, response: Any = None) -> None:
         if client not in self._under_way:
-            raise UsageError(f"client {client!r} has nothing under way that could be {outcome.value}; invoke it first")
+            raise UsageError(f"client {client!r} has no operation in flight to mark {outcome.value}; invoke one first")
         self._line += 1
         number = self._under_way.pop(client)
         self.operations[number] = msgspec.structs.replace(
@@ -159,7 +166,7 @@ class History:
 
 
 class FormatVersion(msgspec.Struct, frozen=True):
-    """What tells a history file of this version from any other file."""
+    """The header fields that identify a history file and its version. They are checked before the rest."""
 
     format: str
     version: int
@@ -178,7 +185,7 @@ class _Event(msgspec.Struct, frozen=True, tag_field="event", forbid_unknown_fiel
 
 
 class Invoke(_Event, frozen=True, tag="invoke"):
-    """A line: a client invokes an operation."""
+    """An ``invoke`` line: a client invokes an operation."""
 
     client: Name
     key: Name
@@ -187,26 +194,26 @@ class Invoke(_Event, frozen=True, tag="invoke"):
 
 
 class Ok(_Event, frozen=True, tag="ok"):
-    """A line: a client's operation is done."""
+    """An ``ok`` line: a client's operation completed."""
 
     client: Name
     response: Any
 
 
 class Fail(_Event, frozen=True, tag="fail"):
-    """A line: a client's operation never took effect."""
+    """A ``fail`` line: a client's operation did not take effect."""
 
     client: Name
 
 
 class Unknown(_Event, frozen=True, tag="unknown"):
-    """A line: nobody knows what came of a client's operation."""
+    """An ``unknown`` line: a client's operation may or may not take effect."""
 
     client: Name
 
 
 class End(_Event, frozen=True, tag="end"):
-    """The last line, which tells a whole file from one that was cut."""
+    """The last line. Its event count distinguishes a complete file from a truncated one."""
 
     events: int
 
@@ -226,8 +233,8 @@ def _lines(history: History) -> Iterator[msgspec.Struct]:
     for each in history.operations:
         events.append((each.invoked, Invoke(each.client, each.key, each.operation, each.argument)))
         if each.responded is not None:
-            came = Ok(each.client, each.response) if each.outcome is OK else _CAME[each.outcome](each.client)
-            events.append((each.responded, came))
+            outcome = Ok(each.client, each.response) if each.outcome is OK else _CAME[each.outcome](each.client)
+            events.append((each.responded, outcome))
     yield from (event for _, event in sorted(events, key=lambda event: event[0]))
     yield End(len(events))
 
@@ -236,13 +243,14 @@ _CAME: dict[HistoryOutcome, Callable[[Name], msgspec.Struct]] = {FAIL: Fail, UNK
 
 
 def read_history(path: Path, own: Sequence[Specification] = ()) -> History:
-    """The history in a file. Blank lines mean nothing.
+    """Read a history file, ignoring blank lines.
 
     Args:
-        own: specifications that its header may name beside the library's.
+        own: user-defined specifications that the header may name, in addition to the built-in ones.
 
     Raises:
-        UsageError: it can not be read, or is no history file of this version: which line is wrong, and how.
+        UsageError: the file cannot be read or is not a valid history of this version. The message names the faulty line
+            and the problem.
     """
     text = read_text(path, f"give a history file ({_FIRST})").split("\n")
     (number, head), *lines = [(number, line) for number, line in enumerate(text, 1) if line.strip()] or [(1, "")]
@@ -256,7 +264,7 @@ def read_history(path: Path, own: Sequence[Specification] = ()) -> History:
             _record(history, event)
     except UsageError as error:
         raise UsageError(f"{path}, line {number}: {error}") from error
-    raise UsageError(f"{path}, line {number}: the file was cut after it, for the last line says {_LAST}")
+    raise UsageError(f"{path}, line {number}: the file is truncated after this line; it must end with {_LAST}")
 
 
 _FIRST = f'its first line is {{"format": "{FORMAT}", "version": {VERSION}, "object": "{SPECIFICATIONS[0].name}"}}'
@@ -267,7 +275,7 @@ def _specification(line: str, own: Sequence[Specification]) -> Specification:
     try:
         heading = msgspec.json.decode(line, type=FormatVersion)
     except UNREADABLE as error:
-        raise UsageError(f"this is no history file; {_FIRST}") from error
+        raise UsageError(f"this is not a history file; {_FIRST}") from error
     if heading.format != FORMAT:
         raise UsageError(f"this is a {heading.format!r} file, not a {FORMAT!r} one; {_FIRST}")
     if heading.version != VERSION:
@@ -275,10 +283,10 @@ def _specification(line: str, own: Sequence[Specification]) -> Specification:
     try:
         header = msgspec.json.decode(line, type=Header)
     except msgspec.MsgspecError as error:
-        raise UsageError(f"this is no header: {error}; {_FIRST}") from error
+        raise UsageError(f"invalid header: {error}; {_FIRST}") from error
     known = {each.name: each for each in (*SPECIFICATIONS, *own)}
     if header.object not in known:
-        raise UsageError(f"there is no object {header.object!r}; there is {', '.join(known)}")
+        raise UsageError(f"unknown object {header.object!r}; choose one of {', '.join(known)}")
     return known[header.object]
 
 
@@ -288,7 +296,7 @@ def _event(line: str) -> Invoke | Ok | Fail | Unknown | End:
         return event
     except UNREADABLE as error:
         raise UsageError(
-            f"this is no event: {error}; an event is invoke (with client, key, operation, argument), "
+            f"invalid event: {error}; an event is invoke (with client, key, operation, argument), "
             f"ok (client, response), fail (client), unknown (client) or end (events)"
         ) from error
 
@@ -306,31 +314,33 @@ def _record(history: History, event: Invoke | Ok | Fail | Unknown) -> None:
 
 def _end(event: End, before: int, after: int) -> None:
     if event.events != before:
-        raise UsageError(f"there should be {event.events} events before it, but there are {before}; lines are lost")
+        raise UsageError(
+            f"the end line counts {event.events} events, but {before} precede it; lines were lost or added"
+        )
     if after:
-        raise UsageError(f"the history ends here, but {after} more lines follow; take them away")
+        raise UsageError(f"the history ends here, but {after} more lines follow; remove them")
 
 
 def hashable(value: Any, depth: int = 0) -> Any:
-    """A value as something that can be put into sets: lists become tuples.
+    """Return a hashable form of a value, with lists converted to tuples.
 
     Raises:
-        UsageError: there is something else in it that can not, or it is too deep.
+        UsageError: the value contains something else that is unhashable, or is nested too deeply.
     """
     if isinstance(value, list | tuple):
         if depth == DEPTH:
-            raise UsageError(f"a value has more than {DEPTH} lists in one another; values are no deeper than that")
+            raise UsageError(f"a value is nested more than {DEPTH} lists deep; flatten it")
         return tuple(hashable(each, depth + 1) for each in value)
     try:
         hash(value)
     except TypeError as error:
         raise UsageError(
-            f"{value!r} is no value of an object; values are null, true, false, numbers, texts and lists of values"
+            f"{value!r} is not a valid value; use null, true, false, numbers, strings or lists of these"
         ) from error
     return value
 
 
 def text_of(value: Any) -> str:
-    """A value as a file has it, or the beginning of it, if it is long."""
+    """Return a value as JSON text for a message, truncated if it is long."""
     text = _encode(value).decode()
     return text if len(text) <= LONG else f"{text[:LONG]}..."

@@ -1,10 +1,11 @@
-"""Whether a history is linearizable (Herlihy and Wing, 1990), also with operations whose outcome nobody knows.
+"""A linearizability checker (Herlihy and Wing, 1990) that supports operations with unknown outcomes.
 
-It is, if every operation that is ok can be given an instant between its invocation and its response, and every unknown
-one an instant after its invocation or none, so that the responses are those of the specification, carried out in the
-order of these instants. Linearizability is local, so each key is checked by itself.
+A history is linearizable if its operations can be assigned instants such that executing them in that order, according
+to the specification, gives the recorded responses. A successful operation needs an instant between its invocation and
+its response. An operation with an unknown outcome gets any instant after its invocation, or none. Linearizability is a
+local property, so each key is checked separately.
 
-Registers into which nobody puts the same value twice are looked at by `distinct`, all else by `search`.
+`distinct` checks registers that are never given the same value twice. `search` checks all other histories.
 """
 
 from __future__ import annotations
@@ -21,18 +22,18 @@ from .history import FAIL, OK, UNKNOWN, History, HistoryOperation, Name, text_of
 from .specifications import SPECIFICATIONS, Specification
 
 SHOWN = 8
-"""The most concurrent operations, and the most states, that a counterexample shows."""
+"""The maximum number of concurrent operations, states or keys that a report lists."""
 
 SLICE = 100
-"""How many steps are taken for one key before it is the next one's turn."""
+"""The number of search steps spent on one key before moving on to the next."""
 
 
 class Counterexample(msgspec.Struct, frozen=True):
-    """Up to this operation's response nothing explains the history of its key; up to just before, something does.
+    """The first operation on a key whose response makes that key's history non-linearizable.
 
     Attributes:
-        states: of the object, that were possible while it was under way, the oldest first.
-        concurrent: operations that were under way at the same time, as any unknown one that was invoked before.
+        states: the states that the key could have had while the operation was in flight, oldest first.
+        concurrent: the operations in flight at the same time, including every earlier one with an unknown outcome.
     """
 
     operation: HistoryOperation
@@ -42,9 +43,9 @@ class Counterexample(msgspec.Struct, frozen=True):
     def __str__(self) -> str:
         states = [text_of(state) for state in self.states]
         lines = [
-            f"key {text_of(self.operation.key)}: {_tell(self.operation)} can not be linearized",
+            f"key {text_of(self.operation.key)}: {_tell(self.operation)} cannot be linearized",
             f"  states that were possible: {', '.join(states[:SHOWN])}{_more(len(states))}",
-            f"  concurrent with it{':' if self.concurrent else ' was nothing'}",
+            f"  concurrent operations:{'' if self.concurrent else ' none'}",
             *(f"    {_tell(other)}" for other in self.concurrent[:SHOWN]),
             *([f"   {_more(len(self.concurrent))}"] if len(self.concurrent) > SHOWN else []),
         ]
@@ -55,13 +56,15 @@ Look = Generator[None, None, Counterexample | None]
 
 
 class HistoryVerdict(msgspec.Struct, frozen=True):
-    """Whether a history is linearizable.
+    """The result of a linearizability check.
 
     Attributes:
-        linearizable: None: unknown, for the budget was spent.
-        operations, unknown, failed: how many there are in all, and of these.
-        counterexamples: one for each key that was found not to be linearizable. The search ends soon after the first.
-        undecided: keys about which nothing is known yet.
+        linearizable: whether the history is linearizable, or None if the budget ran out first.
+        operations: the total number of operations.
+        unknown: the number of operations with an unknown outcome.
+        failed: the number of failed operations.
+        counterexamples: one for each key found to be non-linearizable. The search stops soon after the first.
+        undecided: the keys whose check had not finished when the search stopped.
     """
 
     linearizable: bool | None
@@ -75,49 +78,50 @@ class HistoryVerdict(msgspec.Struct, frozen=True):
 
     @property
     def exit_code(self) -> int:
-        """0 linearizable, 1 not, 2 unknown."""
+        """The process exit code: 0 if linearizable, 1 if not, 2 if unknown."""
         return {True: 0, False: 1, None: 2}[self.linearizable]
 
     def __str__(self) -> str:
         counts = f"{self.operations:,} operations, {self.unknown:,} unknown and {self.failed:,} failed"
         verdict = {True: "linearizable", False: "not linearizable", None: "unknown"}[self.linearizable]
-        said = [f"{verdict}: {counts}, clients {self.clients:,}, keys {self.keys:,}"]
+        lines = [f"{verdict}: {counts}, clients {self.clients:,}, keys {self.keys:,}"]
         if self.counterexamples:
-            said.append(str(self.counterexamples[0]))
+            lines.append(str(self.counterexamples[0]))
         if len(self.counterexamples) > 1:
-            said.append(f"and so it is with {len(self.counterexamples) - 1:,} more of the keys")
+            lines.append(f"other keys that are not linearizable: {len(self.counterexamples) - 1:,}")
         if self.undecided:
             keys = ", ".join(map(text_of, self.undecided[:SHOWN]))
-            said.append(f"the search ended before these keys were decided: {keys}{_more(len(self.undecided))}")
-        return "\n".join(said)
+            lines.append(f"the search ended before these keys were decided: {keys}{_more(len(self.undecided))}")
+        return "\n".join(lines)
 
 
 def check_linearizability(history: History, seconds: float = float("inf"), steps: int = sys.maxsize) -> HistoryVerdict:
-    """Hold every key's history against the specification, all of them in turn, until one is found to be wrong.
+    """Check each key's history against the specification, taking turns among the keys until one fails.
 
     Args:
-        seconds, steps: the budget. A step goes from one response to the next, or tries one thing that may explain it.
+        seconds: the time budget.
+        steps: the step budget. A step advances to the next response, or tries one way to linearize it.
     """
-    until = time.monotonic() + seconds
+    deadline = time.monotonic() + seconds
     operations = history.operations
     keys: dict[Name, list[HistoryOperation]] = {}
     for operation in operations:
         keys.setdefault(operation.key, []).append(operation)
     searches = {key: _look(history.specification, own) for key, own in keys.items()}
     counterexamples: list[Counterexample] = []
-    while searches and not counterexamples and steps > 0 and time.monotonic() < until:
-        for key, look in list(searches.items()):
+    while searches and not counterexamples and steps > 0 and time.monotonic() < deadline:
+        for key, key_search in list(searches.items()):
             taken = 0
             try:
                 while taken < min(SLICE, steps):
                     taken += 1
-                    next(look)
+                    next(key_search)
             except StopIteration as ended:
                 del searches[key]
                 if ended.value is not None:
                     counterexamples.append(ended.value)
             steps -= taken
-            if steps <= 0 or time.monotonic() >= until:
+            if steps <= 0 or time.monotonic() >= deadline:
                 break
     return HistoryVerdict(
         linearizable=False if counterexamples else None if searches else True,
@@ -132,10 +136,11 @@ def check_linearizability(history: History, seconds: float = float("inf"), steps
 
 
 def _look(specification: Specification, operations: Sequence[HistoryOperation]) -> Look:
-    """Look for a counterexample in one key's history, step by step."""
+    """Search one key's history for a counterexample, yielding after each step."""
     present = [operation for operation in operations if operation.outcome is not FAIL]
-    ours = type(specification) in map(type, SPECIFICATIONS)  # Another one's operations may do something else.
-    steps = distinct.steps(specification.initial, present) if ours else None
+    # A user-defined specification may give the same operation names other semantics.
+    built_in = type(specification) in map(type, SPECIFICATIONS)
+    steps = distinct.steps(specification.initial, present) if built_in else None
     if steps is None:
         found = yield from search.counterexample(specification, present)
     else:

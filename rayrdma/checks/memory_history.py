@@ -1,7 +1,9 @@
-"""The history of one memory's registers in a run: each of them, with compare-and-swap, must be linearizable by itself.
+"""Extracts the history of one memory's registers from a run, for a linearizability check.
 
-Only what processes saw counts, so that the log of a live run will do. What was not answered, because somebody crashed,
-is unknown; what was refused failed. A block read is atomic register by register: as many reads of as many clients.
+Each register must behave as a linearizable compare-and-swap register. Only events that processes observed are used, so
+the log of a live run is sufficient. An operation without a response, for example after a crash, has an unknown outcome,
+and a refused one has failed. A block read is atomic only per register, so it is recorded as one read per register, each
+by a separate client.
 """
 
 from __future__ import annotations
@@ -20,27 +22,29 @@ from .specifications import READ as READS
 from .specifications import CompareAndSwapRegister
 
 OPERATIONS = {READ: READS, WRITE: specifications.WRITE, COMPARE_AND_SWAP: specifications.COMPARE_AND_SWAP}
-"""The name that a specification has for each operation on one register."""
+"""Maps each single-register memory operation to its name in the specification."""
 
 
 def memory_history(observation: Observation, memory: int, region: str) -> History:
-    """What was done to the registers of ``region`` of one memory, by register, as far as processes saw it.
+    """Return the history of the registers in one region of one memory, keyed by register number.
 
-    Clients are ``p0``, ``p1``, ...; what ``p0`` reads of register 3 with a block is read by ``p0[3]``.
+    Clients are named ``p0``, ``p1`` and so on. When ``p0`` reads register 3 as part of a block, that read is attributed
+    to the client ``p0[3]``.
 
     Raises:
-        NoSuchRegister: there is no such region with registers of its own.
-        UsageError: a register held what can not be hashed.
+        NoSuchRegister: the region does not exist, or only spans other regions and has no registers itself.
+        UsageError: a register held an unhashable value.
     """
     places = {place.name: dict(_registers(observation, place.name, region)) for place in observation.regions}
     if not places.get(region):
         own = ", ".join(place.name for place in observation.regions if not place.covers)
-        raise NoSuchRegister(f"no region {region!r} has registers of its own; there is {own}")
+        raise NoSuchRegister(f"no region {region!r} has registers of its own; choose one of {own}")
     history = History(CompareAndSwapRegister())
-    under_way: dict[tuple[int, int], list[tuple[str, int | None]]] = {}  # clients, and where in a block their answer is
+    # (process, operation number) -> [(client, index of its result in a block read, or None)].
+    in_flight: dict[tuple[int, int], list[tuple[str, int | None]]] = {}
     for event in observation.log if observation.trace is None else observation.trace:
         if type(event) is Issued and event.memory == memory:
-            parts = under_way[event.process, event.number] = []
+            parts = in_flight[event.process, event.number] = []
             if event.operation is READ_REGION:
                 for position, register in places[event.region].items():
                     parts.append((f"p{event.process}[{register}]", position))
@@ -58,10 +62,10 @@ def memory_history(observation: Observation, memory: int, region: str) -> Histor
                 parts.append((f"p{event.process}", None))
                 history.invoke(f"p{event.process}", event.register, OPERATIONS[event.operation], event.argument)
         elif type(event) is Responded:
-            parts = under_way.pop((event.process, event.number), [])
+            parts = in_flight.pop((event.process, event.number), [])
             for client, place in parts:
                 if event.response is NAK and len(parts) > 1 and place is None:
-                    continue  # some registers of the range may have been written
+                    continue  # a refused range write may have written some registers
                 if event.response is NAK:
                     history.fail(client)
                 elif place is not None:
@@ -72,7 +76,10 @@ def memory_history(observation: Observation, memory: int, region: str) -> Histor
 
 
 def _registers(observation: Observation, block: str, region: str) -> Iterator[tuple[int, int]]:
-    """(position in the block, register) of what ``block``, a region or one that lies over others, has of ``region``."""
+    """Yield (index in ``block``, register) for each register of ``region`` that a read of ``block`` returns.
+
+    ``block`` names a region, which may be one that spans several others.
+    """
     regions = {place.name: place for place in observation.regions}
     position = 0
     for name in regions[block].covers or (block,):

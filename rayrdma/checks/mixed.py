@@ -1,6 +1,7 @@
-"""Registers and consensus of optimal resilience, read off messages and memories.
+"""Checks of the optimally resilient registers and consensus, based on messages and memory writes.
 
-R1 to R5 of `rayrdma.protocols.mixed_register`, C1 of `rayrdma.protocols.mixed_consensus`.
+R1 to R5 are defined in `rayrdma.protocols.mixed_register`, and C1 in `rayrdma.protocols.mixed_consensus`. Each process
+owns one emulated register. A `Copies` value holds one (version, content) pair for each of these registers.
 """
 
 from __future__ import annotations
@@ -19,12 +20,12 @@ from .observation import Check, Observation, Violation
 
 
 def r1_memories_never_go_back(observation: Observation) -> Violation | None:
-    """R1: what a process keeps in a memory is, for every register, as late as what it kept there before, or later."""
+    """Check R1: a process writes only its own copies in a memory, and never replaces one with an older version."""
     kept: dict[tuple[int, int], Copies] = {}
     for write in _writes(observation):
         where = write.process, write.memory
         if write.register != write.process:
-            return Violation("R1", f"p{write.process} wrote what p{write.register} keeps in m{write.memory}")
+            return Violation("R1", f"p{write.process} overwrote the copies of p{write.register} in m{write.memory}")
         if where in kept and not _covers(write.argument, kept[where]):
             return Violation("R1", f"p{write.process} wrote {write.argument} over {kept[where]} in m{write.memory}")
         kept[where] = write.argument
@@ -32,29 +33,29 @@ def r1_memories_never_go_back(observation: Observation) -> Violation | None:
 
 
 def r2_one_value_of_a_number(observation: Observation) -> Violation | None:
-    """R2: a register's k-th value is one value, and its writer was the first to name it."""
+    """Check R2: each version of a register has one content, which the register's owner sent or wrote first."""
     values: dict[tuple[int, int], Content] = {(owner, 0): () for owner in range(observation.n)}
     last: Copies | None = None
     for process, copies in _named(observation):
-        if copies is last:  # one message to many
+        if copies is last:  # the same message, sent to another receiver
             continue
         last = copies
-        for owner, (times, content) in enumerate(copies):
-            if (owner, times) not in values:
-                values[owner, times] = content
+        for owner, (version, content) in enumerate(copies):
+            if (owner, version) not in values:
+                values[owner, version] = content
                 if process != owner:
-                    return Violation("R2", f"p{process} was the first to name value {times} of p{owner}, {content}")
-            elif values[owner, times] != content:
-                return Violation("R2", f"value {times} of p{owner} is {values[owner, times]}, and also {content}")
+                    return Violation("R2", f"p{process} was the first to name value {version} of p{owner}, {content}")
+            elif values[owner, version] != content:
+                return Violation("R2", f"value {version} of p{owner} is {values[owner, version]}, and also {content}")
     return None
 
 
 def r3_stored_is_kept(observation: Observation) -> Violation | None:
-    """R3: who says that it has stored something has written that, or later, to all memories that it reaches."""
+    """Check R3: a process acknowledges a store only after writing it, or newer versions, to all memories in reach."""
     graph = _graph(observation)
     asked: dict[tuple[int, int, int], Copies] = {}
-    written: dict[tuple[int, int], Copies] = {}  # took effect
-    kept: dict[tuple[int, int], Copies] = {}  # and was answered
+    written: dict[tuple[int, int], Copies] = {}  # (process, memory) -> the last write that took effect
+    kept: dict[tuple[int, int], Copies] = {}  # (process, memory) -> the last write that was acknowledged
     for event in observation.trace or ():
         if _is_write(event):
             written[event.process, event.memory] = event.argument
@@ -65,35 +66,38 @@ def r3_stored_is_kept(observation: Observation) -> Violation | None:
         elif type(event) is Sent and type(event.message) is Stored:
             copies = asked.get((event.process, event.to, event.message.request))
             for memory in graph.closed(event.process):
-                there = kept.get((event.process, memory), ((0, ()),) * observation.n)
-                if copies is None or not _covers(there, copies):
+                stored = kept.get((event.process, memory), ((0, ()),) * observation.n)
+                if copies is None or not _covers(stored, copies):
                     what = f"p{event.process} told p{event.to} that it had stored {copies}"
-                    return Violation("R3", f"{what}, but keeps {there} in m{memory}")
+                    return Violation("R3", f"{what}, but keeps {stored} in m{memory}")
     return None
 
 
 def r4_what_stood_is_collected(observation: Observation) -> Violation | None:
-    """R4: an answer to a collect has all that stood, as it was asked for, in all memories that its sender reaches."""
+    """Check R4: a reply to a collect is at least as new as the contents of every memory that its sender can reach.
+
+    The memories' contents are taken at the moment when the sender received the collect request.
+    """
     graph = _graph(observation)
     nothing: Copies = ((0, ()),) * observation.n
-    stands = dict.fromkeys(range(observation.memories), nothing)
+    contents = dict.fromkeys(range(observation.memories), nothing)
     asked: dict[tuple[int, int, int], list[Copies]] = {}
     for event in observation.trace or ():
         if _is_write(event):
-            stands[event.memory] = tuple(map(max, stands[event.memory], event.argument))
+            contents[event.memory] = tuple(map(max, contents[event.memory], event.argument))
         elif type(event) is Delivered and type(event.message) is Collect:
             request = event.process, event.sender, event.message.request
-            asked[request] = [stands[memory] for memory in graph.closed(event.process)]
+            asked[request] = [contents[memory] for memory in graph.closed(event.process)]
         elif type(event) is Sent and type(event.message) is Collected:
-            stood = asked.get((event.process, event.to, event.message.request))
-            if stood is None or not all(_covers(event.message.copies, copies) for copies in stood):
+            held = asked.get((event.process, event.to, event.message.request))
+            if held is None or not all(_covers(event.message.copies, copies) for copies in held):
                 what = f"p{event.process} told p{event.to} that it had found {event.message.copies}"
-                return Violation("R4", f"{what}, where {stood} stood when it was asked")
+                return Violation("R4", f"{what}, but its memories held {held} when it was asked")
     return None
 
 
 def r5_enough_answers(observation: Observation) -> Violation | None:
-    """R5: who goes on to its next request has the answers of n - f processes to the one before."""
+    """Check R5: a process sends its next request only after n - f processes have replied to the previous one."""
     resilience = _graph(observation).resilience
     heard: dict[tuple[int, int], set[int]] = {}
     if resilience is None:
@@ -106,21 +110,23 @@ def r5_enough_answers(observation: Observation) -> Violation | None:
             before = event.message.request - 1
             count = len(heard.get((event.process, before), ()))
             if before and count < need:
-                return Violation("R5", f"p{event.process} went on with {count} answers to request {before}, not {need}")
+                return Violation(
+                    "R5", f"p{event.process} continued after {count} replies to request {before}, not {need}"
+                )
     return None
 
 
 def c1_nobody_prefers_anything_else(observation: Observation) -> Violation | None:
-    """C1: from the round on in which v was decided, whoever gets there prefers v, and does not give it up."""
+    """Check C1: if v was decided in round r, every process that reaches round r or a later one prefers v there."""
     decided = first_decision(observation)
     if decided is None:
         return None
     first, value = decided
     for event in observation.trace or ():
         if type(event) is Sent and type(event.message) is Store:
-            _, stand = event.message.copies[event.process]
-            if stand and stand[0] >= first and stand[1] != value:
-                what = f"p{event.process} prefers {stand[1]} in round {stand[0]}"
+            _, preference = event.message.copies[event.process]
+            if preference and preference[0] >= first and preference[1] != value:
+                what = f"p{event.process} prefers {preference[1]} in round {preference[0]}"
                 return Violation("C1", f"{what}, but {value} was decided in round {first}")
     return None
 
@@ -130,7 +136,7 @@ def _graph(observation: Observation) -> Graph:
 
 
 def _covers(copies: Copies, others: Copies) -> bool:
-    """Whether all of ``copies`` are as late as ``others``, or later."""
+    """Return whether every register's version in ``copies`` is at least as new as in ``others``."""
     return copies is others or all(map(tuple.__ge__, copies, others))
 
 
@@ -143,7 +149,7 @@ def _writes(observation: Observation) -> Iterator[TookEffect]:
 
 
 def _named(observation: Observation) -> Iterator[tuple[int, Copies]]:
-    """(process, copies that it sent or wrote), in the order of the trace."""
+    """Yield (process, copies) for each set of copies that a process sent or wrote, in trace order."""
     for event in observation.trace or ():
         if type(event) is Sent and type(event.message) in (Store, Collected):
             yield event.process, event.message.copies

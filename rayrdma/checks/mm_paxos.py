@@ -1,4 +1,8 @@
-"""The invariants of m&m Paxos (`rayrdma.protocols.mm_paxos`), read off the messages and the blocks in the memories."""
+"""Checks of m&m Paxos (`rayrdma.protocols.mm_paxos`), based on messages and on the blocks in the memories.
+
+The memories are the acceptors, and a process replies on behalf of each memory that it can reach. A quorum is a majority
+of the memories. In the optimal variant, it is all the memories that some n - f processes can reach.
+"""
 
 from __future__ import annotations
 
@@ -15,50 +19,50 @@ from .paxos import Chosen, TracedMessage, sent
 
 
 def g1_one_value_a_ballot(observation: Observation) -> Violation | None:
-    """G1: a ballot is one leader's own and carries one value."""
+    """Check G1: each ballot belongs to one leader and carries one value."""
     return paxos.one_value_a_ballot("G1", paxos.proposed(observation))
 
 
 def g2_accepted_value_stays(observation: Observation) -> Violation | None:
-    """G2: once enough memories accepted (b, v), every proposal above b carries v."""
+    """Check G2: once a quorum of memories accepted value v in ballot b, every higher ballot proposes v."""
     chosen = _choices(observation, sent(observation))
     return paxos.chosen_value_stays("G2", paxos.proposed(observation), chosen)
 
 
 def g3_promises_are_kept(observation: Observation) -> Violation | None:
-    """G3: in a block the promised ballot never falls, and accepted ballot <= promised ballot."""
+    """Check G3: a block's promised ballot never decreases, and its accepted ballot never exceeds the promised one."""
     violation = disk_paxos.d1_ballots_never_decrease(observation)
     return None if violation is None else Violation("G3", violation.what)
 
 
 def g4_decisions_were_accepted(observation: Observation) -> Violation | None:
-    """G4: what is decided, enough memories had accepted in one ballot, and somebody had heard so."""
+    """Check G4: before a value is decided, messages have arrived showing that a quorum accepted it in one ballot."""
     heard = [TracedMessage(position, event.sender, event.message) for position, event in events(observation, Delivered)]
     return paxos.decisions_were_chosen("G4", _choices(observation, heard), paxos.decisions(observation))
 
 
 def _choices(observation: Observation, messages: Iterable[TracedMessage]) -> Iterator[Chosen]:
-    """What enough memories accepted, by these messages of those who spoke for them."""
+    """Yield the values that a quorum of memories accepted, according to the `AcceptedBy` messages given."""
     graph = observation.graph
     assert graph is not None
     carried = paxos.values(paxos.proposed(observation))
-    spoken: dict[int, set[tuple[int, int]]] = defaultdict(set)
-    told: set[int] = set()
+    replies: dict[int, set[tuple[int, int]]] = defaultdict(set)
+    chosen_ballots: set[int] = set()
     optimal = issubclass(observation.protocol, MMPaxosOptimal)
     for position, speaker, message in messages:
-        if isinstance(message, AcceptedBy) and message.ballot in carried and message.ballot not in told:
-            answers = spoken[message.ballot]
+        if isinstance(message, AcceptedBy) and message.ballot in carried and message.ballot not in chosen_ballots:
+            answers = replies[message.ballot]
             answers.add((speaker, message.acceptor))
             if _all_in_reach(answers, graph) if optimal else 2 * len({memory for _, memory in answers}) > graph.n:
-                told.add(message.ballot)
+                chosen_ballots.add(message.ballot)
                 yield Chosen(position, message.ballot, carried[message.ballot])
 
 
 def _all_in_reach(answers: set[tuple[int, int]], graph: Graph) -> bool:
-    """Whether n - f processes spoke for all memories in their reach."""
+    """Return whether n - f processes have each replied on behalf of every memory that they can reach."""
     assert graph.resilience is not None
-    whole = sum(all((speaker, memory) in answers for memory in graph.closed(speaker)) for speaker in range(graph.n))
-    return whole >= graph.n - graph.resilience
+    complete = sum(all((speaker, memory) in answers for memory in graph.closed(speaker)) for speaker in range(graph.n))
+    return complete >= graph.n - graph.resilience
 
 
 MM_PAXOS: tuple[Check, ...] = (

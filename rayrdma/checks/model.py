@@ -1,7 +1,7 @@
-"""Whether a trace is a run of the M&M model with permissions at all (P19, section 3).
+"""Checks that a trace is a valid run of the message-and-memory (M&M) model with permissions (P19, section 3).
 
-The memories are replayed here from the definition, apart from `rayrdma.model.memory`, so that a mistake in
-the one does not hide in the other.
+The memories are replayed here from the model's definition. The code is deliberately independent of
+`rayrdma.model.memory`, so that a bug in one is exposed by the other.
 """
 
 from __future__ import annotations
@@ -45,18 +45,18 @@ from .observation import Check, Observation, Violation, once
 
 RANGES = READ_RANGE, WRITE_RANGE
 OF_PROCESSES = Issued | Responded | Sent | Delivered | Decided
-"""Events that are steps of a process."""
+"""The event types that represent a step taken by a process."""
 
 
 class Effect(NamedTuple):
-    """An operation's effect, held against the definition.
+    """A memory operation from the trace, together with the result that the model's definition requires.
 
     Attributes:
-        event: what the trace says.
-        permission: of its region, just before.
-        response: what the memory had to answer.
-        after: the permission of its region, just after.
-        legal: of a change of permission: whether the region's policy let it happen.
+        event: the operation and its response, as recorded in the trace.
+        permission: the region's permission just before the operation.
+        response: the response that the memory should have given.
+        after: the region's permission just after the operation.
+        legal: True if the operation is a permission change that the region's policy allowed.
     """
 
     event: TookEffect
@@ -68,7 +68,7 @@ class Effect(NamedTuple):
 
 @once
 def replay(observation: Observation) -> list[Effect]:
-    """Every effect of the trace, in order, beside what the definition of a memory makes of it."""
+    """Replay the trace's memory operations in order, and return each with its expected result."""
     return list(_replay(observation))
 
 
@@ -82,16 +82,16 @@ def _replay(observation: Observation) -> Iterator[Effect]:
         process, memory, name, kind = event.process, event.memory, event.region, event.operation
         region = regions[name]
         permission = after = permissions.get((memory, name), region.permission)
-        near = _reaches(observation.graph, process, memory)
-        may_read = near and (process in permission.read or process in permission.readwrite)
-        may_write = near and (process in permission.write or process in permission.readwrite)
+        reachable = _reaches(observation.graph, process, memory)
+        may_read = reachable and (process in permission.read or process in permission.readwrite)
+        may_write = reachable and (process in permission.write or process in permission.readwrite)
         response: Any = NAK
         legal = False
         if region.covers:
             if kind is CHANGE_PERMISSION:
                 response = None
             elif (
-                near
+                reachable
                 and kind is READ_REGION
                 and all(_reads(process, permissions, memory, regions[c]) for c in region.covers)
             ):
@@ -134,7 +134,7 @@ def _replay(observation: Observation) -> Iterator[Effect]:
 
 
 def _reaches(graph: Graph | None, process: int, memory: int) -> bool:
-    """In the m&m model only a memory's owner and its neighbours reach it."""
+    """Return whether a process can reach a memory. With a graph, only its owner and the owner's neighbours can."""
     return graph is None or process == memory or process in graph.neighbours[memory]
 
 
@@ -144,7 +144,7 @@ def _reads(process: int, permissions: dict[tuple[int, str], Permission], memory:
 
 
 def disjoint_permissions(observation: Observation) -> Violation | None:
-    """The sets R, W and RW of a region are disjoint at all times."""
+    """Check that a region's read, write and read-write sets (R, W and RW) are always disjoint."""
     for region in observation.regions:
         if _overlap(region.permission):
             return Violation("disjoint permissions", f"region {region.name!r} starts with {region.permission!r}")
@@ -155,9 +155,9 @@ def disjoint_permissions(observation: Observation) -> Violation | None:
 
 
 def permission_at_effect(observation: Observation) -> Violation | None:
-    """Who has the permission at the instant of the effect succeeds, and nobody else does.
+    """Check that an operation succeeds exactly if its process has permission when the operation takes effect.
 
-    The permissions are those that the region's policy allowed: an illegal change leaves them as they were.
+    Only permission changes that the region's policy allows count. An illegal change leaves the permission as it was.
     """
     for effect in replay(observation):
         if (effect.event.response is NAK) != (effect.response is NAK):
@@ -169,22 +169,26 @@ def permission_at_effect(observation: Observation) -> Violation | None:
 
 
 def registers_hold_what_was_written(observation: Observation) -> Violation | None:
-    """A read returns the last acked write: a refused one had no effect. A change of permission tells nothing."""
+    """Check that a read returns the last acknowledged write, and that a permission change returns nothing.
+
+    A refused write must have no effect.
+    """
     for effect in replay(observation):
         if effect.event.response != effect.response:
             return Violation(
                 "registers",
                 f"{_describe(effect.event)} gave {effect.event.response!r}, "
-                f"but what stands there gives {effect.response!r}",
+                f"but the registers' contents require {effect.response!r}",
             )
     return None
 
 
 def one_outstanding_operation(observation: Observation) -> Violation | None:
-    """At most one outstanding operation per (process, memory), each issued, done and answered once, in order.
+    """Check that each process has at most one outstanding operation per memory.
 
-    An effect may come after its issuer's crash, and an operation may stay without effect or answer. A range takes
-    effect in parts, one after the other.
+    Each operation must be issued, take effect and get its response once, in that order. It may take effect after its
+    issuer crashed, and it may never take effect or get a response. A range operation may take effect in consecutive
+    parts.
     """
     outstanding: dict[tuple[int, int], Issued] = {}
     done: dict[tuple[int, int], TookEffect] = {}
@@ -205,7 +209,9 @@ def one_outstanding_operation(observation: Observation) -> Violation | None:
             elif key in done:
                 issued = None
             if issued is None or not _is_due(issued, event):
-                return Violation("one outstanding operation", f"{_describe(event)} took effect, but was not due")
+                return Violation(
+                    "one outstanding operation", f"{_describe(event)} took effect, but was not outstanding"
+                )
             done[key] = event
         elif type(event) is Responded:
             key = event.process, event.memory
@@ -221,7 +227,7 @@ def one_outstanding_operation(observation: Observation) -> Violation | None:
 
 
 def silent_after_crash(observation: Observation) -> Violation | None:
-    """A crashed memory does nothing; a crashed process neither, nor one that is paused until it goes on."""
+    """Check that crashed memories and crashed processes take no steps, and paused processes none until resumed."""
     dead_memories: set[int] = set()
     stopped: set[int] = set()
     for event in observation.trace or ():
@@ -243,13 +249,13 @@ def silent_after_crash(observation: Observation) -> Violation | None:
 
 
 def links_neither_make_nor_repeat(observation: Observation) -> Violation | None:
-    """A message is received only if it was sent, and once."""
-    under_way: dict[tuple[int, int], list[Any]] = {}  # compared, not hashed: a message may hold a list
+    """Check that each received message was sent, and is received only once."""
+    in_flight: dict[tuple[int, int], list[Any]] = {}  # lists, because a message may be unhashable
     for event in observation.trace or ():
         if type(event) is Sent:
-            under_way.setdefault((event.process, event.to), []).append(event.message)
+            in_flight.setdefault((event.process, event.to), []).append(event.message)
         elif type(event) is Delivered:
-            sent = under_way.get((event.sender, event.process), [])
+            sent = in_flight.get((event.sender, event.process), [])
             if event.message not in sent:
                 return Violation("links", f"p{event.process} received {event.message!r}, not sent by p{event.sender}")
             sent.remove(event.message)
@@ -257,7 +263,12 @@ def links_neither_make_nor_repeat(observation: Observation) -> Violation | None:
 
 
 def delays(observation: Observation) -> Violation | None:
-    """Every leg takes a delay, but for local steps; an answer is two delays deep or more, and no deeper than time."""
+    """Check that the timing of memory operations and decisions is consistent with the model.
+
+    A request and its response each take at least one delay, unless the operation is a local step. A response's depth,
+    the number of delays in its causal chain, is at least 2. Neither a response's nor a decision's depth exceeds the
+    elapsed time.
+    """
     issued: dict[tuple[int, int], float] = {}
     done: dict[tuple[int, int], float] = {}
     steps_locally = observation.graph is not None and observation.protocol.steps_locally
@@ -276,7 +287,7 @@ def delays(observation: Observation) -> Violation | None:
         elif type(event) is Responded and issued.get((event.process, event.memory)) != -math.inf:
             key = event.process, event.memory
             if event.time < done.get(key, event.time) + 1:
-                return Violation("delays", f"the answer of m{event.memory} reached p{event.process} as it was given")
+                return Violation("delays", f"the response of m{event.memory} reached p{event.process} without delay")
             if not OPERATION_DELAYS <= event.depth <= event.time - start:
                 return Violation(
                     "delays",
@@ -297,13 +308,13 @@ def _overlap(permission: Permission) -> bool:
 
 
 def _is_due(issued: Issued, event: TookEffect) -> bool:
-    """Whether this is what was issued, or of a range the beginning."""
-    said, done = issued.argument, event.argument
+    """Return whether ``event`` is the effect of the issued operation or, for a range, of a prefix of it."""
+    requested, done = issued.argument, event.argument
     if issued.operation is READ_RANGE:
-        said = done if done <= said else None
+        requested = done if done <= requested else None
     elif issued.operation is WRITE_RANGE:
-        said = said[: len(done)]
-    return (issued.number, issued.operation, issued.region, issued.register, said) == (
+        requested = requested[: len(done)]
+    return (issued.number, issued.operation, issued.region, issued.register, requested) == (
         event.number,
         event.operation,
         event.region,
@@ -313,7 +324,10 @@ def _is_due(issued: Issued, event: TookEffect) -> bool:
 
 
 def _joined(before: TookEffect | None, event: TookEffect) -> TookEffect:
-    """Two parts of a range as one: its answer is that of the second, or of a read both."""
+    """Merge two consecutive parts of a range operation into one event.
+
+    For a successful read, the responses are concatenated. Otherwise the second part's response is used.
+    """
     if before is None:
         return event
     response = event.response
@@ -321,7 +335,7 @@ def _joined(before: TookEffect | None, event: TookEffect) -> TookEffect:
         response = before.response + response
     length = before.argument if event.operation is READ_RANGE else len(before.argument)
     if event.register != before.register + length:
-        return event  # it is not the next part, and not due
+        return event  # not adjacent, so the caller will report a violation
     return msgspec.structs.replace(
         event, register=before.register, argument=before.argument + event.argument, response=response
     )

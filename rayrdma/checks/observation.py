@@ -1,4 +1,4 @@
-"""What a finished run left to be checked, and what a check says of it."""
+"""The input of a check (`Observation`), its result (`Violation`), and helpers for reading a trace."""
 
 from __future__ import annotations
 
@@ -18,29 +18,29 @@ T = TypeVar("T")
 
 @dataclass(frozen=True)
 class Observation:
-    """One instance of a protocol, as it went.
+    """The record of one finished instance of a protocol.
 
     Attributes:
-        protocol: its class.
-        n: processes.
-        memories: memories.
-        regions: of every memory.
-        graph: who may reach which memory; None: everybody every one.
-        inputs: what each process proposed.
-        decisions: every decision, of processes that crashed later too, in the order of time.
-        undecided: live processes that have not decided although nothing can happen any more, with what
-            each waits for; only meaningful if a decision had to come.
-        absent: live processes that nobody waited for, with the reason.
-        trace: every event, memory effects included; None if effects were not recorded.
-        byzantine: the processes that were; what they did binds nobody, and they decide nothing.
-        survivors: the correct processes that are up at the end, if nothing can happen any more although a majority of
-            the memories answers; else empty.
-        signatures: how many each process made and how many it checked, of those that needed any.
-        rounds_taken: the most rounds of a randomised protocol that one of those who decided took; else 0.
-        refused_by_devices: how many operations of each process, Byzantine or not, the devices of memories refused, of
-            those of whom they refused any.
-        log: what the processes saw of a live run, if they kept it: events, but no effects.
-        derived: what functions made by `once` have worked out.
+        protocol: the protocol's class.
+        n: the number of processes.
+        memories: the number of memories.
+        regions: the regions that every memory has.
+        graph: which process can reach which memory, or None if every process can reach every memory.
+        inputs: the value that each process proposed.
+        decisions: all decisions in time order, including those of processes that crashed later.
+        undecided: the live processes that have not decided although no further event is possible, each with what it is
+            waiting for. Only meaningful if the run was required to terminate.
+        absent: the live processes whose decision the run did not wait for, each with the reason.
+        trace: all events, including effects on memories, or None if effects were not recorded.
+        byzantine: the Byzantine processes. Invariants do not constrain them, and they make no decisions.
+        survivors: the correct processes that are alive at the end. Empty unless the run ended with no further event
+            possible and a majority of the memories still responding.
+        signatures: (signatures created, signatures verified) for each process that used any.
+        rounds_taken: in a randomised protocol, the highest number of rounds that a process took to decide; otherwise 0.
+        refused_by_devices: the number of operations that the memories' devices refused, for each process, correct or
+            Byzantine, that had any refused.
+        log: the events that processes observed in a live run, if they recorded them. Effects on memories are missing.
+        derived: the cached results of functions decorated with `once`.
     """
 
     protocol: type[Protocol]
@@ -63,7 +63,7 @@ class Observation:
 
 
 def once(work: Callable[[Observation], T]) -> Callable[[Observation], T]:
-    """What a function makes of an observation, worked out once for all checks that need it."""
+    """Cache a function's result on the observation, so that all checks share one computation."""
 
     @wraps(work)
     def look(observation: Observation) -> T:
@@ -77,7 +77,7 @@ def once(work: Callable[[Observation], T]) -> Callable[[Observation], T]:
 
 
 def events(observation: Observation, kind: type[E]) -> list[tuple[int, E]]:
-    """(position in the trace, event) of all events of one kind."""
+    """Return (trace position, event) for all events of one type."""
     found: list[tuple[int, E]] = _by_kind(observation).get(kind, [])
     return found
 
@@ -91,7 +91,7 @@ def _by_kind(observation: Observation) -> dict[type[Event], list[tuple[int, Any]
 
 
 def notes(observation: Observation, what: str) -> list[tuple[int, Noted]]:
-    """(position in the trace, note) of all that correct processes noted under ``what``."""
+    """Return (trace position, note) for all notes that correct processes recorded under the label ``what``."""
     return _notes(observation).get(what, [])
 
 
@@ -106,7 +106,12 @@ def _notes(observation: Observation) -> dict[str, list[tuple[int, Noted]]]:
 
 @dataclass(frozen=True)
 class Violation:
-    """A property that did not hold: its name (``agreement``, ``M4``) and what happened, in one line."""
+    """A property that did not hold.
+
+    Attributes:
+        check: the property's name, such as ``agreement`` or ``M4``.
+        what: a one-line description of what happened.
+    """
 
     check: str
     what: str
@@ -116,4 +121,4 @@ class Violation:
 
 
 Check = Callable[[Observation], Violation | None]
-"""A check returns the first violation that it finds, or None."""
+"""A check returns the first violation that it finds, or None if there is none."""

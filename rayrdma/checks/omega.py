@@ -1,6 +1,7 @@
-"""The promises of Omega, L1 to L4 of `rayrdma.protocols.omega`. "From some time on" is in the last third of a run.
+"""Checks of the Omega leader election (L1 to L4 of `rayrdma.protocols.omega`).
 
-A run has to be long enough to be held against them, and its crashes have to be over well before its last third.
+Omega's guarantees hold only eventually, so they are checked on the last third of the trace. The run must therefore be
+long enough to stabilise, and all crashes must happen well before its last third.
 """
 
 from __future__ import annotations
@@ -18,12 +19,12 @@ from .observation import Check, Observation, Violation
 
 @dataclass
 class Traffic:
-    """What processes asked of links and memories.
+    """Counts of the messages and memory operations that processes issued.
 
     Attributes:
-        messages: how many each process sent.
-        reads: how many, by (process, memory); a block is one.
-        writes: how many, by (process, memory).
+        messages: the number of messages sent, by process.
+        reads: the number of reads, by (process, memory). A block read counts as one.
+        writes: the number of writes, by (process, memory).
     """
 
     messages: Counter[int] = field(default_factory=Counter)
@@ -32,7 +33,7 @@ class Traffic:
 
 
 def traffic(events: Iterable[Event]) -> Traffic:
-    """What processes asked for in a part of a trace."""
+    """Count the messages and memory operations in a part of a trace."""
     traffic = Traffic()
     for event in events:
         if type(event) is Sent:
@@ -44,13 +45,13 @@ def traffic(events: Iterable[Event]) -> Traffic:
 
 
 def last_third(observation: Observation) -> Sequence[Event]:
-    """The last third of the trace, in which all has to be settled."""
+    """Return the last third of the trace, by which the election must have stabilised."""
     trace = observation.trace or ()
     return trace[len(trace) * 2 // 3 :]
 
 
 def leaders(observation: Observation) -> dict[int, int]:
-    """The last output of each process that did not crash."""
+    """Return the last leader reported by each process that did not crash."""
     outputs: dict[int, int] = {}
     for event in observation.trace or ():
         if type(event) is Noted and event.what == LEADER:
@@ -61,7 +62,7 @@ def leaders(observation: Observation) -> dict[int, int]:
 
 
 def l1_one_correct_leader(observation: Observation) -> Violation | None:
-    """L1: all correct processes have the same leader, it is correct, and it stays."""
+    """Check L1: eventually all correct processes agree on one correct leader and never change it."""
     outputs = leaders(observation)
     for event in last_third(observation):
         if type(event) is Noted and event.what == LEADER:
@@ -70,13 +71,13 @@ def l1_one_correct_leader(observation: Observation) -> Violation | None:
         if leader not in outputs:
             return Violation("L1", f"p{process}'s leader is p{leader}, which has crashed")
     if len(set(outputs.values())) > 1:
-        said = ", ".join(f"p{process}'s is p{leader}" for process, leader in sorted(outputs.items()))
-        return Violation("L1", f"processes have different leaders: {said}")
+        summary = ", ".join(f"p{process}'s is p{leader}" for process, leader in sorted(outputs.items()))
+        return Violation("L1", f"processes have different leaders: {summary}")
     return None
 
 
 def l2_no_messages(observation: Observation) -> Violation | None:
-    """L2: no message is sent."""
+    """Check L2: eventually no messages are sent."""
     for event in last_third(observation):
         if type(event) is Sent:
             what = type(event.message).__name__
@@ -85,9 +86,9 @@ def l2_no_messages(observation: Observation) -> Violation | None:
 
 
 def l3_the_leader_writes_and_the_others_read(observation: Observation) -> Violation | None:
-    """L3: the leader alone writes, to its own memory, which each of the others reads; and that is all.
+    """Check L3: eventually the only operations are the leader's writes to its own memory and the others' reads of it.
 
-    Over lossy links everybody may also read its own memory.
+    With lossy links, each process may also read its own memory.
     """
     late = traffic(last_third(observation))
     own = issubclass(observation.protocol, OmegaOverLossyLinks)
@@ -104,7 +105,7 @@ def l3_the_leader_writes_and_the_others_read(observation: Observation) -> Violat
 
 
 def l4_no_more_accusations(observation: Observation) -> Violation | None:
-    """L4: who leads is not accused any more."""
+    """Check L4: eventually the leader's accusation counter stops growing."""
     known: dict[int, int] = {}
     for event in last_third(observation):
         if type(event) is Issued and event.operation is WRITE and type(event.argument) is State:

@@ -1,9 +1,9 @@
-"""What consensus promises, whatever the protocol (P19, section 3).
+"""Checks of the properties that every consensus protocol must have (P19, section 3).
 
-If some processes are Byzantine, agreement and termination are those of the others, and validity is weak: only
-if nobody is Byzantine, what is decided was proposed.
+Agreement and termination apply only to processes that are not Byzantine. Validity is weak: the decided value must have
+been proposed only if no process is Byzantine.
 
-Values are compared as they are encoded, so that 1, 1.0 and True are three values, as they are on a wire.
+Values are compared in encoded form, so 1, 1.0 and True are three different values, as they are on the wire.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from .observation import Check, Observation, Violation
 
 
 def agreement(observation: Observation) -> Violation | None:
-    """Uniform agreement: no two processes decide differently, those that crash later included."""
+    """Check uniform agreement: no two processes decide differently, even if one of them crashes later."""
     decided: dict[int, Decided] = {}
     for other in observation.decisions:
         first = decided.setdefault(other.slot, other)
@@ -30,8 +30,9 @@ def agreement(observation: Observation) -> Violation | None:
 
 
 def validity(observation: Observation) -> Violation | None:
-    """What is decided, some process proposed; if there are Byzantine ones, nothing is promised."""
-    if observation.byzantine or observation.protocol.clients:  # what clients ask for is checked by what they are told
+    """Check that each decided value was proposed by some process. Runs with Byzantine processes are exempt."""
+    # With clients, decisions hold their requests, which are checked through the responses that clients get.
+    if observation.byzantine or observation.protocol.clients:
         return None
     proposed = {ENCODE(value) for value in observation.inputs}
     for decided in observation.decisions:
@@ -41,7 +42,7 @@ def validity(observation: Observation) -> Violation | None:
 
 
 def integrity(observation: Observation) -> Violation | None:
-    """Each process decides once, or each slot once and in their order, and only processes of the run decide."""
+    """Check that only the run's processes decide, and that each decides once, or once per slot in slot order."""
     seen: dict[int, int] = {}
     for decided in observation.decisions:
         if not 0 <= decided.process < observation.n:
@@ -53,7 +54,10 @@ def integrity(observation: Observation) -> Violation | None:
 
 
 def termination(observation: Observation) -> Violation | None:
-    """Every live process decides. Not among `OUTCOME`: past a protocol's bound a run blocks, and may."""
+    """Check that every live process decides.
+
+    This check is not in `OUTCOME`, because a run with more faults than the protocol tolerates is allowed to block.
+    """
     for process, wait in observation.undecided.items():
         return Violation("termination", f"p{process} never decides: it waits for ever ({wait})")
     return None

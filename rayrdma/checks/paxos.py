@@ -1,7 +1,8 @@
-"""The invariants of Paxos, written once for every protocol that goes by ballots; and A1 to A4, those of Paxos itself.
+"""Checks shared by all ballot-based protocols, and the invariants A1 to A4 of Paxos itself.
 
-The file of each such protocol says how its proposers use ballots, and how its acceptors accept: by sending messages, or
-by holding what was written. A value is *chosen* in a ballot as soon as a quorum has accepted it there.
+The check module of each such protocol extracts from the trace how proposers use ballots and how acceptors accept
+values, whether by sending a message or by storing a write. A value is *chosen* in a ballot once a quorum has accepted
+it in that ballot. The shared checks take ``name``, the invariant's name to report in a violation.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from .observation import Check, Observation, Violation, events, once
 
 
 class TracedMessage(NamedTuple):
-    """A message of ``process``, at a position in the trace."""
+    """A message with its sender, ``process``, and its position in the trace."""
 
     position: int
     process: int
@@ -27,7 +28,11 @@ class TracedMessage(NamedTuple):
 
 
 class BallotUse(NamedTuple):
-    """At a position in the trace a proposer uses ``ballot``; with ``proposed``, if that is not 0, goes ``value``."""
+    """A proposer's use of a ballot at a position in the trace.
+
+    Attributes:
+        proposed: the ballot in which ``value`` is proposed, or 0 if this use carries no value.
+    """
 
     position: int
     process: int
@@ -37,7 +42,7 @@ class BallotUse(NamedTuple):
 
 
 class Acceptance(NamedTuple):
-    """At a position in the trace an acceptor accepts a value in a ballot."""
+    """An acceptor's acceptance of a value in a ballot, at a position in the trace."""
 
     position: int
     acceptor: Hashable
@@ -46,7 +51,7 @@ class Acceptance(NamedTuple):
 
 
 class Chosen(NamedTuple):
-    """A value that is chosen in a ballot, from a position in the trace on."""
+    """A value chosen in a ballot, with the trace position at which its quorum became complete."""
 
     position: int
     ballot: int
@@ -54,7 +59,7 @@ class Chosen(NamedTuple):
 
 
 def one_value_a_ballot(name: str, uses: Iterable[BallotUse]) -> Violation | None:
-    """A ballot is one process's own and carries one value."""
+    """Check that each ballot belongs to one process and carries one value."""
     owners: dict[int, int] = {}
     values: dict[int, bytes] = {}
     for _, process, ballot, proposed, value in uses:
@@ -66,7 +71,7 @@ def one_value_a_ballot(name: str, uses: Iterable[BallotUse]) -> Violation | None
 
 
 def one_choice_a_ballot(name: str, choices: Iterable[Chosen]) -> Violation | None:
-    """At most one value is chosen in a ballot."""
+    """Check that at most one value is chosen in each ballot."""
     chosen: dict[int, Value] = {}
     for _, ballot, value in choices:
         if ENCODE(chosen.setdefault(ballot, value)) != ENCODE(value):
@@ -75,7 +80,7 @@ def one_choice_a_ballot(name: str, choices: Iterable[Chosen]) -> Violation | Non
 
 
 def chosen_value_stays(name: str, uses: Iterable[BallotUse], choices: Iterable[Chosen]) -> Violation | None:
-    """Once a value is chosen, every higher ballot carries it."""
+    """Check that once a value is chosen, every higher ballot proposes that value."""
     first = min(choices, default=None, key=lambda choice: choice.ballot)
     if first is None:
         return None
@@ -89,7 +94,7 @@ def chosen_value_stays(name: str, uses: Iterable[BallotUse], choices: Iterable[C
 def decisions_were_chosen(
     name: str, choices: Iterable[Chosen], decisions: Iterable[tuple[int, int, Value]]
 ) -> Violation | None:
-    """Whatever is decided was chosen before; decisions are (position in the trace, process, value)."""
+    """Check that each decided value was chosen earlier. A decision is (trace position, process, value)."""
     chosen = [(position, ENCODE(value)) for position, _, value in choices]
     for position, process, decided in decisions:
         if not any(before < position and value == ENCODE(decided) for before, value in chosen):
@@ -100,7 +105,11 @@ def decisions_were_chosen(
 def acceptors_keep_promises(
     name: str, messages: Iterable[TracedMessage], uses: Iterable[BallotUse]
 ) -> Violation | None:
-    """An acceptor's promises never decrease; it accepts nothing below it, one value in each, and reports truly."""
+    """Check that acceptors keep their promises.
+
+    An acceptor's promised ballot never decreases. It accepts nothing below that ballot and at most one value per
+    ballot, and its replies report its state correctly.
+    """
     carried = values(uses)
     states: dict[int, tuple[int, int, Value]] = {}
     for _, process, message in messages:
@@ -125,36 +134,36 @@ def acceptors_keep_promises(
 
 
 def choices(acceptances: Iterable[Acceptance], quorum: int) -> Iterator[Chosen]:
-    """Whatever so many acceptors accept in one ballot."""
+    """Yield each value at the point where ``quorum`` distinct acceptors have accepted it in one ballot."""
     acceptors: dict[tuple[int, bytes], set[Hashable]] = {}
     for position, acceptor, ballot, value in acceptances:
-        those = acceptors.setdefault((ballot, ENCODE(value)), set())
-        if acceptor not in those:
-            those.add(acceptor)
-            if len(those) == quorum:
+        voters = acceptors.setdefault((ballot, ENCODE(value)), set())
+        if acceptor not in voters:
+            voters.add(acceptor)
+            if len(voters) == quorum:
                 yield Chosen(position, ballot, value)
 
 
 @once
 def sent(observation: Observation) -> list[TracedMessage]:
-    """All messages that were sent."""
+    """Return all messages sent in the run, in trace order."""
     return [TracedMessage(position, event.process, event.message) for position, event in events(observation, Sent)]
 
 
 @once
 def decisions(observation: Observation) -> list[tuple[int, int, Value]]:
-    """(position in the trace, process, value) of each decision."""
+    """Return (trace position, process, value) for each decision."""
     return [(position, event.process, event.value) for position, event in events(observation, Decided)]
 
 
 @once
 def proposed(observation: Observation) -> list[BallotUse]:
-    """The ballots that proposers used in messages."""
+    """Return the uses of ballots in all `Prepare` and `Accept` messages of the run."""
     return uses(sent(observation))
 
 
 def uses(messages: Iterable[TracedMessage]) -> list[BallotUse]:
-    """The ballots that proposers use in these messages."""
+    """Return the uses of ballots in the `Prepare` and `Accept` messages among ``messages``."""
     found = []
     for position, process, message in messages:
         if isinstance(message, Accept):
@@ -165,7 +174,7 @@ def uses(messages: Iterable[TracedMessage]) -> list[BallotUse]:
 
 
 def values(uses: Iterable[BallotUse]) -> dict[int, Value]:
-    """The value of each ballot, the first if there are two."""
+    """Return the value proposed in each ballot. If a ballot has several, the first is returned."""
     carried: dict[int, Value] = {}
     for _, _, _, proposed, value in uses:
         if proposed:
@@ -174,7 +183,7 @@ def values(uses: Iterable[BallotUse]) -> dict[int, Value]:
 
 
 def accepted(messages: Iterable[TracedMessage], uses: Iterable[BallotUse]) -> Iterator[Acceptance]:
-    """What acceptors accept of what was proposed."""
+    """Yield an acceptance for each `Accepted` message whose ballot has a proposed value."""
     carried = values(uses)
     for position, process, message in messages:
         if isinstance(message, Accepted) and message.ballot in carried:
@@ -187,22 +196,22 @@ def _choices(observation: Observation) -> list[Chosen]:
 
 
 def a1_one_value_a_ballot(observation: Observation) -> Violation | None:
-    """A1: a ballot is one process's own and carries one value."""
+    """Check A1: each ballot belongs to one process and carries one value."""
     return one_value_a_ballot("A1", proposed(observation))
 
 
 def a2_accepted_value_stays(observation: Observation) -> Violation | None:
-    """A2: once a majority accepted (b, v), every proposal above b carries v."""
+    """Check A2: once a majority accepted value v in ballot b, every higher ballot proposes v."""
     return chosen_value_stays("A2", proposed(observation), _choices(observation))
 
 
 def a3_acceptors_keep_promises(observation: Observation) -> Violation | None:
-    """A3: an acceptor's minimum ballot never decreases, it accepts nothing below it, and reports truly."""
+    """Check A3: an acceptor never lowers its promise, accepts nothing below it, and reports its state correctly."""
     return acceptors_keep_promises("A3", sent(observation), proposed(observation))
 
 
 def a4_decisions_were_accepted(observation: Observation) -> Violation | None:
-    """A4: what is decided, a majority had accepted in one ballot before."""
+    """Check A4: a majority had already accepted each decided value in a single ballot."""
     return decisions_were_chosen("A4", _choices(observation), decisions(observation))
 
 

@@ -1,4 +1,9 @@
-"""The invariants of Preferential Paxos and of Fast & Robust (P1 to P4 of `rayrdma.protocols.fast_and_robust`)."""
+"""Checks of Preferential Paxos and Fast & Robust (P1 to P4 of `rayrdma.protocols.fast_and_robust`).
+
+Each process announces its input in a set-up message. The evidence attached to an input determines its priority class:
+TOP for a unanimity proof, MIDDLE for the leader's signature alone, and BOTTOM for neither. Fast & Robust runs Cheap
+Quorum first and uses Preferential Paxos as its backup.
+"""
 
 from __future__ import annotations
 
@@ -19,18 +24,21 @@ from .robust_backup import brought_back, received
 
 
 def p1_one_input_a_process(observation: Observation) -> Violation | None:
-    """P1: of each process correct ones receive one set-up message at most."""
+    """Check P1: correct processes accept at most one set-up message from each process."""
     seen: set[int] = set()
     for _, process, message in received(observation):
         if isinstance(message, SetUp):
             if process in seen:
-                return Violation("P1", f"p{process} was believed two inputs")
+                return Violation("P1", f"two inputs of p{process} were accepted")
             seen.add(process)
     return None
 
 
 def p2_adopted_is_among_the_best(observation: Observation) -> Violation | None:
-    """P2: what a correct process adopts is among the first f_P+1 of all inputs in the order of their classes."""
+    """Check P2: a correct process adopts an input that at most f_P other inputs outrank in priority class.
+
+    f_P is the number of faulty processes that the protocol tolerates.
+    """
     adopted = list(_adopted(observation))
     if not adopted:
         return None
@@ -40,14 +48,14 @@ def p2_adopted_is_among_the_best(observation: Observation) -> Violation | None:
     for process, preference in adopted:
         if ENCODE(preference) not in {ENCODE(input) for input in inputs}:
             return Violation("P2", f"p{process} adopted {preference.value!r}, which was nobody's input")
-        better = sum(least > shown.classes(preference)[1] for least in at_least)
+        better = sum(lowest > shown.classes(preference)[1] for lowest in at_least)
         if better > tolerated(observation.n):
             return Violation("P2", f"p{process} adopted {preference.value!r}, but {better} inputs have better evidence")
     return None
 
 
 def p3_the_backup_keeps_what_was_decided(observation: Observation) -> Violation | None:
-    """P3: what Cheap Quorum decided, every correct process brings to the backup, adopts, and decides there."""
+    """Check P3: if Cheap Quorum decided v, every correct process proposes, adopts and decides v in the backup."""
     decided = fast_decisions(observation)
     if not decided:
         return None
@@ -60,7 +68,7 @@ def p3_the_backup_keeps_what_was_decided(observation: Observation) -> Violation 
 
 
 def p4_decisions_of_both_are_equal(observation: Observation) -> Violation | None:
-    """P4: whatever correct processes decide, fast or in the backup, is one value."""
+    """Check P4: correct processes all decide the same value, whether on the fast path or in the backup."""
     decisions = [(event.process, event.value) for event in observation.decisions]
     decisions += [(process, value) for _, process, value in brought_back(observation)]
     for process, value in decisions[1:]:
@@ -75,7 +83,7 @@ def _adopted(observation: Observation) -> Iterator[tuple[int, Preference]]:
 
 
 def _backups(observation: Observation) -> Iterator[tuple[int, str, Value]]:
-    """(process, what it did, value) of all that correct processes had to do with the backup."""
+    """Yield (process, verb, value) whenever a correct process proposes, adopts or decides a value in the backup."""
     for event in observation.trace or ():
         if not isinstance(event, Noted) or event.process in observation.byzantine:
             continue
@@ -88,10 +96,11 @@ def _backups(observation: Observation) -> Iterator[tuple[int, str, Value]]:
 
 
 class _Shown:
-    """What is known of signatures without a key.
+    """Infers from the trace, without keys, which signatures are genuine.
 
-    A correct process has signed what it wrote in its own region, and nothing else. A Byzantine one has signed what a
-    correct one copied or proved of it, for that looked; what else bears its name, it may or may not have signed.
+    A correct process signed exactly what it wrote to its own region. A Byzantine process's signature is genuine if a
+    correct process included it in a copy or a proof, because that process verified it first. Any other signature
+    attributed to a Byzantine process may or may not be genuine.
     """
 
     def __init__(self, observation: Observation) -> None:
@@ -115,11 +124,11 @@ class _Shown:
                 self._known |= {ENCODE(copy), ENCODE(copy.value)}
 
     def _signed(self, signed: Signed[Any], doubt: bool) -> bool:
-        """Whether it is genuine; ``doubt``: what to say of one that nobody can tell."""
+        """Return whether a signature is genuine, or ``doubt`` if the trace does not settle the question."""
         return ENCODE(signed) in self._known or (signed.signer in self._observation.byzantine and doubt)
 
     def classes(self, preference: Preference) -> tuple[int, int]:
-        """The least and the highest class that this input can be of."""
+        """Return the lowest and the highest priority class that this input could have."""
         return self._class(preference, False), self._class(preference, True)
 
     def _class(self, preference: Preference, doubt: bool) -> int:

@@ -1,7 +1,7 @@
-"""The invariants of Protected Memory Paxos, read off what was done to the memories.
+"""Checks of Protected Memory Paxos, based on the memory operations in a trace.
 
-M1 to M7 of `rayrdma.protocols.protected_memory_paxos`. A number is a ballot, and a memory accepts (b, b, value) when it
-acks that write.
+M1 to M7 are defined in `rayrdma.protocols.protected_memory_paxos`. A proposal number is a ballot. A slot is (minimum
+proposal, accepted proposal, value), and a memory accepts ballot b by acknowledging the write of (b, b, value).
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ When = TypeVar("When", Issued, TookEffect)
 
 
 def m1_single_writer(observation: Observation) -> Violation | None:
-    """M1: each memory has one writer at each instant."""
+    """Check M1: each memory has exactly one writer at all times."""
     for region in observation.regions:
         if region.name == SLOTS and len(region.permission.writers) != 1:
             return Violation("M1", f"every memory starts with {region.permission!r}: not one writer")
@@ -36,7 +36,7 @@ def m1_single_writer(observation: Observation) -> Violation | None:
 
 
 def m2_proposals_never_decrease(observation: Observation) -> Violation | None:
-    """M2: in a slot the minimum proposal never decreases, and accepted proposal <= minimum proposal."""
+    """Check M2: a slot's minimum proposal never decreases, and its accepted proposal never exceeds the minimum."""
     minimum: dict[tuple[int, int], int] = {}
     for _, event, slot in writes(observation, TookEffect):
         key = event.memory, event.register
@@ -51,23 +51,28 @@ def m2_proposals_never_decrease(observation: Observation) -> Violation | None:
 
 
 def m3_one_value_a_number(observation: Observation) -> Violation | None:
-    """M3: a proposal number is one process's own, and at most one value is ever written as accepted with it."""
+    """Check M3: each proposal number belongs to one process, and at most one value is written as accepted with it."""
     return paxos.one_value_a_ballot("M3", uses(observation, TookEffect))
 
 
 def m4_chosen_value_stays(observation: Observation) -> Violation | None:
-    """M4: once (b, v) was acked at a majority, whatever is accepted with a number above b is v."""
+    """Check M4: once a majority acknowledged value v with number b, every value accepted with a higher number is v."""
     return paxos.chosen_value_stays("M4", uses(observation, TookEffect), _choices(observation))
 
 
 def m5_decisions_were_acked(observation: Observation) -> Violation | None:
-    """M5: what is decided, a majority had acked (that it is one value, and proposed, the outcome checks say)."""
+    """Check M5: a majority had acknowledged each decided value. Agreement and validity are checked in `outcome`."""
     return paxos.decisions_were_chosen("M5", _choices(observation), decisions(observation))
 
 
 def m6_permission_kept_since_taken(observation: Observation) -> Violation | None:
-    """M6: step h acked at a memory: its permission did not change since this attempt's step a (or the start)."""
-    announced: dict[int, int] = {}  # memory -> the number announced under its present permission; 0: not yet
+    """Check M6: a memory acknowledges a proposal only if its permission has not changed since the proposer took it.
+
+    The proposer takes the permission in step a of an attempt and writes the proposal in step h. The first leader holds
+    the permission from the start of the run.
+    """
+    # Memory -> the number announced since its last permission change, or 0 if there is none yet.
+    announced: dict[int, int] = {}
     for effect in replay(observation):
         event = effect.event
         if event.region != SLOTS:
@@ -91,12 +96,15 @@ def m6_permission_kept_since_taken(observation: Observation) -> Violation | None
 
 
 def m7_one_write_a_memory(observation: Observation) -> Violation | None:
-    """M7: in a common-case run the first decision comes after 2 delays: one write a memory and nothing else."""
+    """Check M7: in the common case, the first decision takes 2 delays and each memory sees only one write."""
     return one_round_trip(observation, "M7")
 
 
 def one_round_trip(observation: Observation, check: str) -> Violation | None:
-    """In a common-case run the first decision comes after 2 delays, and each memory sees one write and nothing else."""
+    """Check that a common-case run first decides after 2 delays, with one write per memory and no other operation.
+
+    Other runs always pass. ``check`` is the invariant's name to report in a violation.
+    """
     _, first = next(iter(events(observation, Decided)), (0, None))
     if first is None or not common_case(observation):
         return None
@@ -111,27 +119,30 @@ def one_round_trip(observation: Observation, check: str) -> Violation | None:
 
 
 def writes(observation: Observation, when: type[When]) -> Iterator[tuple[int, When, Slot]]:
-    """The slots that were to be written, as that was issued or took effect, by position in the trace."""
+    """Yield (trace position, event, slot) for each write of a slot, including refused writes.
+
+    ``when`` selects the event: the write being issued, or the write reaching the memory.
+    """
     for position, event in events(observation, when):
         if event.operation is WRITE and event.region == SLOTS and isinstance(event.argument, Slot):
             yield position, event, event.argument
 
 
 def uses(observation: Observation, when: type[When]) -> Iterator[BallotUse]:
-    """The proposal numbers that were used at memories."""
+    """Yield the use of a proposal number in each write of a slot."""
     for position, event, slot in writes(observation, when):
         yield BallotUse(position, event.process, slot.minimum_proposal, slot.accepted_proposal, slot.value)
 
 
 def acks(observation: Observation) -> Iterator[Acceptance]:
-    """What memories accepted."""
+    """Yield an acceptance for each proposal that a memory acknowledged."""
     for position, event, slot in writes(observation, TookEffect):
         if event.response is ACK and is_proposal(slot):
             yield Acceptance(position, f"m{event.memory}", slot.accepted_proposal, slot.value)
 
 
 def is_proposal(slot: Slot) -> bool:
-    """Whether it is a slot of step h, and not an announcement."""
+    """Return whether a slot proposes a value (step h), as opposed to only announcing a proposal number."""
     return 0 < slot.accepted_proposal == slot.minimum_proposal
 
 
@@ -141,7 +152,11 @@ def _choices(observation: Observation) -> list[Chosen]:
 
 
 def common_case(observation: Observation) -> bool:
-    """Every leg to and from a memory took one delay, nobody crashed or paused, Omega never changed its mind."""
+    """Return whether a run is the common case.
+
+    In the common case there is no crash, pause or leader change, and each memory request and response takes exactly one
+    delay.
+    """
     left: dict[tuple[int, int], float] = {}
     for event in observation.trace or ():
         if isinstance(event, Crashed | Paused | LeaderChanged):

@@ -1,4 +1,4 @@
-"""What a finished run is held against: the registry of protocols with their invariants."""
+"""Selects the checks that apply to a protocol, and runs them on a finished run."""
 
 from __future__ import annotations
 
@@ -59,22 +59,25 @@ INVARIANTS: tuple[tuple[type[Protocol], tuple[Check, ...]], ...] = (
     (Omega, OMEGA),
     (ReplicatedLog, REPLICATED_LOG),
 )
-"""The invariants of each protocol, and of what is derived from it, unless that has its own here, further down, or says
-itself what it promises."""
+"""The invariants of each built-in protocol.
+
+A subclass inherits the last entry that matches it, unless its ``checks`` attribute opts out (see `checks_for`).
+"""
 
 
 def checks_for(protocol: type[Protocol]) -> tuple[Check, ...]:
-    """What a traced run of ``protocol`` is held against.
+    """Return the checks that apply to a traced run of ``protocol``.
 
-    These are the promises of consensus, the rules of the model, the invariants of the library's protocol that it
-    derives from, and those that it names itself in a class attribute ``checks``. If some of the library's are among
-    these, or if it names none at all, ``()``, it promises less: nothing else is inherited.
+    They are the consensus properties, the rules of the model, the invariants of the built-in protocol that it derives
+    from, and the checks in its own class attribute ``checks``. If ``checks`` is ``()`` or lists any of the inherited
+    invariants, the protocol is taken to guarantee less than its base class, and the remaining invariants are not
+    inherited.
     """
     return (*OUTCOME, *MODEL, *_inherited(protocol), *getattr(protocol, "checks", ()))
 
 
 def has_invariants(protocol: type[Protocol]) -> bool:
-    """Whether more can be wrong with it than what its processes decide."""
+    """Return whether a protocol has invariants beyond the consensus properties and the rules of the model."""
     return bool(_inherited(protocol) or getattr(protocol, "checks", ()))
 
 
@@ -86,25 +89,26 @@ def _inherited(protocol: type[Protocol]) -> tuple[Check, ...]:
 
 
 def check(observation: Observation, model: bool = True) -> list[Violation]:
-    """What is wrong with a run: the first violation of each check; empty if it is a good one.
+    """Run all applicable checks and return the first violation of each. An empty list means that the run passed.
 
-    Without a trace only the outcome can be checked. A run that blocked violates nothing: whether it had to
-    decide depends on what crashed, and `rayrdma.checks.outcome.termination` says it where it had to.
+    Without a trace, only the outcome can be checked. Blocking is not a violation, because whether a run had to decide
+    depends on what crashed. If it had to, use `rayrdma.checks.outcome.termination`.
 
-    Without ``model`` the rules of the model are left out: they hold the simulator rather than the protocol.
+    Args:
+        model: whether to check the rules of the model too. They test the simulator rather than the protocol.
 
     Raises:
-        ProtocolError: a check itself fails.
+        ProtocolError: a check raised an exception or returned an invalid result.
     """
     checks = [check for check in _apply(observation) if model or check not in MODEL]
     return [violation for check in checks if (violation := ask(check, observation)) is not None]
 
 
 def ask(check: Check, observation: Observation) -> Violation | None:
-    """What one check says of a run.
+    """Run one check and return its violation, or None if it passed.
 
     Raises:
-        ProtocolError: it fails itself.
+        ProtocolError: the check raised an exception or returned an invalid result.
     """
     protocol = observation.protocol
     try:
@@ -116,13 +120,13 @@ def ask(check: Check, observation: Observation) -> Violation | None:
             f"the check {check.__name__} of {protocol.name} returned {violation!r}; return a rayrdma.Violation, or None"
         )
     if violation is not None and not protocol.__module__.startswith("rayrdma.") and check in _inherited(protocol):
-        why = f"{protocol.name} inherits this promise; if it promises less, it says what in 'checks'"
+        why = f"{protocol.name} inherits this invariant; to drop it, list only the invariants that apply in 'checks'"
         return replace(violation, what=f"{violation.what} ({why})")
     return violation
 
 
 def check_names(observation: Observation) -> list[str]:
-    """The names of the checks that `check` holds this run against."""
+    """Return the names of the checks that `check` applies to this run."""
     return [check.__name__.replace("_", " ") for check in _apply(observation)]
 
 
@@ -130,5 +134,6 @@ def _apply(observation: Observation) -> tuple[Check, ...]:
     if observation.trace is None:
         return (*OUTCOME, *CLIENTS) if observation.protocol.clients else OUTCOME
     if observation.byzantine and not observation.protocol.byzantine:
-        return (*OUTCOME, *MODEL)  # nothing more is promised, and its invariants are not to be expected
+        # The protocol does not tolerate Byzantine processes, so its own invariants need not hold.
+        return (*OUTCOME, *MODEL)
     return checks_for(observation.protocol)

@@ -1,6 +1,8 @@
-"""The invariants of the replicated log, which stand in its module: L1 to L8 of the memories, L9 to L11 of who uses it.
+"""Checks of the replicated log: L1 to L8 concern the memories, and L9 to L11 the replicas and clients.
 
-What is decided is worked out from the effects at the memories alone, whatever the processes believe.
+Which slots are decided is derived only from the writes that took effect on the memories, not from what the processes
+believe. A *number* is a proposal number, or ballot. The log's entries are stored in a ring of registers. A log that is
+reconfigured moves from one *set* of memories to the next, and a *directory* process publishes the current set.
 """
 
 from __future__ import annotations
@@ -44,25 +46,25 @@ BEHIND = "who is behind by more than the ring is elected"
 TWICE = "a command that came twice is carried out once"
 EARLY = "a later command comes first"
 GOALS = (ADOPTED, AGAIN, GAP, INSTALLED, BEHIND, TWICE, EARLY)
-"""Goals that a suite of runs has to meet at least once, as those of `goals`."""
+"""Coverage goals: situations that must occur at least once in a suite of runs (see the module `goals`)."""
 MOVED = "the log moves to other memories"
 UNNAMED = "a leader dies before the new memories are named"
 FOUND = "who was left behind finds the new memories"
 ASKED_AGAIN = "a read is made again on the next set"
 MOVING_GOALS = (MOVED, UNNAMED, FOUND, ASKED_AGAIN)
-"""Further goals for a log that moves between several sets of memories."""
+"""Additional coverage goals for a log that moves between several sets of memories."""
 
 
 class Log:
-    """What lies on one memory.
+    """The replayed contents of one memory.
 
     Attributes:
-        number: of the set of memories that this one is in.
-        entries: by register.
-        says: up to here all is decided, by what was ever written there.
-        snapshots: the last slot of each complete one, by its process and its half.
-        chunks: the slot that each chunk of them is of, by its process and its register.
-        last: the highest slot that was ever written there.
+        number: the index of the set of memories that this memory belongs to.
+        entries: the log entry in each register.
+        commit_index: the highest commit index ever written to this memory.
+        snapshots: the last slot of each complete snapshot, by (process, half of that process's snapshot region).
+        chunks: the slot of the snapshot that each chunk belongs to, by (process, register).
+        last: the highest slot ever written to this memory.
     """
 
     def __init__(self, number: int) -> None:
@@ -75,16 +77,16 @@ class Log:
 
     @property
     def covers(self) -> int:
-        """The last slot in the newest complete snapshot."""
+        """The last slot included in the newest complete snapshot, or 0 if there is no snapshot."""
         return max(self.snapshots.values(), default=0)
 
 
 class LogReplay:
-    """All memories of a run, effect by effect, up to what is wrong first.
+    """A replay of a run's memory writes that stops at the first violation.
 
     Attributes:
-        wrong: the first violation.
-        goals: those that were met.
+        first_violation: the first violation, or None if there is none.
+        goals: the coverage goals that the run met.
     """
 
     def __init__(self, observation: Observation) -> None:
@@ -95,16 +97,17 @@ class LogReplay:
         size = observation.memories // observation.protocol.sets
         self.majority = majority(size)
         self.logs = [Log(memory // size) for memory in range(observation.memories)]
-        self.bases = {0: 0}  # of each set the slot before its first one
-        self.named = 0  # the base of the newest set that the directory names
-        self.leader = 0  # who wrote the last entry
-        self.written: dict[tuple[int, int], dict[int, bytes]] = {}  # by set, slot and number
-        self.acked: dict[tuple[int, int, int], set[int]] = {}  # the memories that have such a record
-        self.decided: dict[int, tuple[int, bytes]] = {}  # the number and the batch, by slot
-        self.decided_by: dict[int, int] = {}  # the set, by slot
-        self.prefix = 0  # all up to here is decided
+        self.bases = {0: 0}  # set -> the slot just before that set's first slot
+        self.named = 0  # the base slot of the newest set that the directory has published
+        self.leader = 0  # the process that wrote the last entry
+        self.written: dict[tuple[int, int], dict[int, bytes]] = {}  # (set, slot) -> ballot -> batch
+        # (set, slot, ballot) -> the memories that acknowledged that entry.
+        self.acked: dict[tuple[int, int, int], set[int]] = {}
+        self.decided: dict[int, tuple[int, bytes]] = {}  # slot -> (ballot, batch)
+        self.decided_by: dict[int, int] = {}  # slot -> the set that decided it
+        self.prefix = 0  # all slots up to this one are decided
         self.applied = [0] * observation.n
-        self.numbers: dict[int, int] = {}  # of the last command of each session, as of the last slot that was applied
+        self.numbers: dict[int, int] = {}  # session -> the sequence number of its last applied command
         self.goals: set[str] = set()
         self.wrong = next(self.violations(observation), None)
 
@@ -115,7 +118,7 @@ class LogReplay:
                     self.goals.add(BEHIND)
                 log = self.logs[event.memory]
                 if event.operation is READ_RANGE and self.applied[event.process] < self.bases.get(log.number, 0):
-                    self.goals.add(FOUND)  # it reads a snapshot there
+                    self.goals.add(FOUND)  # a lagging process is reading a snapshot from a newer set
                 if event.response is NAK or event.operation not in (WRITE, WRITE_RANGE):
                     continue
                 if event.region == NOTES:
@@ -128,7 +131,7 @@ class LogReplay:
                         yield from self._entry(event, log, register, entry)
                 elif event.region == LOG and event.register < self.n:
                     if event.argument < log.promises.get(event.register, 0):
-                        yield Violation("L1", f"the promise of p{event.process} on m{event.memory} fell")
+                        yield Violation("L1", f"the promise of p{event.process} on m{event.memory} decreased")
                     log.promises[event.register] = event.argument
                 elif event.region == LOG:
                     yield from self._entry(event, log, event.register, event.argument)
@@ -147,12 +150,10 @@ class LogReplay:
             elif type(event) is Noted and event.what == READ_AGAIN:
                 self.goals.add(ASKED_AGAIN)
             elif type(event) is Noted and event.what == DIVERGED:
-                yield Violation(
-                    "L9", f"before slot {event.value} p{event.process} has another state than the leader had"
-                )
+                yield Violation("L9", f"before slot {event.value} p{event.process} diverged from the leader's state")
 
     def _header(self, event: TookEffect, log: Log) -> Iterator[Violation]:
-        """What a snapshot consists of has to be there before anybody is told of it."""
+        """Record a snapshot header, and check L7: the snapshot's chunks are written before its header."""
         slot, half = event.argument.slot, event.register % NOTES_EACH - FIRST_HALF
         registers = range(half * self.chunks, half * self.chunks + event.argument.chunks)
         if max(log.chunks.get((event.process, register), math.inf) for register in registers) != slot:
@@ -163,26 +164,30 @@ class LogReplay:
         for register, chunk in enumerate(event.argument, event.register):
             log.chunks[event.process, register] = chunk.slot
         half, first = divmod(event.register, self.chunks)
-        if first > 0:  # it is added to what is there
+        if first > 0:  # later chunks extend the snapshot in this half instead of replacing it
             return
         before = log.snapshots.pop((event.process, half), 0)
         if before > log.covers:
             yield Violation("L7", f"p{event.process} wrote over its newest snapshot on m{event.memory}")
-        if before >= event.argument[0].slot:  # who reads the old one would take chunks of both for one
+        # A reader of the old snapshot could then mistake chunks of both for a single snapshot.
+        if before >= event.argument[0].slot:
             yield Violation("L7", f"p{event.process} wrote an older state over a snapshot on m{event.memory}")
 
     def _named(self, event: Sent) -> Iterator[Violation]:
-        """Whoever is told of a set has to find there whatever the older ones had: these may be gone."""
+        """Check L8: a set is announced only once a majority of it holds a snapshot of all earlier slots.
+
+        The older sets may no longer exist when a process follows the announcement.
+        """
         memories = event.message.memories
         logs = [self.logs[memory] for memory in memories.memories]
         covered = sum(log.covers >= memories.base for log in logs)
         if self.bases.get(logs[0].number) != memories.base:
-            yield Violation("L8", f"p{event.process} named a set of memories after slot {memories.base}, but it is not")
+            yield Violation("L8", f"p{event.process} named a set of memories with the wrong base slot {memories.base}")
         if covered < self.majority:
             yield Violation(
                 "L8", f"p{event.process} named the memories after slot {memories.base}, which lack that slot"
             )
-        if event.process == self.n - 1:  # the directory itself
+        if event.process == self.n - 1:  # the last process is the directory
             if memories.base < self.named:
                 yield Violation("L8", f"the directory named older memories than those after slot {self.named}")
             self.named = memories.base
@@ -209,7 +214,7 @@ class LogReplay:
         base = self.bases.get(log.number)
         versions = self.written.setdefault((log.number, slot), {})
         if versions.setdefault(number, batch) != batch:
-            yield Violation("L2", f"{where} is another batch than before")
+            yield Violation("L2", f"{where} was written with two different batches")
         if base is None or slot <= base or self.decided_by.get(slot, log.number) != log.number:
             yield Violation("L8", f"{where} was written, but it belongs to another set of memories")
             return
@@ -242,7 +247,7 @@ class LogReplay:
         yield from self._says(event.memory, log, entry.commit)
 
     def _configure(self, slot: int) -> None:
-        """Note where the next set of memories begins, if this slot names one."""
+        """Record the base slot of the next set of memories, if this slot contains a reconfiguration."""
         for request in read_batch(self.decided[slot][1]).requests:
             if isinstance(request, Configure) and request.replaces == max(self.bases.values()):
                 self.bases[self.logs[request.memories[0]].number] = slot
@@ -265,62 +270,64 @@ class LogReplay:
 
 @once
 def replay_log(observation: Observation) -> LogReplay:
-    """What came of replaying the run's memories."""
+    """Replay the run's memory writes, and return the first violation and the goals met."""
     return LogReplay(observation)
 
 
 def memories(observation: Observation) -> Violation | None:
-    """L1 to L7 and L9: what lies on the memories, and what replicas make of it."""
+    """Check L1 to L9: the memories hold a consistent log, and replicas apply only what was decided."""
     return replay_log(observation).wrong
 
 
 def executed_once(observation: Observation) -> Violation | None:
-    """L10: each command changes the state at one place of the log, and there only."""
+    """Check L10: each command is executed at only one position in the log."""
     places: dict[Any, int] = {}
     for event in _noted(observation):
         if event.what == EXECUTED:
             command, place = event.value
             if places.setdefault(command, place) != place:
-                return Violation("L10", f"{command} was carried out twice")
+                return Violation("L10", f"{command} was executed twice")
     return None
 
 
 def linearizable(observation: Observation) -> Violation | None:
-    """L11: what clients were told."""
+    """Check L11: the responses that clients received are linearizable."""
     verdict = check_linearizability(history(observation))
     return Violation("L11", str(verdict.counterexamples[0])) if verdict.counterexamples else None
 
 
 def history(observation: Observation) -> History:
-    """What clients asked of the register, and when, and what they were told."""
-    told = {(event.process, event.value[0]): event.value[1] for event in _noted(observation) if event.what == TOLD}
+    """Return the history of the clients' operations on the replicated register."""
+    responses = {(event.process, event.value[0]): event.value[1] for event in _noted(observation) if event.what == TOLD}
     refused = {(event.process, event.value) for event in _noted(observation) if event.what == REFUSED}
     history = History(CompareAndSwapRegister())
     for event in _noted(observation):
         if event.what not in (ASKED, TOLD):
             continue
         number, what = event.value
-        if (event.process, number) in refused:  # so nobody may ever read it
+        # Omit a refused write, so that any read of its value is reported as a violation.
+        if (event.process, number) in refused:
             continue
         client = f"p{event.process}/{number}"
         if event.what == TOLD:
             history.ok(client, what)
         elif what == READ:
             history.invoke(client, 0, READ)
-        elif (event.process, number) in told:  # who is told the old value knows what it replaced
-            history.invoke(client, 0, COMPARE_AND_SWAP, (told[event.process, number], what))
+        # An acknowledged write returns the old value, so it is checked as a compare-and-swap from that value.
+        elif (event.process, number) in responses:
+            history.invoke(client, 0, COMPARE_AND_SWAP, (responses[event.process, number], what))
         else:
             history.invoke(client, 0, WRITES, what)
     return history
 
 
 CLIENTS: tuple[Check, ...] = (executed_once, linearizable)
-"""Checks that need no trace, so that a live run can be held against them, too."""
+"""The checks that need no trace, and therefore also apply to live runs."""
 REPLICATED_LOG: tuple[Check, ...] = (memories, *CLIENTS)
 
 
 @once
 def _noted(observation: Observation) -> list[Noted]:
-    """All that processes noted, in the order of time."""
+    """Return all notes that processes recorded, in time order."""
     events = observation.log if observation.trace is None else observation.trace
     return [event for event in events if type(event) is Noted]

@@ -1,4 +1,7 @@
-"""The invariants of Robust Backup (I6 and I7 of `rayrdma.protocols.robust_backup`)."""
+"""Checks of Robust Backup (I6 and I7 of `rayrdma.protocols.robust_backup`).
+
+Robust Backup wraps a crash-tolerant protocol, by default Paxos, and validates each message before passing it on.
+"""
 
 from __future__ import annotations
 
@@ -15,7 +18,7 @@ from .paxos import TracedMessage
 
 
 def received(observation: Observation) -> Iterator[TracedMessage]:
-    """Every message that some correct process found right, when the first did; by position in the trace."""
+    """Yield each message that a correct process accepted as valid, at the trace position of its first acceptance."""
     known: set[tuple[int, int]] = set()
     for position, event in notes(observation, "received"):
         sender, number, body = event.value
@@ -25,30 +28,35 @@ def received(observation: Observation) -> Iterator[TracedMessage]:
 
 
 def brought_back(observation: Observation) -> Iterator[tuple[int, int, Any]]:
-    """(position in the trace, process, value) of what the protocol inside decided at each correct process."""
+    """Yield (trace position, process, value) for each decision of the wrapped protocol at a correct process."""
     for position, event in notes(observation, "backup"):
         yield position, event.process, event.value
 
 
 def i6_no_correct_process_is_refused(observation: Observation) -> Violation | None:
-    """I6: no correct process takes a correct one for faulty, nor disbelieves anything of its."""
+    """Check I6: no correct process rejects another correct process, or any of its messages, as faulty."""
     for event in observation.trace or ():
         if type(event) is Refused and not {event.process, event.liar} & observation.byzantine:
-            return Violation("I6", f"p{event.process} took p{event.liar}, which is correct, for a liar: {event.why}")
+            return Violation(
+                "I6", f"p{event.process} rejected the correct process p{event.liar} as Byzantine: {event.why}"
+            )
     return None
 
 
 def i7_what_was_received_is_a_run_of_paxos(observation: Observation) -> Violation | None:
-    """I7: A1 to A4 of Paxos hold of what was received. Another protocol inside has rules of its own."""
+    """Check I7: the accepted messages satisfy A1 to A4, the invariants of Paxos.
+
+    The check is skipped if the wrapped protocol is not Paxos.
+    """
     if not issubclass(getattr(observation.protocol, "of", PaxosTwoPhase), PaxosTwoPhase):
         return None
-    said = list(received(observation))
-    uses = paxos.uses(said)
-    chosen = list(paxos.choices(paxos.accepted(said, uses), majority(observation.n)))
+    messages = list(received(observation))
+    uses = paxos.uses(messages)
+    chosen = list(paxos.choices(paxos.accepted(messages, uses), majority(observation.n)))
     found = (
         paxos.one_value_a_ballot("A1", uses)
         or paxos.chosen_value_stays("A2", uses, chosen)
-        or paxos.acceptors_keep_promises("A3", said, uses)
+        or paxos.acceptors_keep_promises("A3", messages, uses)
         or (paxos.decisions_were_chosen("A4", chosen, brought_back(observation)) if paxos.values(uses) else None)
     )
     return None if found is None else Violation("I7", str(found))

@@ -1,27 +1,31 @@
-"""A search for what explains a history of one object, whatever that object is.
+"""A search for a linearization of one key's history, for any sequential specification.
 
-The search goes from response to response (just-in-time linearization: Lowe, Testing for linearizability, 2017). What
-explains all that was answered so far is a *configuration*: a state of the object, and what has been linearized of the
-operations under way. Nothing is linearized before it has to be. When an operation responds that was not, each
-configuration is replaced by those that arise from it by linearizing others under way first and it last. If there is
-none in the end, this operation can not be linearized, and the configurations before it say what was possible.
+The search advances from response to response (just-in-time linearization: Lowe, Testing for linearizability, 2017). A
+*configuration* is one way to explain all responses so far: a state, plus the set of in-flight operations that are
+already linearized. An operation is linearized as late as possible. When one responds that is not linearized yet, each
+configuration is replaced by those that linearize some other in-flight operations first and this one last. If no
+configuration remains, the operation cannot be linearized, and the previous configurations show which states were
+possible.
 
-What keeps them few, beside that equal ones are one (all of it loses nothing, by exchange):
+A configuration has two bit sets of in-flight operations. *Used* operations have been applied to the state. *Settled*
+operations already have a valid linearization point for their response.
 
-  1. What only looks is linearized in the first state that gives its response.
-  2. What answers the same whatever there is can be put just before anything that overwrites, where nobody sees it. So
-     as soon as the one is linearized, all others that are under way count as *settled*, and may still be linearized
-     for their effect.
-  3. Of equal operations under way, that one is linearized first which responds first; unknown ones come last. Only one
-     that is settled may be spared.
-  4. Of two configurations with the same state, one is as good as the other if it has *used* nothing that the other one
-     has not, and everything is settled in it that is in the other one. So an unknown operation is used only for what
-     it explains.
-  5. States that nobody finds before they are overwritten are one, in which whatever answers the same is settled.
+Equal configurations are merged, and five rules keep their number small. By an exchange argument, none loses a solution:
 
-Of what explains a response, only a few configurations are tried on the next one at first, those that need the fewest
-unknown operations. Where that leads to nothing, the search goes back by 1, 2, 4, ... responses and takes up more of
-what it had left there, and so on until nothing is left.
+  1. A read-only operation is linearized in the first state that gives its response.
+  2. An operation whose response does not depend on the state can be placed just before an overwrite, which hides
+     its effect. So once an overwrite is linearized, all such in-flight operations count as settled. They may still be
+     linearized later for their effect.
+  3. Among equal in-flight operations, the one that responds first is linearized first, and those with unknown outcomes
+     last. Only a settled operation may be skipped.
+  4. A configuration dominates another with the same state if it has used no operation that the other has not, and has
+     settled every operation that the other has. So an operation with an unknown outcome is used only when needed.
+  5. All states that no operation observes before they are overwritten are merged into one, UNSEEN. In that state,
+     operations whose response does not depend on the state are settled.
+
+At first, only a few of the configurations that explain a response are passed on to the next one: those that use the
+fewest operations with unknown outcomes. At a dead end, the search backtracks by 1, 2, 4, ... responses and tries more
+of the configurations left there, until none remain.
 """
 
 from __future__ import annotations
@@ -36,17 +40,21 @@ from .history import OK, HistoryOperation
 from .specifications import UNSEEN, Specification
 
 STEPS = 2
-"""How many configurations are looked at, on an average, for one that goes on to the next response."""
+"""The average number of configurations explored for each one that is passed on to the next response."""
 
 State = Any
 Found = tuple[int, list[State]] | None
-"""The line of the first response that nothing explains, and the states that were possible during that operation."""
+"""The line of the first non-linearizable response and the states possible during its operation, or None."""
 
 
 def counterexample(
     specification: Specification, operations: Sequence[HistoryOperation]
 ) -> Generator[None, None, Found]:
-    """Look for what explains the operations on one object that did not fail, step by step."""
+    """Search one key's non-failed operations for a counterexample, yielding after each step.
+
+    Returns:
+        None if the operations are linearizable, otherwise the counterexample as a `Found` pair.
+    """
     search = _Search(specification, operations)
     frames = search.frames
     if not frames:
@@ -77,11 +85,11 @@ def counterexample(
 
 
 class _Pending:
-    """An operation under way.
+    """An operation in flight.
 
     Attributes:
-        bit: its own in the sets of a configuration.
-        order: who responds first comes first.
+        bit: the bit that represents this operation in a configuration's ``used`` and ``settled`` sets.
+        order: the sort key, which puts earlier responses first.
     """
 
     __slots__ = ("bit", "hides", "known", "looks", "operation", "order", "overwrites", "what")
@@ -103,17 +111,18 @@ class _Pending:
 
 
 class _Configurations:
-    """The best configurations, none of which is as good as another.
+    """A set of configurations in which none dominates another.
 
     Attributes:
-        of: (state, used, settled) by what is seen of the state; the latter two are sets of bits.
+        of: (state, used, settled) triples, grouped by the observable part of the state. ``used`` and ``settled`` are
+            bit sets of operations.
     """
 
     def __init__(self) -> None:
         self.of: dict[Hashable, list[tuple[State, int, int]]] = {}
 
     def add(self, seen: Hashable, state: State, used: int, settled: int) -> bool:
-        """Add one, unless there is one that is as good; whatever it is as good as goes."""
+        """Add a configuration and drop those it dominates. Return False, adding nothing, if it is dominated itself."""
         others = self.of.setdefault(seen, [])
         for _, other_used, other_settled in others:
             if not other_used & ~used and not settled & ~other_settled:
@@ -124,14 +133,15 @@ class _Configurations:
 
 
 class _Frame:
-    """A response, and what was tried to explain it.
+    """The search state for one response.
 
     Attributes:
-        place: of the response among the events.
-        line: its line.
-        before, after: configurations before it, and those that explain it.
-        to_explore: those before it from which nothing was tried yet, the best first.
-        to_pass_on: those after it that were not tried on the next response yet, the best first.
+        place: the response's index among the events.
+        line: the response's line in the history file.
+        before: the configurations that were reached before the response.
+        after: the configurations that explain the response.
+        to_explore: a heap of the ``before`` configurations that have not been expanded yet, best first.
+        to_pass_on: a heap of the ``after`` configurations not yet tried on the next response, best first.
     """
 
     __slots__ = ("after", "before", "due", "line", "place", "to_explore", "to_pass_on")
@@ -148,38 +158,41 @@ class _Frame:
 
 
 class _Search:
-    """What is under way at one place of an object's history, and what may be linearized there."""
+    """A cursor in one key's history that tracks the operations in flight and how they can be linearized."""
 
     def __init__(self, specification: Specification, operations: Sequence[HistoryOperation]) -> None:
         self.specification = specification
         self.sight = specification.sight([(each.operation, each.argument, each.response) for each in operations])
-        self.looking: dict[tuple[str, Any], dict[Any, int]] = {}  # by what and by response: bits
-        self.changing: dict[tuple[str, Any], list[_Pending]] = {}  # by what, in the order of responses
-        self.overwriting: dict[tuple[str, Any], list[_Pending]] = {}  # the same
-        self.covered = 0  # bits of those that can be hidden by what overwrites
-        self.unseen = 0  # bits of those of them that leave a state unseen that is
-        self.unknown = 0  # bits
+        # Read-only operations in flight: (operation, argument) -> response -> bit set.
+        self.looking: dict[tuple[str, Any], dict[Any, int]] = {}
+        # Operations in flight that modify the state, by (operation, argument), in the order of their responses.
+        self.changing: dict[tuple[str, Any], list[_Pending]] = {}
+        # Operations in flight that overwrite the state, by (operation, argument), in the order of their responses.
+        self.overwriting: dict[tuple[str, Any], list[_Pending]] = {}
+        self.covered = 0  # bit set of the operations whose effect an overwrite can hide
+        self.unseen = 0  # the subset of `covered` that leaves an UNSEEN state UNSEEN
+        self.unknown = 0  # bit set of the operations with unknown outcomes
         self.number = count()
-        self.events: list[tuple[_Pending, bool]] = []  # and whether it is the invocation
+        self.events: list[tuple[_Pending, bool]] = []  # (operation, True for its invocation or False for its response)
         self.place = 0
         self.frames: list[_Frame] = []
         events = [(operation.invoked, operation) for operation in operations]
         events += [(operation.responded or 0, operation) for operation in operations if operation.outcome is OK]
-        under_way: dict[int, _Pending] = {}
+        in_flight: dict[int, _Pending] = {}
         free_bits: list[int] = []
         for line, operation in sorted(events, key=lambda event: event[0]):
             if line == operation.invoked:
-                bit = free_bits.pop() if free_bits else 1 << len(under_way)
-                pending = under_way[line] = _Pending(operation, bit, specification)
+                bit = free_bits.pop() if free_bits else 1 << len(in_flight)
+                pending = in_flight[line] = _Pending(operation, bit, specification)
                 self.unknown |= 0 if pending.known else bit
             else:
-                pending = under_way.pop(operation.invoked)
+                pending = in_flight.pop(operation.invoked)
                 self.frames.append(_Frame(pending, len(self.events), line))
                 free_bits.append(pending.bit)
             self.events.append((pending, line == operation.invoked))
 
     def go_to(self, frame: _Frame) -> None:
-        """Have under way what is when this response comes."""
+        """Move the cursor forwards or backwards to just before this frame's response."""
         while self.place < frame.place:
             pending, invoked = self.events[self.place]
             (self.begin if invoked else self.end)(pending)
@@ -210,21 +223,21 @@ class _Search:
             if not any(bits.values()):
                 del self.looking[pending.what]
         else:
-            some = self.overwriting if pending.overwrites else self.changing
-            some[pending.what].remove(pending)
-            if not some[pending.what]:
-                del some[pending.what]
+            group = self.overwriting if pending.overwrites else self.changing
+            group[pending.what].remove(pending)
+            if not group[pending.what]:
+                del group[pending.what]
             self.covered &= ~pending.bit
             self.unseen &= ~pending.bit
 
     def arrive(self, frame: _Frame, state: State, used: int, settled: int) -> None:
-        """Try a configuration that explains what was before on this response."""
+        """Try a configuration that explains all earlier responses on this frame's response."""
         seen = self.sight(state)
         settled |= self.answered_in(state) | (self.unseen if seen is UNSEEN else 0)
         if frame.before.add(seen, state, used, settled):
             if settled & frame.due.bit:
                 done = frame.due.looks or bool(used & frame.due.bit)
-                # Where nobody sees it, it is carried out now, so that a counterexample tells a state that is possible.
+                # If the effect is unobservable, apply it now, so that a counterexample reports a reachable state.
                 now = not done and seen is UNSEEN and self.unseen & frame.due.bit
                 after = self.specification.apply(state, *frame.due.what)[0] if now else state
                 self.explained(frame, seen, after, used, settled)
@@ -233,14 +246,14 @@ class _Search:
             heappush(frame.to_explore, (self.doubts(used), next(self.number), seen, state, used, settled, False))
 
     def explained(self, frame: _Frame, seen: Hashable, state: State, used: int, settled: int) -> None:
-        """A configuration explains this response."""
+        """Record a configuration that explains this frame's response, and queue it for the next frame."""
         used, settled = used & ~frame.due.bit, settled & ~frame.due.bit
         if frame.after.add(seen, state, used, settled):
             entry = self.doubts(used), -settled.bit_count(), next(self.number), state, used, settled
             heappush(frame.to_pass_on, entry)
 
     def explain(self, frame: _Frame, width: int) -> Generator[None, None, list[tuple[State, int, int]]]:
-        """Some configurations that explain this response and were not tried on the next one yet."""
+        """Return up to ``width`` configurations that explain this response and were not yet tried on the next one."""
         due, steps = frame.due, 0
         while frame.to_explore and not (
             frame.to_pass_on and (len(frame.to_pass_on) >= width or steps >= STEPS * width)
@@ -252,7 +265,7 @@ class _Search:
                 now_used, now_settled = used | pending.bit, settled | self.answered_in(after)
                 now_seen, answers = self.sight(after), now_settled != settled
                 if now_seen is UNSEEN and pending.hides and not answers and pending is not due:
-                    continue  # It can as well be done later.
+                    continue  # its effect is unobservable, so it can be linearized later
                 if pending.overwrites:
                     now_settled |= self.covered & ~due.bit
                 elif now_seen is UNSEEN:
@@ -262,7 +275,7 @@ class _Search:
                 if pending is due or (due.looks and now_settled & due.bit):
                     self.explained(frame, now_seen, after, now_used, now_settled)
                 elif frame.before.add(now_seen, after, now_used, now_settled):
-                    # Nobody sees what it wrote: to overwrite that would be to overwrite what was there before.
+                    # No read observed this write, so overwriting it next would equal overwriting the previous state.
                     now_vain = pending.overwrites and not answers
                     entry = self.doubts(now_used), next(self.number), now_seen, after, now_used, now_settled, now_vain
                     heappush(frame.to_explore, entry)
@@ -271,9 +284,13 @@ class _Search:
     def possible(
         self, seen: Hashable, state: State, used: int, settled: int, vain: bool
     ) -> Iterator[tuple[_Pending, State]]:
-        """What may be linearized next of what changes something that is seen, and the state after it."""
-        for some in (*([] if seen is UNSEEN else [self.changing]), *([] if vain else [self.overwriting])):
-            for what, alike in some.items():
+        """Yield each modifying operation that can be linearized next, with the resulting state.
+
+        If the state is UNSEEN, only overwrites are considered. If ``vain``, the state comes from an unobserved
+        overwrite, and further overwrites are skipped.
+        """
+        for group in (*([] if seen is UNSEEN else [self.changing]), *([] if vain else [self.overwriting])):
+            for what, alike in group.items():
                 after, response = self.specification.apply(state, *what)
                 spared = False
                 for pending in alike:
@@ -281,29 +298,30 @@ class _Search:
                         if not settled & pending.bit or pending.overwrites:
                             yield pending, after
                             break
-                        if not spared:  # One that is settled can be spared for later, if there is another one.
+                        # A settled operation can be saved for later if an equal one is available, so try both.
+                        if not spared:
                             yield pending, after
                             spared = True
 
     def answered_in(self, state: State) -> int:
-        """The bits of those that look, and see this state."""
+        """Return the bit set of the in-flight read-only operations whose responses match this state."""
         bits = 0
         for what, responses in self.looking.items():
             bits |= responses.get(self.specification.apply(state, *what)[1], 0)
         return bits
 
     def doubts(self, used: int) -> int:
-        """How many unknown operations were used."""
+        """Return how many operations with unknown outcomes are in the bit set ``used``."""
         return (used & self.unknown).bit_count()
 
     def states_at(self, frame: _Frame) -> tuple[int, list[State]]:
-        """The line of a response that nothing explains, and the states that were possible during its operation."""
+        """Return the line of a response that cannot be linearized, and the states possible during its operation."""
         self.go_to(frame)
         states: dict[State, None] = {}
         for other in self.frames:
             if frame.due.operation.invoked < other.line <= frame.line:
-                states |= {state: None for some in other.before.of.values() for state, *_ in some}
-        for seen, some in frame.before.of.items():
-            for configuration in some:
+                states |= {state: None for group in other.before.of.values() for state, *_ in group}
+        for seen, group in frame.before.of.items():
+            for configuration in group:
                 states |= {after: None for _, after in self.possible(seen, *configuration, False)}
         return frame.line, list(states)

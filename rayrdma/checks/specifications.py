@@ -1,7 +1,7 @@
-"""What an object does if one operation is carried out after the other: a register, and one with compare-and-swap.
+"""Sequential specifications for the linearizability checker: a register, a compare-and-swap register and a text.
 
-A specification is deterministic: a state and an operation give the next state and the response. States, arguments and
-responses are compared as Python does it, and can be hashed. One's own is a few lines:
+A specification is deterministic: a state and an operation determine the next state and the response. States, arguments
+and responses must be hashable, and are compared with Python's ``==``. A custom specification takes a few lines:
 
     class Counter(Specification):
         name = "counter"
@@ -28,12 +28,13 @@ COMPARE_AND_SWAP, COMPARE_AND_SET = "compare_and_swap", "compare_and_set"
 
 
 class Specification(ABC):
-    """A sequential object.
+    """The behaviour of a data type when its operations run one at a time.
 
     Attributes:
-        name: as a history file's header has it.
-        operations: the type of each operation's argument, as `msgspec.convert` takes it; None: it has none.
-        initial: the state of an object that nobody has touched.
+        name: the data type's name in the header of a history file.
+        operations: the type of each operation's argument, in a form that `msgspec.convert` accepts, or None if the
+            operation takes no argument.
+        initial: the state before the first operation.
     """
 
     name: ClassVar[str]
@@ -42,41 +43,46 @@ class Specification(ABC):
 
     @abstractmethod
     def apply(self, state: Any, operation: str, argument: Any) -> tuple[Any, Any]:
-        """The state after an operation, and its response."""
+        """Return (new state, response) for an operation executed in ``state``."""
 
     def looks(self, operation: str, argument: Any, response: Any) -> bool:
-        """Whether an operation with this response changes nothing, in whatever state it gives it.
+        """Return whether an operation with this response is read-only in every state that gives this response.
 
-        To say so is never necessary; the checker need then not ask itself when not to carry it out yet.
+        Overriding this method is optional. It speeds up the checker, which can linearize such an operation at once.
         """
         return False
 
     def overwrites(self, operation: str, argument: Any) -> bool:
-        """Whether an operation gives the same state and the same response after any state.
+        """Return whether an operation's resulting state and response are both independent of the previous state.
 
-        To say so is never necessary; the checker need then not ask itself in which order to overwrite what nobody saw.
+        Overriding this method is optional. It speeds up the checker, which need not order overwrites that no operation
+        observed.
         """
         return False
 
     def silent(self, operation: str, argument: Any) -> bool:
-        """Whether an operation gives the same response after any state.
+        """Return whether an operation's response is independent of the state.
 
-        To say so is never necessary; the checker need then not ask itself in which order to do what nobody saw.
+        Overriding this method is optional. It speeds up the checker, which need not order such operations if their
+        effects are never observed.
         """
         return self.overwrites(operation, argument)
 
     def sight(self, answered: Sequence[tuple[str, Any, Any]]) -> Callable[[Any], Hashable]:
-        """What can be seen of a state by operations that were answered like this, and by silent ones.
+        """Return a function that maps a state to the part of it that the history's operations can observe.
+
+        Args:
+            answered: (operation, argument, response) for each operation in the history.
 
         Returns:
-            A function of states. UNSEEN is what it makes of a state that none of them finds, and that none turns into
-            one that any finds, unless it overwrites it.
+            A function of a state. It returns UNSEEN if no operation observes that state, and if neither these
+            operations nor `silent` ones can turn it into an observed state except by overwriting it.
         """
         return lambda state: state
 
 
 class Register(Specification):
-    """``read`` returns what the last ``write`` wrote, or None; ``write`` returns None."""
+    """A register: ``read`` returns the last value written, or None at first, and ``write`` returns None."""
 
     name = "register"
     operations: ClassVar[Mapping[str, Any]] = {READ: None, WRITE: Any}
@@ -96,16 +102,16 @@ class Register(Specification):
         for operation, argument, _ in answered:
             if operation in (COMPARE_AND_SWAP, COMPARE_AND_SET):
                 found.add(argument[0])
-            elif operation not in (READ, WRITE):  # of a register with more operations than we know
+            elif operation not in (READ, WRITE):  # A subclass added an operation, which might observe any state.
                 return super().sight(answered)
         return lambda state: state if state in found else UNSEEN
 
 
 class CompareAndSwapRegister(Register):
-    """A register with ``compare_and_swap`` and ``compare_and_set``, both of the pair (expected, new).
+    """A register with ``compare_and_swap`` and ``compare_and_set``, which both take the pair (expected, new).
 
-    The first returns the old value, as RDMA's does: it took place if that is the expected one. The second returns
-    whether it took place, and of a refused one nobody knows the old value.
+    ``compare_and_swap`` returns the old value, as in RDMA, and succeeded if that equals the expected value.
+    ``compare_and_set`` returns only whether it succeeded, so a refused one does not reveal the old value.
     """
 
     name = "compare-and-swap-register"
@@ -129,7 +135,7 @@ class CompareAndSwapRegister(Register):
 
 
 class Text(Register):
-    """A text, empty at first, with ``append``: ``read`` returns all of it."""
+    """A string register that starts empty and also supports ``append``. ``read`` returns the whole string."""
 
     name = "text"
     operations: ClassVar[Mapping[str, Any]] = {READ: None, WRITE: str, APPEND: str}

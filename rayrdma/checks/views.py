@@ -1,6 +1,6 @@
-"""The invariants of the protocols in views, PBFT and FaB, read off the votes that were sent.
+"""Checks of the view-based protocols PBFT and FaB, based on the votes in a trace.
 
-A view is a ballot, and what a quorum votes for in its last phase is chosen.
+A view is a ballot. A value is chosen when a quorum votes for it in the last phase of a view.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from .paxos import Acceptance, BallotUse, Chosen, decisions, sent
 
 
 def one_vote_a_view(observation: Observation) -> Violation | None:
-    """C1: a correct process votes for one value in each view and phase, and never goes back to an older view."""
+    """Check C1: a correct process votes for one value per view and phase, and never returns to an older view."""
     last: dict[tuple[int, str], Ballot] = {}
     for _, vote in _votes(observation):
         if vote.signer in observation.byzantine:
@@ -30,13 +30,13 @@ def one_vote_a_view(observation: Observation) -> Violation | None:
 
 
 def one_value_a_view(observation: Observation) -> Violation | None:
-    """B1: in a view at most one value has a quorum of votes in a phase."""
+    """Check B1: at most one value gets a quorum of votes in each phase of a view."""
     wrong = (paxos.one_choice_a_ballot("B1", _chosen(observation, phase)) for phase in _protocol(observation).phases)
     return next(filter(None, wrong), None)
 
 
 def what_is_decided_stays(observation: Observation) -> Violation | None:
-    """B2: if a quorum of votes decides a value in a view, no correct process votes for another one in a later view."""
+    """Check B2: once a value is chosen in a view, no correct process votes for another value in a later view."""
     votes = [
         BallotUse(position, vote.signer, vote.value.view, vote.value.view, vote.value.value)
         for position, vote in _votes(observation)
@@ -46,7 +46,7 @@ def what_is_decided_stays(observation: Observation) -> Violation | None:
 
 
 def a_quorum_decides(observation: Observation) -> Violation | None:
-    """B3: what a correct process decides, a quorum voted for in the last phase of one view."""
+    """Check B3: a quorum voted for each value that a correct process decides, in the last phase of one view."""
     chosen = _chosen(observation, _protocol(observation).phases[-1])
     return paxos.decisions_were_chosen("B3", chosen, decisions(observation))
 
@@ -58,7 +58,7 @@ def _protocol(observation: Observation) -> type[ViewProtocol]:
 
 @once
 def _votes(observation: Observation) -> list[tuple[int, Signed[Ballot]]]:
-    """Every vote that its own signer sent, by position in the trace."""
+    """Return (trace position, vote) for each vote that was sent by its own signer."""
     return [
         (position, message.vote)
         for position, process, message in sent(observation)
@@ -67,7 +67,7 @@ def _votes(observation: Observation) -> list[tuple[int, Signed[Ballot]]]:
 
 
 def _chosen(observation: Observation, phase: str) -> list[Chosen]:
-    """What a quorum votes for in this phase of a view."""
+    """Return the values that got a quorum of votes in this phase of some view."""
     votes = (
         Acceptance(position, vote.signer, vote.value.view, vote.value.value)
         for position, vote in _votes(observation)

@@ -1,1 +1,1 @@
-"""What goes wrong in a run, as data: the same for both engines."""
+"""The faults that can be injected into a run. They are plain data, shared by the simulator and the Ray engine."""

@@ -1,8 +1,8 @@
-"""Byzantine behaviours: what a process does instead of its protocol (P19, section 3).
+"""Base classes for Byzantine behaviours: code that a process runs instead of its protocol (P19, section 3).
 
-A behaviour gets the same `Process` object as the protocol would. It can say anything to anybody, and write
-anything where it has permission; it can not forge a signature, nor act as another process. One that lies
-about an otherwise honest execution runs the protocol behind a `Facade` and tampers with what goes out.
+A behaviour receives the same `Process` object that the protocol would. It can send any message to any process, and
+write any value wherever it has permission. It cannot forge a signature or act as another process. To corrupt an
+otherwise honest execution, a behaviour runs the protocol on a `Facade` and tampers with its messages and writes.
 """
 
 from __future__ import annotations
@@ -25,11 +25,12 @@ from .misfit import can_misfit, raise_if_misfit
 
 
 class Plan:
-    """What colluding behaviours agree on, before and without any message.
+    """The shared state and randomness through which Byzantine processes collude without exchanging messages.
 
     Attributes:
-        members: the Byzantine processes of the run.
-        kept: what they saw, of this instance and older ones; in the simulator all see the same list.
+        members: the ids of the run's Byzantine processes.
+        kept: messages and register values saved from this instance and earlier ones. In the simulator, all members
+            share this list.
     """
 
     KEPT = 1000
@@ -41,29 +42,31 @@ class Plan:
         self._halves: dict[tuple[int, str], frozenset[int]] = {}
 
     def draw(self, what: str) -> random.Random:
-        """Random numbers for ``what``, the same for every member."""
+        """Return a new random generator for the purpose ``what``. Every member gets the same sequence."""
         return random.Random(f"{self._seed}/{what}")
 
     def half(self, n: int, what: str = "half") -> frozenset[int]:
-        """Half of ``n`` parties, the same half for every member."""
+        """Return a random half (rounded down) of ``range(n)``. All members get the same half for a given ``what``."""
         if (n, what) not in self._halves:
             self._halves[n, what] = frozenset(self.draw(f"{what}/{n}").sample(range(n), n // 2))
         return self._halves[n, what]
 
     def keep(self, message: Any) -> None:
-        """Remember a message or a register's value, for use at another time."""
+        """Save a message or a register value for later reuse, unless `KEPT` items are already saved."""
         if len(self.kept) < self.KEPT:
             self.kept.append(message)
 
 
 class Behaviour(ABC):
-    """One Byzantine process in one instance. Subclass it; the library needs no change.
+    """The base class for what one Byzantine process does in one protocol instance.
+
+    A subclass can be used directly, without registering it in the library.
 
     Attributes:
-        name: what the command line calls it.
-        attacks: the protocols that it was made for; empty: it fits any.
-        leads: whether it is what the first leader can do and nobody else; False: the leader can do no more with it than
-            others; None: it can.
+        name: the behaviour's name on the command line.
+        attacks: the protocols that the behaviour is written for. If empty, it applies to any protocol.
+        leads: True if only the first leader can mount the attack. False if being the first leader gives no advantage.
+            None if any process can mount it, but the first leader can do more harm.
     """
 
     name: ClassVar[str]
@@ -81,15 +84,15 @@ class Behaviour(ABC):
 
     @abstractmethod
     async def run(self, value: Value) -> None:
-        """Behave so. ``value`` is what this process was given to propose."""
+        """Run the behaviour. ``value`` is the input that this process was supposed to propose."""
 
     def act(self, facade: Facade, value: Value) -> None:
-        """Start an honest execution that proposes ``value`` behind a facade."""
+        """Start an honest execution of the protocol on ``facade``, proposing ``value``."""
         self.facades.append(facade)
         facade.start(self.protocol(facade).propose(value))
 
     async def go_on(self, seen: Callable[[int, Record], object] = lambda sender, message: None) -> None:
-        """For ever: hand every message that comes to the facades that take it, and to ``seen``."""
+        """Receive messages forever, passing each to ``seen`` and to every facade that `hears` its sender."""
         if not self.protocol.messages:
             await self.process.event()
         while True:
@@ -102,9 +105,9 @@ class Behaviour(ABC):
 
 
 class Facade(Process):
-    """A process behind which an execution of the protocol takes a Byzantine process for itself.
+    """A wrapper around a Byzantine process, on which an honest execution of the protocol can run.
 
-    Override `outgoing`, `writes` and `hears` to tamper. What it decides, nobody learns.
+    Override `outgoing`, `writes` and `hears` to tamper with that execution. Its decisions are not reported.
     """
 
     def __init__(self, process: Process) -> None:
@@ -114,15 +117,15 @@ class Facade(Process):
         self.ready = process.ready
 
     def outgoing(self, to: int, message: Record) -> Iterable[tuple[int, Record]]:
-        """What is sent instead of this message."""
+        """Yield the (receiver, message) pairs to send in place of this message. By default, send it unchanged."""
         yield to, message
 
     def writes(self, memory: int, region: str, register: int, value: Any) -> tuple[Any, ...]:
-        """The value that is written instead, alone in a tuple; nothing is written if that is empty."""
+        """Return a 1-tuple with the value to write in place of ``value``, or an empty tuple to drop the write."""
         return (value,)
 
     def hears(self, sender: int) -> bool:
-        """Whether the execution gets this process's messages."""
+        """Return whether messages from ``sender`` are delivered to the execution."""
         return True
 
     def write(self, memory: int, region: str, register: int, value: Any) -> Completion[Any]:
@@ -163,10 +166,10 @@ class Facade(Process):
         self.real._await_change(watch, change)
 
     def note(self, what: str, value: Any) -> None:
-        """Nobody cares what a Byzantine process comes to."""
+        """Discard the note: the checks ignore what a Byzantine process records."""
 
     def refuse(self, liar: int, why: str) -> None:
-        """Nobody cares what a Byzantine process believes."""
+        """Do nothing: the checks ignore which processes a Byzantine process rejects."""
 
     def _on_error(self, error: BaseException) -> None:
         self.real._on_error(error)
@@ -175,7 +178,7 @@ class Facade(Process):
         return self.real.signatures
 
     def _issue(self, operation: Operation) -> None:
-        raise AssertionError("the real process issues")
+        raise AssertionError("a facade must issue operations through the real process")
 
     def _on_decide(self) -> None:
-        raise AssertionError("a Byzantine process decides nothing")
+        raise AssertionError("a facade must not report a decision")

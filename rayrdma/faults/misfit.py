@@ -1,7 +1,7 @@
-"""Tells a failure of one of the library's Byzantine behaviours from a failure of a user's protocol.
+"""Distinguishes a failure of a built-in Byzantine behaviour from a failure of a user's protocol.
 
-The library's behaviours assume the messages and regions of the library's protocols. A user's protocol may derive from
-one of those and change them. If a behaviour then raises, that says nothing about the user's protocol.
+The built-in behaviours assume the messages and regions of the built-in protocols. A user's protocol may derive from one
+of those and change them. If a behaviour then raises an exception, that is not a bug in the user's protocol.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ LIBRARY_PACKAGE = "rayrdma.faults.byzantine."
 
 
 class BehaviourMisfit(UsageError):
-    """A behaviour of the library cannot run against a user's protocol. A search skips the schedule.
+    """A built-in behaviour cannot run against a user's protocol. A search skips the schedule.
 
     Attributes:
-        behaviour: its name.
+        behaviour: the behaviour's name.
     """
 
     def __init__(self, behaviour: str, protocol: str, cause: str) -> None:
@@ -42,7 +42,11 @@ def raise_if_misfit(behaviour: str, protocol: str, error: BaseException) -> None
 
 
 def _caused_by_behaviour(error: BaseException) -> bool:
-    """A behaviour runs the user's protocol, too, in tasks of its own. So only the task that raised is examined."""
+    """Return whether an error came from the behaviour's code rather than from the user's protocol.
+
+    A behaviour also runs the user's protocol, in separate tasks, so only the frames of the task that raised are
+    examined.
+    """
     if isinstance(error, ValueTooLarge):  # a tampered value is measured after the behaviour has returned it
         return True
     if not isinstance(error, RayrdmaError):

@@ -1,4 +1,4 @@
-"""The network between the parties of a run, as partitions leave it."""
+"""The effect of partitions on the network between a run's processes and memories."""
 
 from __future__ import annotations
 
@@ -8,9 +8,10 @@ from .plan import Fault, Partition
 
 
 class Network:
-    """What arrives later than usual, and who hears whom; times count from the start of the run.
+    """Computes the extra latency and the reachability that a run's partitions cause.
 
-    Parties are called as in faults: "p0", "m2". It is false if nothing is ever in the way.
+    Times are measured from the start of the run. Processes and memories are named as in faults: "p0", "m2". A network
+    without partitions is falsy.
     """
 
     def __init__(self, faults: Iterable[Fault] = ()) -> None:
@@ -20,13 +21,13 @@ class Network:
         return bool(self.partitions)
 
     def late(self, one: str, other: str, now: float) -> float:
-        """How much longer than usual it takes from ``one`` to the ``other`` what leaves now."""
+        """Return the extra latency of a message sent from ``one`` to ``other`` at time ``now``."""
         return max((cut.late(now) for cut in self.partitions if cut.parts(one, other)), default=0.0)
 
     def hears(self, one: str, other: str, now: float) -> bool:
-        """Whether anything of the ``other`` comes to ``one`` before some partition is over."""
+        """Return whether ``one`` can receive from ``other`` at time ``now``. A link that is only slow still counts."""
         return not any(cut.slow is None and cut.late(now) and cut.parts(other, one) for cut in self.partitions)
 
     def leader(self, process: int, up: Sequence[int], now: float) -> int:
-        """The least process of those that are ``up`` that this one hears, else itself."""
+        """Return the first process in ``up`` from which ``process`` can receive, or ``process`` if there is none."""
         return next((other for other in up if self.hears(f"p{process}", f"p{other}", now)), process)

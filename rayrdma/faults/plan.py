@@ -1,9 +1,11 @@
-"""Faults as plain data: what crashes or pauses, and when. They mean the same in both engines.
+"""Faults as plain data: what fails, how and when. They have the same meaning in the simulator and on Ray.
 
-A time is in delays in the simulator and in seconds on Ray, from the start of the run. An operation count
-says: right after that party's k-th operation of that kind. A process that is killed right after it issued
-an operation has issued it: it may still take effect. What befalls a machine befalls all parties on it. Lost
-completions and wrong clocks can only be had in the simulator. A restart is one of the process, not of its actor.
+Times are measured from the start of the run, in delays in the simulator and in seconds on Ray. A *party* is a process
+or a memory. A fault may instead be triggered right after a party's k-th operation of some type. An operation that a
+process issued just before it was killed may still take effect.
+
+A fault of a machine (a node) affects all parties on it. Lost completions and clock skew exist only in the simulator. A
+restart restarts the protocol's process, not the Ray actor that hosts it.
 """
 
 from __future__ import annotations
@@ -18,12 +20,12 @@ from rayrdma.model.errors import UsageError
 from .behaviour import Behaviour
 
 OPERATIONS = ("read", "write", "permission", "swap", "send", "operation")
-"""What can be counted; ``operation`` counts every operation on a memory, ``send`` messages."""
+"""The operation types that `After` can count. ``operation`` counts all memory operations, and ``send`` messages."""
 
 
 @dataclass(frozen=True)
 class After:
-    """Right after the ``count``-th ``operation`` of the party that fails."""
+    """A fault trigger: right after the failing party's ``count``-th operation of the type ``operation``."""
 
     operation: str
     count: int
@@ -32,7 +34,7 @@ class After:
         if self.operation not in OPERATIONS:
             raise UsageError(f"there is no operation {self.operation!r} to crash at; use {', '.join(OPERATIONS)}")
         if self.count < 1:
-            raise UsageError(f"operations count from 1, there is no {self.operation}:{self.count}")
+            raise UsageError(f"operations count from 1, so there is no {self.operation}:{self.count}")
 
     def __str__(self) -> str:
         return f"{self.operation}:{self.count}"
@@ -40,12 +42,12 @@ class After:
 
 @dataclass(frozen=True)
 class Crash:
-    """A process or a memory stops for ever.
+    """A permanent failure of a process or a memory. Give exactly one of ``process`` and ``memory``.
 
     Args:
-        process: its number; or
-        memory: its number.
-        at: a time, or `After` an operation.
+        process: the id of the process that crashes.
+        memory: the id of the memory that crashes.
+        at: the time of the crash, or an `After` trigger.
     """
 
     process: int | None = None
@@ -54,9 +56,9 @@ class Crash:
 
     def __post_init__(self) -> None:
         if (self.process is None) == (self.memory is None):
-            raise UsageError("a crash names either a process or a memory")
+            raise UsageError("a crash must name either a process or a memory")
         if not isinstance(self.at, After) and not 0 <= self.at < math.inf:
-            raise UsageError(f"a crash can not happen at time {self.at:g}; times count from 0")
+            raise UsageError(f"a crash cannot happen at time {self.at:g}; times count from 0")
 
     def __str__(self) -> str:
         at = self.at if isinstance(self.at, After) else f"{self.at:g}"
@@ -65,12 +67,12 @@ class Crash:
 
 @dataclass(frozen=True)
 class Restart:
-    """A process crashes and starts anew. What is on its way to it arrives.
+    """A crash and immediate restart of a process. Messages in flight to it are still delivered.
 
     Args:
-        process: its number.
-        at: a time.
-        writes: it finds its stable storage as it was after so many writes; None: all are there, 0: nothing is.
+        process: the id of the process that restarts.
+        at: the time of the restart.
+        writes: how many of the process's first writes to stable storage survive. None keeps all, and 0 keeps none.
     """
 
     process: int
@@ -79,9 +81,9 @@ class Restart:
 
     def __post_init__(self) -> None:
         if not 0 <= self.at < math.inf:
-            raise UsageError(f"a process can not restart at time {self.at:g}; times count from 0")
+            raise UsageError(f"a process cannot restart at time {self.at:g}; times count from 0")
         if self.writes is not None and self.writes < 0:
-            raise UsageError(f"{self.writes} writes can not be left; give 0 or more")
+            raise UsageError(f"a restart cannot keep {self.writes} writes; give 0 or more")
 
     def __str__(self) -> str:
         return f"p{self.process}@{self.at:g}:restart{'' if self.writes is None else f':{self.writes}'}"
@@ -89,7 +91,7 @@ class Restart:
 
 @dataclass(frozen=True)
 class Pause:
-    """A process takes no step from ``at`` until ``until``."""
+    """A pause during which a process takes no steps, from time ``at`` to time ``until``."""
 
     process: int
     at: float
@@ -97,7 +99,7 @@ class Pause:
 
     def __post_init__(self) -> None:
         if not 0 <= self.at < self.until < math.inf:
-            raise UsageError(f"a pause goes from a time to a later one, not from {self.at:g} to {self.until:g}")
+            raise UsageError(f"a pause must end after it starts, so it cannot last from {self.at:g} to {self.until:g}")
 
     def __str__(self) -> str:
         return f"p{self.process}@{self.at:g}-{self.until:g}"
@@ -105,13 +107,14 @@ class Pause:
 
 @dataclass(frozen=True)
 class Byzantine:
-    """A process does something else than its protocol, from the start.
+    """A process that runs a Byzantine behaviour instead of its protocol, from the start of the run.
 
     Args:
-        process: its number.
-        behaviour: what it does: a class, or the name of one in the library.
+        process: the id of the Byzantine process.
+        behaviour: a `Behaviour` subclass, or the name of a built-in behaviour.
+
     Raises:
-        UsageError: the library has no behaviour of that name.
+        UsageError: there is no built-in behaviour with that name, or the class is not a `Behaviour`.
     """
 
     process: int
@@ -119,14 +122,15 @@ class Byzantine:
 
     def __post_init__(self) -> None:
         if not issubclass(self.does, Behaviour):
-            raise UsageError(f"{self.does.__qualname__} is no behaviour; derive a class from rayrdma.Behaviour")
+            raise UsageError(f"{self.does.__qualname__} is not a behaviour; derive a class from rayrdma.Behaviour")
 
     @property
     def does(self) -> type[Behaviour]:
-        """The class of the behaviour."""
+        """The behaviour's class."""
         if not isinstance(self.behaviour, str):
             return self.behaviour
-        from .byzantine import find_behaviour  # the library knows the protocols; most plans need neither
+        # Imported lazily, because the built-in behaviours import all protocols and most runs do not need them.
+        from .byzantine import find_behaviour
 
         return find_behaviour(self.behaviour)
 
@@ -136,13 +140,16 @@ class Byzantine:
 
 @dataclass(frozen=True)
 class LostCompletion:
-    """An operation of a process on a memory takes effect, and the process never hears of it, nor of any later one.
+    """A memory operation that takes effect, but whose response never reaches the process.
 
-    To that process the memory is one that failed; all others may see what it did there.
+    The process gets no later responses from that memory either, so to it the memory appears to have crashed. Other
+    processes can still see what it wrote.
 
     Args:
-        process, memory: their numbers.
-        at: the operation, counted among those of this process on this memory in the order of their effects.
+        process: the id of the process that issued the operation.
+        memory: the id of the memory.
+        at: selects the operation. This process's operations on this memory are counted in the order in which they take
+            effect.
     """
 
     process: int
@@ -159,12 +166,12 @@ class LostCompletion:
 
 @dataclass(frozen=True)
 class ClockSkew:
-    """A process's timers run at a rate of their own, from the start until a time.
+    """A process's timers run too fast or too slow, from the start of the run until a given time.
 
     Args:
-        process: its number.
-        rate: 4: they go off in a quarter of the time, 0.25: in four times as much.
-        until: a time; later ones are right.
+        process: the id of the process.
+        rate: the clock's speed. At 4, timers fire after a quarter of their duration; at 0.25, after four times it.
+        until: the time after which timers are accurate again.
     """
 
     process: int
@@ -173,9 +180,9 @@ class ClockSkew:
 
     def __post_init__(self) -> None:
         if not 0 < self.rate < math.inf:
-            raise UsageError(f"a clock can not run at {self.rate:g} times its rate; give more than 0")
+            raise UsageError(f"a clock cannot run at {self.rate:g} times its rate; give a rate above 0")
         if not 0 < self.until < math.inf:
-            raise UsageError(f"a clock can not go wrong until time {self.until:g}; give a time after 0")
+            raise UsageError(f"clock skew cannot end at time {self.until:g}; give a time after 0")
 
     def __str__(self) -> str:
         return f"p{self.process}*{self.rate:g}@0-{self.until:g}"
@@ -183,15 +190,15 @@ class ClockSkew:
 
 @dataclass(frozen=True)
 class Partition:
-    """The parties of one side and those of another do not reach each other from ``at`` until ``until``.
+    """A network partition: parties on different sides cannot reach each other from time ``at`` to ``until``.
 
-    What they send meanwhile arrives when that is over, for the links between them are reliable.
+    Links are reliable, so anything sent during the partition is delivered when it ends.
 
     Args:
-        sides: the parties of each, as "p0", "m2", or a machine with all that is on it, as "node1". Who is on no side
-            reaches everybody.
-        slow: not cut, but slow: everything between the sides takes so much longer.
-        one_way: only what the first side sends to the second one is concerned.
+        sides: the parties on each side: processes ("p0"), memories ("m2"), or nodes with everything on them ("node1").
+            A party that is on no side can reach all others.
+        slow: if set, the links between the sides are not cut but have this much extra latency.
+        one_way: if True, only traffic from the first side to the second is affected.
     """
 
     sides: tuple[tuple[str, ...], ...]
@@ -203,26 +210,30 @@ class Partition:
     def __post_init__(self) -> None:
         named = [party for side in self.sides for party in side]
         if len(self.sides) < 2 or not all(self.sides):
-            raise UsageError(f"fault {self}: a partition has two sides or more, as in p0,m0|p1,p2,m1,m2@1-4")
+            raise UsageError(f"fault {self}: a partition needs at least two sides, as in p0,m0|p1,p2,m1,m2@1-4")
         if self.one_way and len(self.sides) > 2:
-            raise UsageError(f"fault {self}: one way leads from one side to one other, as in node0>node1@1-4")
+            raise UsageError(f"fault {self}: a one-way partition has exactly two sides, as in node0>node1@1-4")
         for party in named:
             if _PARTY.fullmatch(party) is None:
-                raise UsageError(f"fault {self}: {party!r} is nobody; name p0 (a process), m0 (a memory) or node0")
+                raise UsageError(
+                    f"fault {self}: {party!r} is not a valid name; use p0 (a process), m0 (a memory) or node0"
+                )
             if named.count(party) > 1:
-                raise UsageError(f"fault {self} names {party} twice; everybody is on one side")
+                raise UsageError(f"fault {self} names {party} twice; list it only once")
         if not 0 <= self.at < self.until < math.inf:
-            raise UsageError(f"a partition goes from a time to a later one, not from {self.at:g} to {self.until:g}")
+            raise UsageError(
+                f"a partition must end after it starts, so it cannot last from {self.at:g} to {self.until:g}"
+            )
         if self.slow is not None and not 0 < self.slow < math.inf:
-            raise UsageError(f"fault {self}: a slow link takes longer; give more than +0")
+            raise UsageError(f"fault {self}: a slow link needs extra latency; give more than +0")
 
     def parts(self, one: str, other: str) -> bool:
-        """Whether it is in the way from ``one`` to the ``other``."""
+        """Return whether the partition affects traffic from ``one`` to ``other``."""
         sides = [side for side in self.sides if one in side or other in side]
         return len(sides) == 2 and not (self.one_way and other in sides[0])
 
     def late(self, now: float) -> float:
-        """How much later than usual it arrives what is sent now."""
+        """Return the extra latency of affected traffic sent at time ``now``, or 0 if the partition is inactive."""
         if not self.at <= now < self.until:
             return 0.0
         return self.until - now if self.slow is None else self.slow
@@ -235,11 +246,11 @@ class Partition:
 
 @dataclass(frozen=True)
 class MachineCrash:
-    """A machine is lost with all processes and memories that are on it.
+    """A crash of a node, together with all processes and memories on it.
 
     Args:
-        machine: its number.
-        at: a time.
+        machine: the node's number.
+        at: the time of the crash.
     """
 
     machine: int
@@ -260,10 +271,10 @@ _PARTY = re.compile(r"([pm]|node)(\d+)")
 
 
 def parse_crashes(text: str) -> list[Crash | Restart | MachineCrash]:
-    """``p0@write:2,m2@0,p1@4:restart,node1@3`` as crashes.
+    """Parse a list of crashes and restarts, such as ``p0@write:2,m2@0,p1@4:restart,node1@3``.
 
     Raises:
-        UsageError: a part of it is no crash.
+        UsageError: an item is not a valid crash or restart.
     """
     crashes: list[Crash | Restart | MachineCrash] = []
     for part in filter(None, (part.strip() for part in text.split(","))):
@@ -276,8 +287,8 @@ def parse_crashes(text: str) -> list[Crash | Restart | MachineCrash]:
         match = _CRASH.fullmatch(part)
         if match is None:
             raise UsageError(
-                f"{part!r} is no crash; write p0@write:2 (after an operation), m2@0 (at a time), p1@4:restart "
-                "(it comes back) or node1@3 (a machine)"
+                f"{part!r} is not a crash; write p0@write:2 (after an operation), m2@0 (at a time), p1@4:restart "
+                "(a restart) or node1@3 (a whole node)"
             )
         kind, number, operation, count, time = match.groups()
         at: float | After = After(operation, int(count)) if operation else float(time)
@@ -286,34 +297,34 @@ def parse_crashes(text: str) -> list[Crash | Restart | MachineCrash]:
 
 
 def parse_pauses(text: str) -> list[Pause]:
-    """``p0@3-9`` as pauses.
+    """Parse a comma-separated list of pauses, such as ``p0@3-9``.
 
     Raises:
-        UsageError: a part of it is no pause.
+        UsageError: an item is not a valid pause.
     """
     pauses = []
     for part in filter(None, (part.strip() for part in text.split(","))):
         match = _PAUSE.fullmatch(part)
         if match is None:
-            raise UsageError(f"{part!r} is no pause; write p0@3-9 (from time 3 to time 9)")
+            raise UsageError(f"{part!r} is not a pause; write p0@3-9 (from time 3 to time 9)")
         process, at, until = match.groups()
         pauses.append(Pause(int(process), float(at), float(until)))
     return pauses
 
 
 def parse_partitions(text: str) -> list[Partition]:
-    """``p0,m0|p1,p2@1-4; node0|node1@6-8+0.5; node0>node1@1-4`` as partitions.
+    """Parse a list of partitions, such as ``p0,m0|p1,p2@1-4; node0|node1@6-8+0.5; node0>node1@1-4``.
 
     Raises:
-        UsageError: a part of it is none.
+        UsageError: an item is not a valid partition.
     """
     partitions = []
     for part in filter(None, (part.strip() for part in text.split(";"))):
         match = _PARTITION.fullmatch(part)
         if match is None:
             raise UsageError(
-                f"{part!r} is no partition; write p0,m0|p1,p2,m1,m2@1-4 (from time 1 to time 4), or @1-4+2 if "
-                "everything takes 2 longer"
+                f"{part!r} is not a partition; write p0,m0|p1,p2,m1,m2@1-4 (from time 1 to time 4), or end it with "
+                "@1-4+2 to add a latency of 2 instead"
             )
         sides, at, until, slow = match.groups()
         named = tuple(tuple(party.strip() for party in side.split(",")) for side in re.split("[|>]", sides))
@@ -323,19 +334,20 @@ def parse_partitions(text: str) -> list[Partition]:
 
 
 def on_parties(faults: Iterable[Fault | MachineCrash], machines: Sequence[Sequence[str]]) -> Iterator[Fault]:
-    """The same faults, with the parties of each machine in its place.
+    """Yield the faults, with each node replaced by the processes and memories on it.
 
     Args:
-        machines: the parties of each, as "p0" or "m2"; empty: nobody has said how many there are.
+        machines: the parties on each node, such as "p0" or "m2". Empty if the number of nodes was not specified.
+
     Raises:
-        UsageError: a fault names a machine that is not there.
+        UsageError: a fault names a node that does not exist.
     """
 
     def parties(fault: Fault | MachineCrash, machine: int) -> Sequence[str]:
         if not machines:
-            raise UsageError(f"fault {fault} names a machine; say how many there are (--machines 3)")
+            raise UsageError(f"fault {fault} names a node; give the number of nodes (--machines 3)")
         if machine >= len(machines):
-            there = f"node0 to node{len(machines) - 1}" if len(machines) > 1 else "node0 alone"
+            there = f"node0 to node{len(machines) - 1}" if len(machines) > 1 else "only node0"
             raise UsageError(f"fault {fault} names node{machine}, but the run has {there}")
         return machines[machine]
 
@@ -355,41 +367,39 @@ def on_parties(faults: Iterable[Fault | MachineCrash], machines: Sequence[Sequen
 
 
 def check_faults(faults: Iterable[Fault], processes: int, memories: int) -> None:
-    """Raise UsageError unless every fault names a party that is there, and none fails twice at a time in one way."""
+    """Raise UsageError if a fault names a party that does not exist, or duplicates or overlaps another fault."""
     known: set[str] = set()
     paused: dict[int, list[Pause]] = {}
     for fault in faults:
         for kind, number, count in _named(fault, processes, memories):
             if not 0 <= number < count:
-                there = f"{kind[0]}0 to {kind[0]}{count - 1}" if count else "none"
-                raise UsageError(f"fault {fault} names {kind} {number}, but the run has {there}")
-        twice = ""
+                available = f"{kind[0]}0 to {kind[0]}{count - 1}" if count else "none"
+                raise UsageError(f"fault {fault} names {kind} {number}, but the run has {available}")
+        duplicate_error = ""
         match fault:
             case Crash(process, memory):
                 party = f"process {process}" if memory is None else f"memory {memory}"
-                twice = f"{party} is to crash twice; a crash is for ever"
+                duplicate_error = f"{party} cannot crash twice; remove one of the crashes"
                 if memory is not None and isinstance(fault.at, After) and fault.at.operation == "send":
                     raise UsageError(f"fault {fault}: a memory sends no messages")
             case Byzantine(process):
-                twice = f"process {process} is given two behaviours; write one class that does both"
+                duplicate_error = f"process {process} is given two behaviours; write one class that does both"
             case LostCompletion(process, memory):
-                twice = f"process {process} is to lose memory {memory} twice; the first time is for ever"
+                duplicate_error = f"process {process} cannot lose memory {memory} twice; remove one of the faults"
             case ClockSkew(process):
-                twice = f"the clock of process {process} is given two rates; give one"
+                duplicate_error = f"the clock of process {process} is given two rates; give one"
             case Pause():
                 for other in paused.setdefault(fault.process, []):
                     if fault.at <= other.until and other.at <= fault.until:
-                        raise UsageError(
-                            f"pauses {other} and {fault} overlap; make one of them, or leave time in between"
-                        )
+                        raise UsageError(f"pauses {other} and {fault} overlap; merge them, or leave time in between")
                 paused[fault.process].append(fault)
-        if twice and twice in known:
-            raise UsageError(twice)
-        known.add(twice)
+        if duplicate_error and duplicate_error in known:
+            raise UsageError(duplicate_error)
+        known.add(duplicate_error)
 
 
 def _named(fault: Fault, processes: int, memories: int) -> Iterator[tuple[str, int, int]]:
-    """The parties that a fault names: what they are, their numbers, and how many of them there are."""
+    """Yield (type, id, number of parties of that type in the run) for each party that a fault names."""
     if isinstance(fault, Partition):
         for party in (party for side in fault.sides for party in side):
             yield ("process", int(party[1:]), processes) if party[0] == "p" else ("memory", int(party[1:]), memories)

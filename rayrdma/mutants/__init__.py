@@ -1,7 +1,7 @@
-"""The known mistakes in each protocol, a file a protocol. Checks that let one of them pass are none.
+"""Mutants: known bugs of each protocol, stored as one .diff file per protocol. The checks must catch every harmful one.
 
-If a mutant says that its lines are not in the text once, that text has changed: copy the new lines into the hunk with
-that name in the protocol's .diff, and make the mistake in them again.
+If a mutant reports that its snippet does not occur exactly once, the protocol's source has changed. Find the mutant by
+name in the protocol's .diff file, copy the new source lines into its hunk, and reintroduce the bug in them.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from .mutant import Mutant
 
 
 def known(protocol: type[Protocol], *parts: ModuleType) -> list[Mutant]:
-    """The mistakes in the protocol's file beside this one."""
+    """Read a protocol's mutants from its .diff file in this package. ``parts`` are other modules they may change."""
     return Mutant.read(Path(__file__).with_name(f"{protocol.name.replace('-', '_')}.diff"), protocol, parts)
 
 
@@ -43,4 +43,4 @@ MUTANTS: tuple[Mutant, ...] = (
     *known(ReplicatedLog, *LOG),
     *known(MovingLog, *LOG, replicated_log),
 )
-"""Protocol by protocol; of each first those that do harm."""
+"""All mutants, grouped by protocol. Within a protocol, harmful mutants come before harmless ones."""

@@ -1,16 +1,17 @@
-"""Known mistakes as diffs, a file a protocol. Each changes the text of a shipped module:
+"""The parser for the .diff files that define mutants. Each mutant is a patch to the source of a shipped module:
 
     @@ A4 agreement @@ a minority decides
     -        while len(answers) < self.majority:
     +        while len(answers) < self.majority - 1:
 
-Between the @@ stand the names of the checks that tell of it. Hunks are those of a unified diff without line numbers:
-their old lines have to be in the text exactly once. A line of @@ alone begins the next hunk. Above the first one may be
+The header lists the checks that detect the bug between the @@ markers, followed by the mutant's name. Hunks are in
+unified diff format without line numbers, so their old lines must occur exactly once in the source. A line with only @@
+starts the next hunk. These notes may precede the first hunk:
 
-    parties: 3 3            how many processes and memories it takes to see the mistake
-    harmless: and why       for one that only looks like a mistake
+    parties: 3 3            the numbers of processes and memories needed to expose the bug
+    harmless: the reason    for a change that only looks like a bug
 
-Hunks and parties below "@@ from here on @@" belong to each mistake that follows, until there is another such line.
+Hunks and parties under "@@ from here on @@" are added to every following mutant, up to the next such line.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 Edit = tuple[str, str]
-"""A snippet of a text, and what takes its place."""
+"""A (snippet, replacement) pair of source text."""
 HEAD = re.compile("@@ (?:(.+) )?@@(?: (.+))?")
 NOTE = re.compile("(parties|harmless): (.+)")
 FROM_HERE_ON = "from here on"
@@ -28,7 +29,7 @@ FROM_HERE_ON = "from here on"
 
 @dataclass
 class Patch:
-    """One mistake, as it stands in its file."""
+    """One mutant as parsed from a .diff file. ``told_by`` lists the checks that detect it, separated by spaces."""
 
     told_by: str
     name: str
@@ -37,7 +38,7 @@ class Patch:
 
     @property
     def parties(self) -> tuple[int, int] | None:
-        """How many processes and memories there are; None: any."""
+        """The (processes, memories) counts that the mutant requires, or None if any counts will do."""
         if "parties" not in self.notes:
             return None
         processes, memories = map(int, self.notes["parties"].split())
@@ -45,7 +46,7 @@ class Patch:
 
     @property
     def edits(self) -> tuple[Edit, ...]:
-        """Its hunks, from the end of the line before each."""
+        """The hunks as (old text, new text) pairs. Each text starts with a newline, so that it matches whole lines."""
         return tuple((_side(hunk, " -"), _side(hunk, " +")) for hunk in self.hunks if hunk)
 
 
@@ -54,10 +55,10 @@ def _side(hunk: list[str], marks: str) -> str:
 
 
 def read_patches(path: Path) -> list[Patch]:
-    """The mistakes in a file.
+    """Parse the mutants in a .diff file.
 
     Raises:
-        ValueError: a line is none of a diff.
+        ValueError: a line is not valid in this format.
     """
     patches: list[Patch] = []
     patch = common = Patch("", "")
@@ -78,5 +79,5 @@ def read_patches(path: Path) -> list[Patch]:
         elif line and "harmless" in patch.notes:
             patch.notes["harmless"] += f" {line}"
         elif line:
-            raise ValueError(f"{path.name}: {line!r} is no line of a diff")
+            raise ValueError(f"{path.name}: {line!r} is not a valid diff line")
     return patches

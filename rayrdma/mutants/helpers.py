@@ -1,4 +1,7 @@
-"""What the changed lines of mutants use beside the names of their modules."""
+"""Deliberately faulty functions and classes that the mutants' .diff files use in their replacement lines.
+
+Every name in this module is added to the globals of a mutated module.
+"""
 
 from __future__ import annotations
 
@@ -20,14 +23,18 @@ from rayrdma.replication.harness.replicated_log import ReplicatedLog
 
 
 class Unfenced(Nursery):
-    """A nursery whose tasks go on after the block was left."""
+    """A nursery that fails to stop its tasks when its block is left."""
 
     def _fence(self) -> None:
         pass
 
 
 async def attempt_or_shortcut(protocol: Any, value: Any, number: Any, when: Any) -> None:
-    """An attempt of Protected Memory Paxos; but, for process 0, its step h alone where ``when`` says so."""
+    """Run one attempt of Protected Memory Paxos, letting process 0 skip preparation when it should not.
+
+    If ``when(attempt count)`` is true, process 0 only writes its proposal (step h), with the proposal number
+    ``number(protocol)``.
+    """
     process = protocol.process
     protocol.later = getattr(protocol, "later", 0) + 1
     if process.id != FIRST_LEADER or not when(protocol.later):
@@ -41,22 +48,25 @@ async def attempt_or_shortcut(protocol: Any, value: Any, number: Any, when: Any)
 
 
 def restart(protocol: Any) -> int:
-    """A process forgets all that it did and begins with the least number."""
+    """Reset a proposer's state as if it had restarted, and return the lowest proposal number."""
     protocol.highest_seen, protocol.accepted_proposal, protocol.accepted_value = FIRST_PROPOSAL, 0, None
     return FIRST_PROPOSAL
 
 
 def open_regions(n: int) -> list[Region]:
-    """Slots that everybody may always write."""
+    """Return a slots region that every process may always write, so that permissions protect nothing."""
     return [Region(SLOTS, registers=n, of=Slot, permission=everyone(n), legal_change=static)]
 
 
 class Grouped(Nursery, ABC):
-    """A nursery that counts groups of its tasks. At first come those of the memories, as many as of the processes."""
+    """A nursery that waits for groups of its tasks instead of a plain majority, to give Aligned Paxos wrong quorums.
+
+    The first half of its tasks contact the memories, and the second half the processes.
+    """
 
     @abstractmethod
     def groups(self) -> tuple[int, Iterable[First]]:
-        """How many groups there must be, of which ones."""
+        """Return how many groups must complete, and the groups."""
 
     def first(self, need: int, lacking: Callable[[], str] | None = None) -> First:
         self.awaited = First(self.process, *self.groups(), lacking)
@@ -67,14 +77,14 @@ class Grouped(Nursery, ABC):
 
 
 class EitherKind(Grouped):
-    """Two of three memories will do, or two of three processes."""
+    """A wrong quorum: two of the three memories, or two of the three processes."""
 
     def groups(self) -> tuple[int, Iterable[First]]:
         return 1, (self.of(2, *self.children[:3]), self.of(2, *self.children[3:]))
 
 
 class BothKinds(Grouped):
-    """A majority of the memories, and one of the processes."""
+    """A quorum that needs both a majority of the memories and a majority of the processes."""
 
     def groups(self) -> tuple[int, Iterable[First]]:
         m = len(self.children) // 2
@@ -83,14 +93,14 @@ class BothKinds(Grouped):
 
 
 class Couples(Grouped):
-    """A process and the memory of its number are one agent."""
+    """A quorum of two agents, where a process and the memory with the same id count as one agent."""
 
     def groups(self) -> tuple[int, Iterable[First]]:
         return 2, [self.of(1, *couple) for couple in zip(self.children[:3], self.children[3:], strict=True)]
 
 
 def cut(found: Iterable[Entry], last: int) -> int:
-    """The last slot before one that has an older number than it."""
+    """Return the slot after which Raft would truncate: the first whose successor has a lower ballot, or ``last``."""
     numbers: dict[int, int] = {}
     for entry in found:
         numbers[entry.index] = max(entry.number, numbers.get(entry.index, 0))
@@ -98,7 +108,7 @@ def cut(found: Iterable[Entry], last: int) -> int:
 
 
 def of_all_replicas(notes: Sequence[Any]) -> int:
-    """How far the snapshots of all replicas reach."""
+    """Return the last slot that is covered by a snapshot of every replica."""
     replicas = range(0, len(notes) - NOTES_EACH * ReplicatedLog.clients, NOTES_EACH)
     return min(
         max((note.slot for note in notes[first : first + NOTES_EACH] if isinstance(note, SnapshotHeader)), default=0)
@@ -107,7 +117,10 @@ def of_all_replicas(notes: Sequence[Any]) -> int:
 
 
 async def impatient(process: Any, memory: int, write: Any) -> Any:
-    """The outcome of a write; after a while that is a nak, and the next operation on that memory is sent."""
+    """Return a write's outcome, or NAK after a timeout.
+
+    After a timeout, the next operation on that memory is issued although the write may still take effect.
+    """
 
     async def outcome() -> Any:
         return await write
@@ -121,14 +134,14 @@ async def impatient(process: Any, memory: int, write: Any) -> Any:
 
 
 async def lose_memory(process: Any) -> None:
-    """A memory restarts empty under its old name."""
+    """After a random delay, replace a random memory with an empty one that has the same id."""
     await process.sleep(process.rng.randrange(10, 200))
     kernel = process._kernel
     kernel.memories[process.rng.randrange(len(kernel.memories))] = Memory(kernel.layout)
 
 
 async def start_again(protocol: Any) -> None:
-    """Another process begins under the number of this one, which goes on."""
+    """After a random delay, start a second replica with this process's id while the first keeps running."""
     process, older = protocol.process, protocol.replica
     await process.sleep(process.rng.randrange(10, 200))
     protocol.register = type(protocol.register)(process)
@@ -146,28 +159,31 @@ async def start_again(protocol: Any) -> None:
 
 
 def fail(tell: Any, answer: Any) -> None:
-    """Say so where nobody knows. (The class is made anew with the text that it is in.)"""
+    """Pass a response to ``tell``, but report "failed" when the command's outcome is actually unknown.
+
+    The class is compared by name because a mutated module defines its own copy of it.
+    """
     tell("failed" if type(answer).__name__ == "AskAgain" and not answer.early else answer)
 
 
 def configures(batch: Any) -> bool:
-    """Whether a batch moves the log."""
+    """Return whether a batch contains a request to move the log to other memories."""
     return any(isinstance(request, Configure) for request in batch.requests)
 
 
 def those_before(memories: Any) -> list[int]:
-    """The memories of the set before this one."""
+    """Return the ids of the memories in the set that precedes this one."""
     return [memory - len(memories.memories) for memory in memories.memories]
 
 
 async def move_late(leader: Any) -> None:
-    """Go on in the old set for a while."""
+    """Keep leading on the old set of memories for a random time before switching to the new set."""
     await leader.process.sleep(leader.process.rng.randrange(5, 60))
     leader._moved()
 
 
 async def take_old_set(replica: Any) -> None:
-    """Look at a majority of the memories that the log has left."""
+    """Wait for a majority of the log's previous set of memories to respond."""
     process, memories = replica.process, those_before(replica.state.sessions.memories)
     with process.nursery() as nursery:
         for memory in memories:
@@ -176,12 +192,12 @@ async def take_old_set(replica: Any) -> None:
 
 
 async def ask(process: Any, memory: int) -> None:
-    """See whether a memory answers."""
+    """Wait for a memory to respond to a read."""
     await process.read(memory, LOG, process.id)
 
 
 async def let_go_soon(process: Any, memories: Any) -> None:
-    """Let memories go that nobody has answered for."""
+    """Release memories after a random delay, whether or not they are still needed."""
     await process.sleep(process.rng.randrange(5, 60))
     for memory in memories:
         process.release(memory)

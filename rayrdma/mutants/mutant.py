@@ -1,8 +1,8 @@
-"""Mutants: protocols with one thing wrong in them.
+"""Mutants: copies of a protocol with one bug injected.
 
-Each is the shipped text of a module with some snippets replaced, which have to be there exactly once, so that a mutant
-can not silently become the honest protocol when that text changes. It is registered as a virtual subclass of what it
-was made from, and writes the same records: so it is held against the same checks.
+A mutant is built from a shipped module's source by replacing snippets. Each snippet must occur exactly once, so that a
+change to the source cannot silently turn the mutant back into the correct protocol. The mutated class is registered as
+a virtual subclass of the original and uses the same Record classes, so the same checks apply to it.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ HELPERS = {name: value for name, value in vars(helpers).items() if not name.star
 
 
 class StaleMutant(AssertionError):
-    """The text that a mutant changes is not there, or not once."""
+    """A snippet that a mutant replaces does not occur exactly once in the source."""
 
 
 def mutate(
@@ -39,67 +39,76 @@ def mutate(
     helpers: Mapping[str, Any],
     parts: Sequence[ModuleType] = (),
 ) -> dict[str, Any]:
-    """The names of a module made from the text of another one; replacements may use ``helpers``, too.
+    """Execute an edited copy of a module's source, and return the copy's namespace.
 
-    ``parts`` are modules that it imports, which are made anew as well; none of them imports a later one.
+    Args:
+        name: the mutant's name, used in module names and error messages.
+        edits: (snippet, replacement) pairs, applied to ``module`` and ``parts``.
+        helpers: additional global names that the replacements may use.
+        parts: modules that ``module`` imports and that are copied too. None may import one that is listed later.
 
     Raises:
-        StaleMutant: a snippet is not there exactly once.
+        StaleMutant: a snippet does not occur exactly once.
     """
     texts = {part: inspect.getsource(part) for part in (*parts, module)}
     for snippet, replacement in edits:
         if (times := sum(len(re.findall(f"(?={re.escape(snippet)})", text)) for text in texts.values())) != 1:
             where = ", ".join(part.__name__ for part in texts)
-            raise StaleMutant(f"{name}: {times} times in {where}: {snippet!r}")
+            raise StaleMutant(f"{name}: the snippet must occur once, but occurs {times} times in {where}: {snippet!r}")
         texts = {part: text.replace(snippet, replacement) for part, text in texts.items()}
     names: dict[str, Any] = {}
-    instead: dict[str, ModuleType] = {}  # of those that were made anew
+    copies: dict[str, ModuleType] = {}  # module name -> the copy that imports should return
 
     def get(*what: Any) -> ModuleType:
         module = __import__(*what)
-        return instead.get(module.__name__, module)
+        return copies.get(module.__name__, module)
 
     for part, text in texts.items():
-        made = sys.modules[f"{part.__name__}[{name}]"] = ModuleType(f"{part.__name__}[{name}]")  # for dataclasses
+        # Dataclasses look up their class's module in sys.modules.
+        made = sys.modules[f"{part.__name__}[{name}]"] = ModuleType(f"{part.__name__}[{name}]")
         names = vars(made)
         own = {"__import__": get, "__build_class__": partial(_build_class, part)}
         names |= {"__package__": part.__package__, "__builtins__": vars(builtins) | own, **helpers}
-        honest = text == inspect.getsource(part)
-        exec(_honest_code(part) if honest else compile(text, f"{part.__file__}[{name}]", "exec"), names)
-        instead[part.__name__] = made
+        original = text == inspect.getsource(part)
+        exec(_honest_code(part) if original else compile(text, f"{part.__file__}[{name}]", "exec"), names)
+        copies[part.__name__] = made
     return names
 
 
 def _build_class(part: ModuleType, body: Any, name: str, *bases: Any, **options: Any) -> type:
-    """What a class statement makes, which passes for the honest class. Records are those that the checks know."""
-    honest = vars(part).get(name)
-    if isinstance(honest, type) and issubclass(honest, Record):
-        return honest
+    """Create a class in a copied module, and register it as a virtual subclass of the original if that is an ABC.
+
+    A Record class is not copied. The original is returned, because the checks test for those exact classes.
+    """
+    original = vars(part).get(name)
+    if isinstance(original, type) and issubclass(original, Record):
+        return original
     made: type = builtins.__build_class__(body, name, *bases, **options)
-    if isinstance(honest, ABCMeta):
-        honest.register(made)
+    if isinstance(original, ABCMeta):
+        original.register(made)
     return made
 
 
 @cache
 def _honest_code(module: ModuleType) -> CodeType:
-    """Of a part that a mutant leaves as it is: many do, and it takes long to compile."""
+    """Compile a module's unmodified source. The result is cached: many mutants share it, and compiling is slow."""
     return compile(inspect.getsource(module), f"{module.__file__}", "exec")
 
 
 @dataclass(frozen=True)
 class Mutant:
-    """One mistake in a protocol.
+    """One bug injected into a protocol.
 
     Attributes:
-        protocol: in which.
-        name: of the mistake.
-        shows: the names of the checks that tell of it; those of a harmless one may, and no others.
-        edits: (snippet, replacement) of the text of the protocol's module, or of its ``parts``.
-        parts: modules that it imports, made anew as well; none of them imports a later one.
-        helpers: names that the replacements use beside those of the module.
-        harmless: why it does no harm; empty if it does.
-        parties: how many processes and memories there are; None: as the explorer likes.
+        protocol: the correct protocol that is mutated.
+        name: a short description of the bug, which identifies the mutant.
+        shows: the names of the checks that detect the bug. A harmless mutant may violate these checks, but no others.
+        edits: (snippet, replacement) pairs for the source of the protocol's module or of its ``parts``.
+        parts: modules that the protocol's module imports and that are copied too. None may import one that is listed
+            later.
+        helpers: additional global names that the replacements may use.
+        harmless: the reason why the change is harmless, or empty if it is a real bug.
+        parties: the numbers of processes and memories to run with, or None to let the explorer choose.
     """
 
     protocol: type[Protocol]
@@ -116,10 +125,10 @@ class Mutant:
 
     @cache  # noqa: B019 - there is a fixed number of mutants
     def build(self) -> type[Protocol]:
-        """The mutated protocol, which is held against the same checks.
+        """Build and return the mutated protocol class, to which the original's checks apply.
 
         Raises:
-            StaleMutant: a snippet is not there exactly once.
+            StaleMutant: a snippet does not occur exactly once.
         """
         module = inspect.getmodule(self.protocol)
         assert module is not None
@@ -135,7 +144,7 @@ class Mutant:
         parts: Sequence[ModuleType] = (),
         helpers: Mapping[str, Any] = HELPERS,
     ) -> list[Self]:
-        """The mistakes in a file of diffs; first those that do harm."""
+        """Read the mutants in a .diff file, and return them with the harmful ones first."""
         mutants = [
             cls(
                 protocol,

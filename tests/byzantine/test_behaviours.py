@@ -57,7 +57,7 @@ def test_a_behaviour_by_its_name() -> None:
     assert str(Byzantine(0, "silent")) == "p0:silent"
     with pytest.raises(UsageError, match="no behaviour 'quiet'; choose one of silent"):
         Byzantine(0, "quiet")
-    with pytest.raises(UsageError, match="PBFT is no behaviour"):
+    with pytest.raises(UsageError, match="PBFT is not a behaviour"):
         Byzantine(0, PBFT)  # type: ignore[arg-type]
     result = Experiment("pbft", faults=[Byzantine(0, "equivocate")]).run()
     assert (result.verdict, result.faults) == ("decided", ["p0:equivocate"])

@@ -22,12 +22,12 @@ END = '{"event": "end", "events": 2}'
 GOOD = [HEADER, INVOKE, RESPONSE, END]
 
 BAD = {
-    "empty": ([], 1, ["no history file", "rayrdma-history"]),
-    "another text": (["To be or not to be", "that is"], 1, ["no history file", "rayrdma-history"]),
-    "no header": (GOOD[1:], 1, ["no history file"]),
+    "empty": ([], 1, ["not a history file", "rayrdma-history"]),
+    "another text": (["To be or not to be", "that is"], 1, ["not a history file", "rayrdma-history"]),
+    "no header": (GOOD[1:], 1, ["not a history file"]),
     "another format": (['{"format": "jepsen", "version": 1}', *GOOD[1:]], 1, ["'jepsen'", "'rayrdma-history'"]),
     "another version": ([HEADER.replace("1", "2"), *GOOD[1:]], 1, ["version is 2", "reads version 1"]),
-    "a version in words": ([HEADER.replace("1", '"one"'), *GOOD[1:]], 1, ["no history file"]),
+    "a version in words": ([HEADER.replace("1", '"one"'), *GOOD[1:]], 1, ["not a history file"]),
     "no object": ([HEADER.replace(', "object": "register"', ""), *GOOD[1:]], 1, ["object"]),
     "another object": (
         [HEADER.replace('"register"', '"stack"'), *GOOD[1:]],
@@ -35,9 +35,9 @@ BAD = {
         ["'stack'", "register, compare-and-swap-register, text"],
     ),
     "more in the header": ([HEADER.replace("}", ', "by": "me"}'), *GOOD[1:]], 1, ["unknown field `by`"]),
-    "no JSON": ([HEADER, INVOKE[:-1], RESPONSE, END], 2, ["no event"]),
-    "behind empty lines": (["", HEADER, " ", INVOKE[:-1], RESPONSE, END], 4, ["no event"]),
-    "no object at all": ([HEADER, "17", END], 2, ["no event", "int"]),
+    "no JSON": ([HEADER, INVOKE[:-1], RESPONSE, END], 2, ["invalid event"]),
+    "behind empty lines": (["", HEADER, " ", INVOKE[:-1], RESPONSE, END], 4, ["invalid event"]),
+    "no object at all": ([HEADER, "17", END], 2, ["invalid event", "int"]),
     "an unknown event": ([HEADER, INVOKE, RESPONSE.replace("ok", "done"), END], 3, ["'done'", "ok (client, response)"]),
     "no event named": ([HEADER, '{"client": "a"}', END], 2, ["event"]),
     "an unknown field": ([HEADER, INVOKE.replace("}", ', "time": 3}'), RESPONSE, END], 2, ["unknown field `time`"]),
@@ -66,19 +66,19 @@ BAD = {
         ["[1,2,3]", "length 2"],
     ),
     "a value that is none": ([HEADER, INVOKE, RESPONSE.replace("null", '{"a": 1}'), END], 3, ["{'a': 1}", "lists"]),
-    "response without invocation": ([HEADER, RESPONSE, END], 2, ["client 'a' has nothing under way", "be ok"]),
-    "fails without invocation": ([HEADER, '{"event": "fail", "client": 3}', END], 2, ["client 3 has nothing"]),
-    "responds twice": ([HEADER, INVOKE, RESPONSE, RESPONSE, END], 4, ["nothing under way"]),
-    "two under way": ([HEADER, INVOKE, INVOKE.replace('"x"', '"y"'), END], 3, ["read of line 2 is under way"]),
-    "cut after a line": (GOOD[:-1], 3, ["was cut", '"end"']),
-    "cut after the header": (GOOD[:1], 1, ["was cut"]),
-    "cut within a line": ([HEADER, INVOKE, RESPONSE, END[:-4]], 4, ["no event"]),
-    "a line is lost": ([HEADER, INVOKE, END], 3, ["should be 2 events", "there are 1"]),
+    "response without invocation": ([HEADER, RESPONSE, END], 2, ["client 'a' has no operation in flight", "mark ok"]),
+    "fails without invocation": ([HEADER, '{"event": "fail", "client": 3}', END], 2, ["client 3 has no operation"]),
+    "responds twice": ([HEADER, INVOKE, RESPONSE, RESPONSE, END], 4, ["no operation in flight"]),
+    "two under way": ([HEADER, INVOKE, INVOKE.replace('"x"', '"y"'), END], 3, ["read of line 2 is still in flight"]),
+    "cut after a line": (GOOD[:-1], 3, ["is truncated", '"end"']),
+    "cut after the header": (GOOD[:1], 1, ["is truncated"]),
+    "cut within a line": ([HEADER, INVOKE, RESPONSE, END[:-4]], 4, ["invalid event"]),
+    "a line is lost": ([HEADER, INVOKE, END], 3, ["counts 2 events", "1 precede it"]),
     "goes on after its end": ([*GOOD, INVOKE], 4, ["ends here", "1 more line"]),
-    "deep": ([HEADER, INVOKE, RESPONSE.replace("null", "[" * 99_999 + "]" * 99_999), END], 3, ["no event"]),
+    "deep": ([HEADER, INVOKE, RESPONSE.replace("null", "[" * 99_999 + "]" * 99_999), END], 3, ["invalid event"]),
     "less deep": ([HEADER, INVOKE, RESPONSE.replace("null", "[" * 101 + "]" * 101), END], 3, ["more than 100 lists"]),
     "a number that is too long": ([HEADER, INVOKE, RESPONSE.replace("null", "9" * 5000), END], 3, ["range"]),
-    "a half character": ([HEADER, INVOKE.replace('"x"', '"\\ud800"'), RESPONSE, END], 2, ["no event"]),
+    "a half character": ([HEADER, INVOKE.replace('"x"', '"\\ud800"'), RESPONSE, END], 2, ["invalid event"]),
 }
 
 
@@ -179,7 +179,7 @@ def test_an_object_of_ones_own(tmp_path: Path) -> None:
     history.ok("a", True)
     write_history(tmp_path / "file", history)
     assert read_history(tmp_path / "file", [Switch()]).operations == history.operations
-    with pytest.raises(UsageError, match="no object 'switch'"):
+    with pytest.raises(UsageError, match="unknown object 'switch'"):
         read_history(tmp_path / "file")
 
 

@@ -201,7 +201,8 @@ WRONG: list[tuple[Begin, str, Steps]] = [
     (fast_paxos, "F1: p2, which had promised 5 and accepted 1, reported (1, 'v1')",
         lambda s: s.send(2, Promise(8, FAST_ROUND, "v1"), 0)),
     (fast_paxos, "F2: p1 and p2 both use ballot 5", lambda s: s.send(2, Prepare(5), 0)),
-    (fast_paxos, "F2: p0 coordinates round 1, which is nobody's own", lambda s: s.send(0, Accept(FAST_ROUND, "v0"), 0)),
+    (fast_paxos, "F2: p0 coordinates round 1, which must have no coordinator",
+     lambda s: s.send(0, Accept(FAST_ROUND, "v0"), 0)),
     (fast_paxos, "F2: ballot 5 carries 'v1' and another value", lambda s: s.send(1, Accept(5, "v1"), 0)),
     (fast_paxos, "F3: 'v0' and 'v1' are both chosen in ballot 1",
         lambda s: [s.send(acceptor, Voted(FAST_ROUND, "v1"), *ALL) for acceptor in ALL]),
@@ -248,13 +249,13 @@ WRONG: list[tuple[Begin, str, Steps]] = [
     (aligned_paxos, "L1: p1 and p2 both use ballot 5", lambda s: s.send(2, Prepare(5), 0)),
     (aligned_paxos, f"L2: m0, where 5 was announced, accepted {Slot(4, 4, 'v0')} of p0",
         lambda s: s.write(0, 0, Slot(4, 4, "v0"))),
-    (aligned_paxos, "L3: p2 went on with {p0, p1} for number 6, which is no majority of 5 agents", lambda s: (
+    (aligned_paxos, "L3: p2 relied on {p0, p1} for number 6, not a majority of 5 agents", lambda s: (
         tell(s, 0, 2, Promise(6, 1, "v0")), tell(s, 1, 2, Promise(6, 1, "v0")), s.send(2, Accept(6, "v0"), 0))),
     # One has the number of a process, the other of a memory: these are two agents.
-    (aligned_paxos, "L3: p1 went on with {m0, p1, p2} for number 5, p2 with {m1} for number 6",
+    (aligned_paxos, "L3: p1 relied on {m0, p1, p2} for number 5, p2 on {m1} for number 6",
         lambda s: (take_over(s, 2, 1, 6, None, None, Slot(6, 0, None)), s.send(2, Accept(6, "v0"), 0))),
     # Slots that were read before the announcement promise nothing.
-    (aligned_paxos, "L3: p2 went on with {p1, p2} for number 6, which is no majority of 5 agents", lambda s: (
+    (aligned_paxos, "L3: p2 relied on {p1, p2} for number 6, not a majority of 5 agents", lambda s: (
         tell(s, 1, 2, Promise(6, 1, "v0")), tell(s, 2, 2, Promise(6, 0, None)),
         s.read_region(2, 0, FIRST, ACCEPTED, None), s.write(2, 0, Slot(6, 0, None)), s.send(2, Accept(6, "v0"), 0))),
     *((aligned_paxos, "L4: p2 put 'v2' into ballot 6, but 'v0' is chosen in ballot 1",

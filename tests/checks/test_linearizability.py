@@ -363,16 +363,16 @@ def test_keys_do_not_know_each_other() -> None:
         history.ok("b", value)
     verdict = check_linearizability(history)
     assert [counterexample.operation.key for counterexample in verdict.counterexamples] == ["y", "z"]
-    assert str(verdict).splitlines()[-1] == "and so it is with 1 more of the keys"
+    assert str(verdict).splitlines()[-1] == "other keys that are not linearizable: 1"
 
 
 def test_a_counterexample_says_which_and_what_was_possible() -> None:
     verdict = check_linearizability(told("a:w1 a= a:w2 a= c:w3 b:r b=1", Register()))
     assert str(verdict).splitlines() == [
         "not linearizable: 4 operations, 1 unknown and 0 failed, clients 3, keys 1",
-        'key "x": b read -> 1 (lines 7 to 8) can not be linearized',
+        'key "x": b read -> 1 (lines 7 to 8) cannot be linearized',
         "  states that were possible: 2, 3",
-        "  concurrent with it:",
+        "  concurrent operations:",
         "    c write 3 (unknown) (from line 6 on)",
     ]
 
@@ -438,7 +438,7 @@ CHECKERS: dict[str, tuple[ModuleType, list[tuple[str, str]]]] = {
     "does not see what a swap expects": (specifications, [("found.add(argument[0])", "pass")]),
     "finds what nobody left": (
         distinct,
-        [("if step.finds not in makers:\n                return False", "if False:\n                pass")],
+        [("if step.finds not in writers:\n                return False", "if False:\n                pass")],
     ),
     "swaps the same twice": (
         distinct,
@@ -446,10 +446,10 @@ CHECKERS: dict[str, tuple[ModuleType, list[tuple[str, str]]]] = {
     ),
     "has no order within a block": (distinct, [("if soonest < last:", "if False:")]),
     "lets blocks overlap": (distinct, [("if any(last > first for", "if any(False for")]),
-    "lets a block lie in another": (distinct, [("first < lasting[before][1]", "False")]),
+    "lets a block lie in another": (distinct, [("first < spanning[before][1]", "False")]),
     "swaps in a circle": (distinct, [("return every_swap_in_a_block and", "return")]),
     "takes equal values for distinct": (distinct, [("if step.leaves in left:", "if False:")]),
-    "does not ask what unknown ones found": (distinct, [("effective.append(makers[step.finds])", "pass")]),
+    "does not ask what unknown ones found": (distinct, [("effective.append(writers[step.finds])", "pass")]),
 }
 
 

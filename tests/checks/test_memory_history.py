@@ -141,7 +141,7 @@ def test_a_stale_read_is_found_out() -> None:
 
 def test_there_is_no_such_region() -> None:
     observation = busy(0)
-    with pytest.raises(NoSuchRegister, match="no region 'others' has registers of its own; there is words, own"):
+    with pytest.raises(NoSuchRegister, match="no region 'others' has registers of its own; choose one of words, own"):
         memory_history(observation, 0, "others")
     with pytest.raises(NoSuchRegister):
         memory_history(observation, 0, "all")

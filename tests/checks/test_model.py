@@ -60,7 +60,7 @@ ISSUED = Issued(50, 0, 0, 90, READ, "r", 0, None)
 EFFECT = TookEffect(51, 0, 0, 90, READ, "r", 0, None, "y")
 ANSWER = Responded(52, 0, 0, 90, "y", 2)
 SENT, DECIDED = Sent(50, 0, 1, Note("a")), Decided(50, 0, "v0", 2)
-NOT_DUE, NOT_GIVEN, STEP = "was not due", "which m0 did not give", "p0 took a step at"
+NOT_DUE, NOT_GIVEN, STEP = "was not outstanding", "which m0 did not give", "p0 took a step at"
 
 # fmt: off
 WRONG: list[tuple[str, Steps]] = [
@@ -78,7 +78,7 @@ WRONG: list[tuple[str, Steps]] = [
     *((f"gave {what[-1]!r}", lambda s, what=what: s.operate(0, 0, *what)) for what in (
         (READ, None, "another"), (READ, None, None), (READ_REGION, None, ("y", "another")), (READ_REGION, None, ("y",)),
         (COMPARE_AND_SWAP, ("y", "z"), None), (CHANGE_PERMISSION, OPEN, ACK), (WRITE, "z", None))),
-    ("gave 'y', but what stands there gives None", lambda s: (
+    ("gave 'y', but the registers' contents require None", lambda s: (
         s.write(1, 1, "y", NAK, register=0), s.read(0, 1, 0, "y"))),
     ("read 92 of p0 on m0 at 50 was issued before operation 90",
         events(ISSUED, Issued(50, 0, 0, 92, READ, "r", 0, None))),
@@ -98,7 +98,7 @@ WRONG: list[tuple[str, Steps]] = [
     ("p1 received Note(text='a'), not sent by p0", lambda s: (
         s.send(0, Note("a"), 1), s.deliver(1, 0, Note("a")), s.deliver(1, 0, Note("a")))),
     ("took effect as soon as it was issued", events(ISSUED, TookEffect(50, 0, 0, 90, READ, "r", 0, None, "y"))),
-    ("reached p0 as it was given", events(ISSUED, EFFECT, Responded(51, 0, 0, 90, "y", 2))),
+    ("reached p0 without delay", events(ISSUED, EFFECT, Responded(51, 0, 0, 90, "y", 2))),
     ("came 1 delays deep", events(ISSUED, EFFECT, Responded(52, 0, 0, 90, "y", 1))),
     ("came 53 delays deep, 52 after the start", events(ISSUED, EFFECT, Responded(52, 0, 0, 90, "y", 53))),
     ("p0 decided 51 delays deep, 50 after the start", events(Decided(50, 0, "v0", 51))),

@@ -43,9 +43,9 @@ def test_what_can_not(rayrdma: Command) -> None:
     assert (finished.code, finished.errors) == (1, "")
     assert finished.output.splitlines() == [
         "not linearizable: 5 operations, 1 unknown and 0 failed, clients 3, keys 1",
-        'key "x": 1 read -> 1 (lines 7 to 11) can not be linearized',
+        'key "x": 1 read -> 1 (lines 7 to 11) cannot be linearized',
         "  states that were possible: 2, 3",
-        "  concurrent with it:",
+        "  concurrent operations:",
         "    0 read -> 3 (lines 6 to 10)",
         "    writer write 3 (unknown) (from line 8 on)",
     ]
@@ -92,17 +92,17 @@ def test_a_hard_key_hides_no_wrong_one(rayrdma: Command) -> None:
     assert (finished.code, finished.errors) == (1, "")
     first, wrong, *_, last = finished.output.splitlines()
     assert first.startswith("not linearizable: ")
-    assert wrong == 'key "wrong": a read -> "b" (lines 26 to 27) can not be linearized'
+    assert wrong == 'key "wrong": a read -> "b" (lines 26 to 27) cannot be linearized'
     assert last == 'the search ended before these keys were decided: "hard"'
 
 
 @pytest.mark.parametrize(
     ("content", "names"),
     [
-        (b"", ["history.jsonl, line 1", "no history file"]),
+        (b"", ["history.jsonl, line 1", "not a history file"]),
         (b'{"format": "rayrdma-replay", "version": 2}\n', ["history.jsonl, line 1", "'rayrdma-replay'"]),
         (b'{"format": "rayrdma-history", "version": 9, "object": "register"}\n', ["line 1", "version is 9"]),
-        (b'{"format": "rayrdma-history", "version": 1, "object": "register"}\n', ["line 1", "was cut"]),
+        (b'{"format": "rayrdma-history", "version": 1, "object": "register"}\n', ["line 1", "is truncated"]),
         (
             b'{"format": "rayrdma-history", "version": 1, "object": "text"}\n{"\xe9"}',
             ["line 2 of history.jsonl", "not text in UTF-8"],

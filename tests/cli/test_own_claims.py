@@ -82,7 +82,10 @@ def files(rayrdma: Command) -> None:
 def test_a_derived_protocol_says_what_it_promises(rayrdma: Command) -> None:
     found = rayrdma("explore", "own.py:Inheriting", "--budget", 500, "--jobs", 1)
     assert found.code == 1
-    assert "inheriting inherits this promise; if it promises less, it says what in 'checks'" in found.output
+    assert (
+        "inheriting inherits this invariant; to drop it, list only the invariants that apply in 'checks'"
+        in found.output
+    )
     assert rayrdma("explore", "own.py:Flexible", "--budget", 100, "--jobs", 1).code == 0
 
 

@@ -68,14 +68,14 @@ def test_a_machine_stands_for_its_parties() -> None:
 @pytest.mark.parametrize(
     ("text", "message"),
     [
-        ("p0|p1", "'p0|p1' is no partition; write p0,m0|p1,p2,m1,m2@1-4"),
-        ("p0@1-4", "a partition has two sides or more"),
-        ("p0|@1-4", "'' is nobody"),
-        ("p0|x1@1-4", "'x1' is nobody; name p0"),
+        ("p0|p1", "'p0|p1' is not a partition; write p0,m0|p1,p2,m1,m2@1-4"),
+        ("p0@1-4", "a partition needs at least two sides"),
+        ("p0|@1-4", "'' is not a valid name"),
+        ("p0|x1@1-4", "'x1' is not a valid name; use p0"),
         ("p0|p1,p0@1-4", "names p0 twice"),
-        ("p0|p1@4-1", "from a time to a later one, not from 4 to 1"),
-        ("p0|p1@1-4+0", "a slow link takes longer"),
-        ("p0>p1>p2@1-4", "one way leads from one side to one other"),
+        ("p0|p1@4-1", "must end after it starts, so it cannot last from 4 to 1"),
+        ("p0|p1@1-4+0", "a slow link needs extra latency"),
+        ("p0>p1>p2@1-4", "a one-way partition has exactly two sides"),
     ],
 )
 def test_partitions_that_can_not_be(text: str, message: str) -> None:
@@ -87,9 +87,9 @@ def test_partitions_that_can_not_be(text: str, message: str) -> None:
 @pytest.mark.parametrize(
     ("machines", "fault", "message"),
     [
-        (None, MachineCrash(0), "fault node0@0 names a machine; say how many there are"),
+        (None, MachineCrash(0), "fault node0@0 names a node; give the number of nodes"),
         (3, MachineCrash(3), "fault node3@0 names node3, but the run has node0 to node2"),
-        (1, Partition((("node0",), ("node1",)), 1, 2), "names node1, but the run has node0 alone"),
+        (1, Partition((("node0",), ("node1",)), 1, 2), "names node1, but the run has only node0"),
         (3, Partition((("p0",), ("m7",)), 1, 2), "names memory 7, but the run has m0 to m2"),
         (0, Pause(0, 1, 2), "a run needs at least one machine, not 0"),
     ],

@@ -68,13 +68,13 @@ def test_pauses_print_as_they_are_parsed(process: int, at: int, until: int) -> N
     "text", ["p0", "q0@1", "p0@", "p@1", "p0@write", "p0@write:", "p0@-1", "p0@1e3", "p0@3-9", "0@1"]
 )
 def test_what_is_no_crash(text: str) -> None:
-    with pytest.raises(UsageError, match=rf"'{text}' is no crash; write p0@write:2 \(after an operation\), m2@0"):
+    with pytest.raises(UsageError, match=rf"'{text}' is not a crash; write p0@write:2 \(after an operation\), m2@0"):
         parse_crashes(f"p1@1,{text}")
 
 
 @pytest.mark.parametrize("text", ["p0@3", "m0@3-9", "p0@9", "p0@a-b", "p0"])
 def test_what_is_no_pause(text: str) -> None:
-    with pytest.raises(UsageError, match=f"'{text}' is no pause; write p0@3-9"):
+    with pytest.raises(UsageError, match=f"'{text}' is not a pause; write p0@3-9"):
         parse_pauses(text)
 
 
@@ -82,21 +82,21 @@ def test_what_is_no_pause(text: str) -> None:
     ("make", "message"),
     [
         (lambda: parse_crashes("p0@jump:2"), "there is no operation 'jump' to crash at; use read, write, permission"),
-        (lambda: parse_crashes("p0@write:0"), "operations count from 1, there is no write:0"),
-        (lambda: Crash(), "a crash names either a process or a memory"),
-        (lambda: Crash(process=0, memory=0), "a crash names either a process or a memory"),
-        (lambda: Crash(process=0, at=-1), "a crash can not happen at time -1; times count from 0"),
-        (lambda: Crash(process=0, at=math.inf), "a crash can not happen at time inf"),
-        (lambda: Crash(process=0, at=math.nan), "a crash can not happen at time nan"),
-        (lambda: parse_pauses("p0@9-3"), "a pause goes from a time to a later one, not from 9 to 3"),
-        (lambda: parse_pauses("p0@3-3"), "not from 3 to 3"),
-        (lambda: Pause(0, -1, 3), "not from -1 to 3"),
-        (lambda: Pause(0, 1, math.inf), "not from 1 to inf"),
+        (lambda: parse_crashes("p0@write:0"), "operations count from 1, so there is no write:0"),
+        (lambda: Crash(), "a crash must name either a process or a memory"),
+        (lambda: Crash(process=0, memory=0), "a crash must name either a process or a memory"),
+        (lambda: Crash(process=0, at=-1), "a crash cannot happen at time -1; times count from 0"),
+        (lambda: Crash(process=0, at=math.inf), "a crash cannot happen at time inf"),
+        (lambda: Crash(process=0, at=math.nan), "a crash cannot happen at time nan"),
+        (lambda: parse_pauses("p0@9-3"), "a pause must end after it starts, so it cannot last from 9 to 3"),
+        (lambda: parse_pauses("p0@3-3"), "cannot last from 3 to 3"),
+        (lambda: Pause(0, -1, 3), "cannot last from -1 to 3"),
+        (lambda: Pause(0, 1, math.inf), "cannot last from 1 to inf"),
         (lambda: LostCompletion(0, 1, After("send", 1)), "fault p0-m1@send:1: a message has no completion"),
-        (lambda: ClockSkew(0, 0, 9), "a clock can not run at 0 times its rate; give more than 0"),
-        (lambda: ClockSkew(0, math.nan, 9), "a clock can not run at nan times"),
-        (lambda: ClockSkew(0, math.inf, 9), "a clock can not run at inf times"),
-        (lambda: ClockSkew(0, 2, 0), "a clock can not go wrong until time 0; give a time after 0"),
+        (lambda: ClockSkew(0, 0, 9), "a clock cannot run at 0 times its rate; give a rate above 0"),
+        (lambda: ClockSkew(0, math.nan, 9), "a clock cannot run at nan times"),
+        (lambda: ClockSkew(0, math.inf, 9), "a clock cannot run at inf times"),
+        (lambda: ClockSkew(0, 2, 0), "clock skew cannot end at time 0; give a time after 0"),
     ],
 )
 def test_faults_that_can_not_be(make: object, message: str) -> None:
@@ -112,13 +112,13 @@ def test_faults_that_can_not_be(make: object, message: str) -> None:
         ([Crash(memory=3)], 3, "fault m3@0 names memory 3, but the run has m0 to m2"),
         ([Crash(memory=0)], 0, "names memory 0, but the run has none"),
         ([Pause(5, 1, 2)], 3, "fault p5@1-2 names process 5, but the run has p0 to p2"),
-        ([Crash(process=1), Crash(process=1, at=After("read", 1))], 3, "process 1 is to crash twice"),
+        ([Crash(process=1), Crash(process=1, at=After("read", 1))], 3, "process 1 cannot crash twice"),
         ([Crash(memory=1, at=After("send", 1))], 3, "fault m1@send:1: a memory sends no messages"),
         ([Pause(1, 3, 9), Pause(1, 5, 12)], 3, "pauses p1@3-9 and p1@5-12 overlap"),
         ([Pause(1, 5, 12), Pause(1, 3, 5)], 3, "pauses p1@5-12 and p1@3-5 overlap"),
         ([LostCompletion(3, 0, After("read", 1))], 3, "fault p3-m0@read:1 names process 3, but the run has p0 to p2"),
         ([LostCompletion(0, 3, After("read", 1))], 3, "fault p0-m3@read:1 names memory 3, but the run has m0 to m2"),
-        ([LostCompletion(0, 1, After("swap", k)) for k in (1, 2)], 3, "process 0 is to lose memory 1 twice"),
+        ([LostCompletion(0, 1, After("swap", k)) for k in (1, 2)], 3, "process 0 cannot lose memory 1 twice"),
         ([ClockSkew(7, 2, 9)], 3, r"fault p7\*2@0-9 names process 7, but the run has p0 to p2"),
         ([ClockSkew(1, 2, 9), ClockSkew(1, 4, 9)], 3, "the clock of process 1 is given two rates"),
     ],

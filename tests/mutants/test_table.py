@@ -67,7 +67,7 @@ def test_a_diff_that_does_not_apply_exactly_once_fails_loudly(tmp_path: Path, li
     file = tmp_path / "stale.diff"
     file.write_text(f"@@ D1 @@ stale\n{lines}")
     (patch,) = read_patches(file)
-    with pytest.raises(StaleMutant, match=rf"stale: {times} times in rayrdma\.protocols\.disk_paxos"):
+    with pytest.raises(StaleMutant, match=rf"stale: .* but occurs {times} times in rayrdma\.protocols\.disk_paxos"):
         mutate(disk_paxos, patch.name, patch.edits, {})
 
 

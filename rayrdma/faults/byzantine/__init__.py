@@ -1,4 +1,4 @@
-"""The library of Byzantine behaviours, by name."""
+"""The built-in Byzantine behaviours, and their lookup by name."""
 
 from __future__ import annotations
 
@@ -31,22 +31,25 @@ TRIED: tuple[type[Behaviour], ...] = (
 BEHAVIOURS: dict[str, type[Behaviour]] = {behaviour.name: behaviour for behaviour in (*TRIED, *ON_REQUEST)} | {
     Twins.name: Twins
 }
-"""Every behaviour that the command line knows by name. Searches try twins only where they go view by view."""
+"""All built-in behaviours by command-line name. Only the view-by-view search tries `Twins`."""
 
 RENAMED = {"mutate": "add-mutated", "equivocate": "equivocate-in-bits"}
-"""What these names stood for in some versions: replay files of theirs mean that."""
+"""Maps names to the current names of the behaviours that they meant in some earlier versions.
+
+Replay files written by those versions need this mapping.
+"""
 
 
 def attacks_on(protocol: type[Protocol]) -> tuple[type[Behaviour], ...]:
-    """What searches try against a protocol."""
-    return tuple(does for does in TRIED if not does.attacks or issubclass(protocol, does.attacks))
+    """Return the behaviours that schedule searches try against a protocol."""
+    return tuple(candidate for candidate in TRIED if not candidate.attacks or issubclass(protocol, candidate.attacks))
 
 
 def find_behaviour(name: str) -> type[Behaviour]:
-    """The behaviour of this name.
+    """Return the built-in behaviour with this name.
 
     Raises:
-        UsageError: there is none; the message lists those there are.
+        UsageError: the name is unknown. The message lists the valid names.
     """
     if name not in BEHAVIOURS:
         raise UsageError(f"there is no behaviour {name!r}; choose one of {', '.join(BEHAVIOURS)}")
@@ -54,17 +57,24 @@ def find_behaviour(name: str) -> type[Behaviour]:
 
 
 def made_for(behaviour: type[Behaviour]) -> list[str]:
-    """The names of the protocols that a behaviour attacks. A class without a name stands for those derived from it."""
+    """Return the names of the protocols that a behaviour attacks.
+
+    A base class without a name is represented by its named subclasses.
+    """
     protocols = (*behaviour.attacks, *PROTOCOLS.values())
     named = {each.name: None for each in protocols if hasattr(each, "name") and issubclass(each, behaviour.attacks)}
     return [*named] or [each.__name__ for each in behaviour.attacks]
 
 
 def fits(behaviour: type[Behaviour], protocol: type[Protocol]) -> None:
-    """Raise UsageError unless ``behaviour`` makes sense against ``protocol``."""
+    """Raise UsageError if ``behaviour`` was not written for ``protocol``."""
     if behaviour.attacks and not issubclass(protocol, behaviour.attacks):
-        others = (name for name, does in BEHAVIOURS.items() if not does.attacks or issubclass(protocol, does.attacks))
+        others = (
+            name
+            for name, candidate in BEHAVIOURS.items()
+            if not candidate.attacks or issubclass(protocol, candidate.attacks)
+        )
         raise UsageError(
-            f"{behaviour.name!r} is an attack on {', '.join(made_for(behaviour))}, not on {protocol.name}; against "
-            f"that there are {', '.join(others)}"
+            f"{behaviour.name!r} is an attack on {', '.join(made_for(behaviour))}, not on {protocol.name}; "
+            f"choose one of {', '.join(others)}"
         )

@@ -1,4 +1,9 @@
-"""Attacks on Cheap Quorum: what a leader (L) and what a follower (F) can do wrong (P19, section 4.2)."""
+"""Attacks on Cheap Quorum (P19, section 4.2). Labels L1, L2, ... mark a leader's attacks, and F1, F2, ... a follower's.
+
+In Cheap Quorum the leader writes a signed value, and each process writes a signed *copy* of it to its own region. The
+copies of all n processes form a *unanimity proof*. A process *panics* to make everyone abort. `ANOTHER` is the
+conflicting value that attackers use.
+"""
 
 from __future__ import annotations
 
@@ -31,12 +36,12 @@ from .generic import ANOTHER, NOBODY, OnMemories
 
 
 def signed(process: Process, value: Value) -> Signed[Value]:
-    """A leader's signature; another process can only claim it."""
+    """Return ``value`` with the leader's signature, which is invalid unless ``process`` is the leader."""
     return process.sign(VAL, value) if process.id == LEADER else Signed(LEADER, VAL, value, NOBODY)
 
 
 class Attacker(OnMemories):
-    """What these attacks have in common: they write where they like, and half of them follow honestly besides."""
+    """The base class for attacks on Cheap Quorum. With probability 1/2, the attacker also runs an honest follower."""
 
     leads = False
     attacks = (CheapQuorum,)
@@ -52,23 +57,26 @@ class Attacker(OnMemories):
 
     @abstractmethod
     async def attack(self, value: Value) -> None:
-        """Carry out the attack."""
+        """Perform the attack. ``value`` is this process's input."""
 
     def put(self, region: str, register: int, *values: Any) -> None:
-        """Write values to all memories; if there are two, each to a half, and the halves are the plan's."""
+        """Write one value to all memories, or two values to the two halves of the memories that the plan defines."""
         half = self.plan.half(len(self.process.memories), "memories")
         for memory in self.process.memories:
             self.process.write(memory, region, register, values[memory in half if len(values) > 1 else 0])
 
     def put_own(self, register: int, *values: Any) -> None:
-        """Write values to this process's own region."""
+        """Write to a register in this process's own region: one value to all memories, or two to one half each."""
         self.put(own_region(self.process.id), register, *values)
 
     def copy(self, leaders: Signed[Value]) -> Copy:
         return Copy(self.process.sign(COPY, leaders))
 
     async def prove(self, looks: int) -> None:
-        """Once all have copied something, whatever it is, show a proof of it."""
+        """Poll up to ``looks`` times until every process has written a copy, then publish the copies as a proof.
+
+        The copies need not be of the same value.
+        """
         for _ in range(looks):
             await self.a_while()
             copies = (await self.look(EVERYTHING))[1 + VALUE :: 3]
@@ -76,7 +84,7 @@ class Attacker(OnMemories):
                 return self.put_own(PROOF, Proof(self.process.sign(UNANIMITY, tuple(copy.signed for copy in copies))))
 
     async def seen(self) -> Signed[Value] | None:
-        """The leader's value, waited for a few times."""
+        """Poll a few times for the leader's signed value and return it, or None if it does not appear."""
         for _ in range(8):
             found = await self.look(EVERYTHING)
             if found and found[0] is not None:
@@ -87,7 +95,7 @@ class Attacker(OnMemories):
 
 
 class LeaderSplits(Attacker):
-    """L1: two signed values, on two halves of the memories, each copied there too."""
+    """L1: the leader writes two different signed values, and its copies of them, to two halves of the memories."""
 
     name = "leader-splits"
     leads = True
@@ -100,7 +108,7 @@ class LeaderSplits(Attacker):
 
 
 class LeaderOverwrites(Attacker):
-    """L2: one signed value, and after a while another one over it; its own copy and its proof likewise."""
+    """L2: the leader writes a signed value, its copy and a proof, and later overwrites them with another value's."""
 
     name = "leader-overwrites"
     leads = True
@@ -114,7 +122,7 @@ class LeaderOverwrites(Attacker):
 
 
 class LeaderWritesFew(Attacker):
-    """L3: the value reaches a minority of the memories."""
+    """L3: the leader writes its value to only a minority of the memories."""
 
     name = "leader-writes-few"
     leads = True
@@ -127,7 +135,7 @@ class LeaderWritesFew(Attacker):
 
 
 class LeaderOnlySigns(Attacker):
-    """L4: nothing is written as the leader's value, but copies of two signed ones appear."""
+    """L4: the leader never writes its value, but publishes copies of two different values that it signed."""
 
     name = "leader-only-signs"
     leads = True
@@ -137,7 +145,7 @@ class LeaderOnlySigns(Attacker):
 
 
 class LeaderPanics(Attacker):
-    """L6: a value, and panic at once."""
+    """L6: the leader writes its value and panics immediately."""
 
     name = "leader-panics"
     leads = True
@@ -148,7 +156,10 @@ class LeaderPanics(Attacker):
 
 
 class CopiesForgery(Attacker):
-    """F1: a copy of a value that the leader never signed, or of one that it did sign, in somebody else's name."""
+    """F1: a follower publishes a forged copy.
+
+    Either the leader never signed the copied value, or the copy has another process's name or an invalid signature.
+    """
 
     name = "copies-forgery"
 
@@ -164,7 +175,7 @@ class CopiesForgery(Attacker):
 
 
 class CopiesTwice(Attacker):
-    """F2: different copies over memories, and over time."""
+    """F2: a follower writes different copies to two halves of the memories, and later swaps them."""
 
     name = "copies-twice"
 
@@ -177,7 +188,7 @@ class CopiesTwice(Attacker):
 
 
 class FakesPanic(Attacker):
-    """F4: panic, for no reason, at any time."""
+    """F4: a follower panics for no reason at a random time."""
 
     name = "fakes-panic"
 
@@ -187,7 +198,7 @@ class FakesPanic(Attacker):
 
 
 class Revokes(Attacker):
-    """F5: takes the leader's permission away on any number of memories, at any time, and tells nobody."""
+    """F5: a follower silently revokes the leader's write permission on random memories at a random time."""
 
     name = "revokes"
 
@@ -200,7 +211,11 @@ class Revokes(Attacker):
 
 
 class ForgesProof(Attacker):
-    """F6: proofs of unanimity with its own copy under everybody's name, with too few, and for another value."""
+    """F6: a follower publishes invalid unanimity proofs.
+
+    A proof repeats the follower's own copy, relabels it with every process's name, has too few copies, or is for
+    another value.
+    """
 
     name = "forges-proof"
 
@@ -217,7 +232,7 @@ class ForgesProof(Attacker):
 
 
 class ReplaysProof(Attacker):
-    """F7: copies and proofs of an older instance, its own and others', as they stood in memory then."""
+    """F7: a follower replays signed values, copies and proofs that it read from memory in an earlier instance."""
 
     name = "replays-proof"
 

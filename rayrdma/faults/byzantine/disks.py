@@ -1,4 +1,7 @@
-"""Why plain shared memory tolerates no Byzantine process: whoever may write every block may rewrite history."""
+"""An attack that shows why shared memory without permissions cannot tolerate a Byzantine process.
+
+A process that may write every block can rewrite what the others have accepted.
+"""
 
 from __future__ import annotations
 
@@ -13,7 +16,7 @@ from .generic import ANOTHER
 
 
 class OverwritesBlocks(Behaviour):
-    """Puts another value into every block in which it finds one, on every disk."""
+    """An attacker that keeps replacing the accepted value in every Disk Paxos block, on every disk, with its own."""
 
     name = "overwrites-blocks"
     attacks = (DiskPaxosTwoPhase,)
@@ -25,7 +28,7 @@ class OverwritesBlocks(Behaviour):
             for disk in process.memories:
                 (blocks,) = await process.first(1, [process.read_region(disk, BLOCKS), process.sleep(30)])
                 if blocks is None or blocks is NAK:
-                    continue  # that disk has crashed, perhaps
+                    continue  # the read was refused or timed out, perhaps because the disk crashed
                 for owner, block in enumerate(blocks):
                     if isinstance(block, Block) and block.bal and block.inp != ANOTHER:
                         process.write(disk, BLOCKS, owner, msgspec.structs.replace(block, inp=ANOTHER))

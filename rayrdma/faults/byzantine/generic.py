@@ -1,4 +1,4 @@
-"""Behaviours that fit any protocol."""
+"""Byzantine behaviours that work against any protocol."""
 
 from __future__ import annotations
 
@@ -13,28 +13,28 @@ from rayrdma.model.permissions import Permission, everyone, exclusive_writer
 from rayrdma.model.regions import ENCODE, Record, Region, Value
 
 ANOTHER = "another"
-"""What a liar proposes beside its own value."""
+"""The conflicting value that a Byzantine process proposes in addition to its real input."""
 FLOOD = 60
 NOBODY = bytes(64)
-"""A signature that nobody has made."""
+"""An invalid signature, used for forgeries."""
 
 
 class OnMemories(Behaviour):
-    """What attacks on protocols over memories have in common."""
+    """The base class for attacks on protocols that use memories."""
 
     async def a_while(self) -> None:
-        """Some time, of a length that no schedule knows."""
+        """Sleep for a random time, so that the attack is not tied to a particular schedule."""
         await self.process.sleep(self.rng.randrange(1, 40))
 
     async def look(self, region: str) -> list[Any]:
-        """All registers of a region, as the first memory that answers has them; none if it refuses."""
+        """Read a region from the first memory that responds. Return its registers, or [] if the read is refused."""
         process = self.process
         (found,) = await process.first(1, [process.read_region(memory, region) for memory in process.memories])
         return [] if found is NAK else list(found)
 
 
 class Silent(Behaviour):
-    """Says nothing, ever. A crash before the start, with the difference that nobody detects it."""
+    """A process that never sends or writes anything. Unlike a crash, the failure is never detected."""
 
     name = "silent"
 
@@ -43,14 +43,14 @@ class Silent(Behaviour):
 
 
 class Distorting(Behaviour):
-    """What many behaviours have in common: an honest execution whose messages and writes come out otherwise."""
+    """The base class for behaviours that run the protocol honestly but alter its messages and writes."""
 
     async def run(self, value: Value) -> None:
         self.act(_Distorted(self), value)
         await self.go_on(self.hear)
 
     def hear(self, sender: int, message: Record) -> None:
-        """A message comes, which the honest execution gets, too."""
+        """Observe an incoming message, which the honest execution also receives. By default, do nothing."""
 
     def outgoing(self, to: int, message: Record) -> Iterable[tuple[int, Record]]:
         yield to, message
@@ -72,7 +72,7 @@ class _Distorted(Facade):
 
 
 class SelectiveSilence(Distorting):
-    """Honest towards half of the processes and memories, silent towards the others."""
+    """A process that is honest towards half of the processes and memories, and silent towards the rest."""
 
     name = "selective-silence"
 
@@ -85,7 +85,10 @@ class SelectiveSilence(Distorting):
 
 
 class _Face(Facade):
-    """One of two faces: it sees, and is seen by, its own half only."""
+    """One of an equivocating process's two executions.
+
+    It communicates only with its half of the processes and memories, and with the other Byzantine processes.
+    """
 
     def __init__(self, behaviour: Behaviour, side: bool) -> None:
         super().__init__(behaviour.process)
@@ -106,15 +109,15 @@ class _Face(Facade):
 
 
 class Equivocate(Behaviour):
-    """Two honest executions under one identity, with two inputs, towards two halves of the world.
+    """A process that runs two honest executions with different inputs, each facing half of the system.
 
-    Colluders divide the world alike, and hear each other on both sides.
+    Colluding processes use the same halves, and both of their executions communicate with each other.
     """
 
     name = "equivocate"
 
     def other(self, value: Value) -> Value:
-        """The second input."""
+        """Return the input of the second execution."""
         return ANOTHER
 
     async def run(self, value: Value) -> None:
@@ -124,7 +127,7 @@ class Equivocate(Behaviour):
 
 
 class EquivocateInBits(Equivocate):
-    """The same where processes propose 0 or 1: the second input is the other one of these."""
+    """A variant of `Equivocate` for binary consensus: the second execution proposes the opposite bit."""
 
     name = "equivocate-in-bits"
 
@@ -133,7 +136,10 @@ class EquivocateInBits(Equivocate):
 
 
 class Replays(Distorting):
-    """Honest, but sends with every message, and writes at times instead, what there was earlier or in old instances."""
+    """A process that replays old messages and values, from this instance or earlier ones.
+
+    It follows each honest message with two old ones, and sometimes writes an old value in place of the honest one.
+    """
 
     name = "replay"
 
@@ -154,7 +160,7 @@ class Replays(Distorting):
 
 
 class Mutate(Distorting):
-    """Honest, but in half of what it says one value, ballot, round or signature is changed a little."""
+    """A process that slightly changes one value, ballot, round or signature in half of its messages and writes."""
 
     name = "mutate"
 
@@ -166,10 +172,10 @@ class Mutate(Distorting):
 
 
 class AddMutated(Distorting):
-    """Honest, but before all that it sends, and instead of half of what it writes, comes a mutated one.
+    """A process that sends a mutated message before each honest one, and mutates half of its writes.
 
-    Who sent lies alone would often be no more than silent. A lie depends on what is said to whom, and on nothing else:
-    a smaller run has the same ones.
+    The honest message is sent too, because a process that sends only invalid messages is often equivalent to a silent
+    one. Each mutation depends only on the content and its destination, so a shrunk run produces the same mutations.
     """
 
     name = "add-mutated"
@@ -184,7 +190,7 @@ class AddMutated(Distorting):
 
 
 class Flood(Mutate):
-    """Sends everybody a great many of the protocol's own messages, true and mutated."""
+    """A process that follows each honest message with many mutated copies, and mutates half of its writes."""
 
     name = "flood"
 
@@ -195,13 +201,13 @@ class Flood(Mutate):
 
 
 class Noise(Record, frozen=True):
-    """A message of no protocol."""
+    """A message type that no protocol expects."""
 
     anything: Any
 
 
 class Garbage(Behaviour):
-    """Sends and writes what makes no sense: wrong types, wrong shapes, deep nests."""
+    """A process that sends and writes malformed data: wrong types, wrong shapes and deeply nested lists."""
 
     name = "garbage"
 
@@ -222,7 +228,7 @@ class Garbage(Behaviour):
 
 
 class GrabPermissions(Behaviour):
-    """Asks for every permission on every region of every memory, again and again, and writes where it gets it."""
+    """A process that repeatedly tries to change every region's permission on every memory, and to write there."""
 
     name = "grab"
 
@@ -250,11 +256,14 @@ GENERIC: tuple[type[Behaviour], ...] = (
     GrabPermissions,
 )
 ON_REQUEST: tuple[type[Behaviour], ...] = (Mutate, Flood, EquivocateInBits)
-"""What no search tries: the others find the same sooner, or it fits few protocols."""
+"""Behaviours that run only when named. Searches skip them as redundant, or as fitting too few protocols."""
 
 
 def _fitting(lie: Any, region: Region, otherwise: Any) -> Any:
-    """A lie, if a register of the region has room for it: not even a liar can write more."""
+    """Return ``lie`` if it fits in one of the region's registers, and ``otherwise`` if it is too large.
+
+    The size limit binds Byzantine processes too.
+    """
     return lie if len(ENCODE(lie)) <= region.register_bytes else otherwise
 
 
@@ -263,7 +272,7 @@ def _mutate_half(value: Any, rng: Any) -> Any:
 
 
 def mutate(value: Any, rng: Any) -> Any:
-    """``value`` with one small part of it changed, somewhere in its depth."""
+    """Return a copy of ``value`` with a small change to one randomly chosen, possibly nested, part."""
     if isinstance(value, Record):
         fields = value.__struct_fields__
         if not fields:
@@ -283,7 +292,7 @@ def mutate(value: Any, rng: Any) -> Any:
 
 
 def nonsense(rng: Any) -> Any:
-    """Something that msgpack can carry, of any shape."""
+    """Return a random value of arbitrary shape that msgpack can encode."""
     nest: Any = []
     for _ in range(rng.randrange(30)):
         nest = [nest]

@@ -1,7 +1,9 @@
-"""Attacks on Preferential Paxos: inputs whose evidence is false, missing, or given differently (P19, section 4.3).
+"""Attacks on Preferential Paxos: inputs with false, missing or inconsistent evidence (P19, section 4.3).
 
-Alone, Preferential Paxos gets inputs without evidence; the leader, process 0, can make some, for its signature is
-what evidence begins with. In Fast & Robust the attackers take part in Cheap Quorum first, at times, and then panic.
+Each process announces its input in a set-up message. Evidence raises the input's priority: the leader's signature, or
+better a unanimity proof from Cheap Quorum. When Preferential Paxos runs alone, honest inputs have no evidence, but the
+leader (process 0) can create some by signing a value. In Fast & Robust, the attackers sometimes take part in Cheap
+Quorum, the fast path, and then panic to force the backup.
 """
 
 from __future__ import annotations
@@ -37,7 +39,7 @@ from .tampering import OnBooks, backup_of, message_of
 
 
 class OnInputs(OnBooks):
-    """What these attacks have in common: an honest backup with an input that no correct process would have."""
+    """The base class for attacks that run the backup protocol with an input that no correct process would have."""
 
     attacks: ClassVar[tuple[type[Protocol], ...]] = (PreferentialPaxos, FastAndRobust)
 
@@ -56,18 +58,22 @@ class OnInputs(OnBooks):
         self.facade.start(self.backup.run(self.preference(self.value, self.fast)))
 
     def led(self, value: Value) -> tuple[Signed[Value], ...]:
-        """As a leader: its signed value, or one for each half of the memories."""
+        """Return the signed values to write as Cheap Quorum's leader: one for all memories, or one for each half."""
         return (signed(self.process, value),)
 
     @abstractmethod
     def preference(self, value: Value, fast: CheapQuorum | None) -> Preference:
-        """What it brings to the backup, after it was a while on a fast path."""
+        """Return the input and evidence to propose in the backup.
+
+        ``fast`` is this process's execution of the fast path, or None if Preferential Paxos runs alone.
+        """
 
 
 class ClaimsTop(OnInputs):
-    """F9: its value comes with a proof of unanimity that is none.
+    """F9: a process claims top priority for its input with an invalid unanimity proof.
 
-    Its own copy under everybody's name, or many times, or alone; or a true proof of another value.
+    The proof holds the process's own copy, alone, repeated or relabelled with every process's name. It may also be
+    empty, or be a genuine proof of a different value.
     """
 
     name = "claims-top"
@@ -86,7 +92,7 @@ class ClaimsTop(OnInputs):
 
 
 class Downgrades(OnInputs):
-    """It has seen the leader's signature, perhaps a proof, and brings neither: for another value, or for the same."""
+    """A process that withholds the evidence it saw on the fast path, and proposes that value or another without it."""
 
     name = "downgrades"
     attacks = (FastAndRobust,)
@@ -97,7 +103,10 @@ class Downgrades(OnInputs):
 
 
 class TwoSetUps(OnInputs):
-    """Two inputs to two halves of the memories, each with the leader's signature if it is the leader."""
+    """A process that writes two different inputs to two halves of the memories.
+
+    If it is the leader, both carry a valid leader's signature.
+    """
 
     name = "two-set-ups"
 
@@ -109,23 +118,23 @@ class TwoSetUps(OnInputs):
         return book, self.with_page(book, own, [self.second(slot) for slot in book[own]])
 
     def second(self, slot: Slot[Any]) -> Slot[Any]:
-        said = message_of(slot)
-        if said is None or not isinstance(said.value.content.body, SetUp):
+        message = message_of(slot)
+        if message is None or not isinstance(message.value.content.body, SetUp):
             return slot
         preference = Preference(ANOTHER, Evidence(signed(self.process, ANOTHER), None))
         content = Transmission(EVERYBODY, SetUp(preference), (Input(preference),))
-        return Slot(self.process.sign(SENT, Sent(said.value.number, content)))
+        return Slot(self.process.sign(SENT, Sent(message.value.number, content)))
 
 
 class _Mute(Certified):
-    """Copies, attests and delivers, but says nothing of its own."""
+    """A broadcast that copies, attests to and delivers other processes' messages, but never sends its own."""
 
     def broadcast(self, content: Any) -> None:
-        """Say nothing."""
+        """Drop the message."""
 
 
 class WithholdsSetUp(OnInputs):
-    """It attests to what others say, and never says anything itself: its input is missed by all."""
+    """A process that attests to the others' messages but never broadcasts any, so no process receives its input."""
 
     name = "withholds-set-up"
     broadcast = _Mute
@@ -135,9 +144,10 @@ class WithholdsSetUp(OnInputs):
 
 
 class SignsMany(OnInputs):
-    """A leader that signs several values: one or two for Cheap Quorum, one for its input, others for its colluders.
+    """A leader that signs many values: two for Cheap Quorum, one for its input, and one for each colluder.
 
-    Another process brings what a colluding leader has signed for it, or else the leader's name without a signature.
+    A process other than the leader proposes a value that a colluding leader signed, or one with a forged leader's
+    signature.
     """
 
     name = "signs-many"
@@ -155,7 +165,7 @@ class SignsMany(OnInputs):
 
 
 class _OnItsOwn(Transmitter):
-    """Takes its own input for those of n - f processes, and hears of nobody else's."""
+    """A transmitter that counts its own input as those of n - f processes, and ignores all other inputs."""
 
     def _judge(self, peer: Peer) -> bool:
         if not peer.waiting or not isinstance(peer.waiting[0].body, SetUp):
@@ -169,7 +179,7 @@ class _OnItsOwn(Transmitter):
 
 
 class CountsItselfAgain(OnInputs):
-    """Its own input, again and again, is all that it adopts its value from; and its history says so."""
+    """A process that adopts its value by counting its own input repeatedly, and reports that in its history."""
 
     name = "counts-itself-again"
     attacks = (FastAndRobust,)

@@ -1,7 +1,11 @@
-"""Attacks on Robust Backup's books: what a process can write that a correct one would not (P19, section 4.1).
+"""Attacks on the broadcast under Robust Backup, by writing books that no correct process would (P19, section 4.1).
 
-E1 to E7 and E13 of the algorithms' list; E8 to E11 are in `rayrdma.faults.byzantine.transmission`, and E12, which says
-nothing, is `Silent`.
+A process's *book* is the register in which it publishes its broadcast state. The book has one page per *origin*
+(sender), and a page has one slot per sequence number. A slot holds a copy of the message, the holder's attestation to
+it, or a certificate of f+1 attestations.
+
+The attacks are labelled E1 to E13. E1 to E7 and E13 are here, E8 to E11 are in `rayrdma.faults.byzantine.transmission`,
+and E12, staying silent, is `Silent`.
 """
 
 from __future__ import annotations
@@ -39,13 +43,13 @@ from .generic import NOBODY, nonsense
 from .tampering import OnBooks, message_of, otherwise
 
 LOOKS = 200
-"""How often an attacker looks at all books at most."""
+"""The maximum number of times that an attacker reads all books."""
 
 
 class EquivocatesOverTime(OnBooks):
-    """E1: under each of its numbers one message for a while, and then another over it, and the first again.
+    """E1: a process alternates over time between two messages for each of its sequence numbers.
 
-    Or a certificate of either, as soon as enough others have attested to it.
+    Once enough other processes have attested to either message, it may also publish a certificate for it.
     """
 
     name = "equivocates-over-time"
@@ -59,7 +63,7 @@ class EquivocatesOverTime(OnBooks):
         return (self.with_page(book, own, [self.rng.choice(self.either(slot)) for slot in book[own]]),)
 
     def either(self, slot: Slot[Any]) -> list[Slot[Any]]:
-        """What can be shown under one number."""
+        """Return the slots that could be published in place of ``slot``: both messages and their certificates."""
         found = [slot, self.second(slot)]
         for said in filter(None, map(message_of, tuple(found))):
             name = Attestation(said.signer, said.value.number, digest(said.value))
@@ -79,7 +83,7 @@ class EquivocatesOverTime(OnBooks):
 
 
 class EquivocatesOverMemories(OnBooks):
-    """E2: under each of its numbers one message on half of the memories, and another on the others."""
+    """E2: a process writes different messages for each of its sequence numbers to two halves of the memories."""
 
     name = "equivocates-over-memories"
 
@@ -88,7 +92,7 @@ class EquivocatesOverMemories(OnBooks):
 
 
 class ShowsGarbage(OnBooks):
-    """E3: books that can not be read or have no shape, messages without a signature, under a wrong role, of others."""
+    """E3: a process writes malformed books, or messages with an invalid signature, role or signer."""
 
     name = "shows-garbage"
 
@@ -115,7 +119,7 @@ class ShowsGarbage(OnBooks):
 
 
 class SkipsNumber(OnBooks):
-    """E4: one of its numbers never comes: the place stays empty, or the next message stands there."""
+    """E4: a process skips one sequence number, leaving its slot empty or filling it with the next message."""
 
     name = "skips-number"
 
@@ -137,7 +141,7 @@ class SkipsNumber(OnBooks):
 
 
 class ForgesCopy(OnBooks):
-    """E5: copies of what correct processes never said, of what they may say next, and its attestations to them."""
+    """E5: a process publishes and attests to forged copies of correct processes' past and future messages."""
 
     name = "forges-copy"
     FORGED = 8
@@ -153,7 +157,7 @@ class ForgesCopy(OnBooks):
         return (book,)
 
     def forged(self, book: Book, origin: int, number: int) -> Slot[Any]:
-        """A copy with no signature, or with the one of another message."""
+        """Return a forged copy whose signature is invalid or taken from the genuine message."""
         slot = at(book[origin], number)
         said = message_of(slot) if slot is not None else None
         key = origin, number, said is None
@@ -170,9 +174,10 @@ class ForgesCopy(OnBooks):
 
 
 class LateSecondValue(OnBooks):
-    """E6: as soon as a correct process has copied or attested a colluder's message, a copy of another one appears.
+    """E6: a process publishes a conflicting message once a correct process has copied or attested to the first.
 
-    Each colluder makes a second message under each of its numbers, and gives it to all. Alone it does so with its own.
+    Each colluder signs a second message for each of its sequence numbers and shares it with the others. A lone attacker
+    uses only its own messages.
     """
 
     name = "late-second-value"
@@ -206,7 +211,10 @@ class LateSecondValue(OnBooks):
             await watch.changed()
 
     def turn(self, second: Signed[Sent[Any]], books: Sequence[Any], only_attested: bool) -> None:
-        """Show a second message from now on, if a correct process believes in the first."""
+        """Start publishing ``second`` if a correct process has copied the first message with that number.
+
+        If ``only_attested``, that process must also have attested to the first message.
+        """
         origin, number = second.signer, second.value.number
         for holder, book in enumerate(books):
             slot = at(page(book, origin), number)
@@ -215,7 +223,11 @@ class LateSecondValue(OnBooks):
 
 
 class ForgesCertificate(OnBooks):
-    """E7: certificates with one attestation many times, in others' names, too few, for two values, of old instances."""
+    """E7: a process publishes invalid certificates.
+
+    Their attestations are duplicated, relabelled with other processes' names, too few, for different values, or taken
+    from earlier instances.
+    """
 
     name = "forges-certificate"
 
@@ -226,7 +238,7 @@ class ForgesCertificate(OnBooks):
         return (book,)
 
     def forged(self, origin: int, number: int, slot: Slot[Any]) -> Slot[Any]:
-        """A slot with a certificate that is none."""
+        """Return ``slot`` with an invalid certificate."""
         said = message_of(slot)
         if said is None:
             said = Signed(origin, SENT, Sent(number, self.bogus()), NOBODY)
@@ -262,7 +274,7 @@ class ForgesCertificate(OnBooks):
 
 
 class _AttestsAtOnce(Certified):
-    """Attests to whatever it sees, to two messages of one number as well, at once and without a scan."""
+    """A broadcast that attests to every message at once, without scanning the books for a conflicting one."""
 
     def put(self, origin: int, number: int, slot: Slot[Any]) -> None:
         if slot.message is not None and slot.attestation is None:
@@ -272,7 +284,7 @@ class _AttestsAtOnce(Certified):
 
 
 class AttestsBlindly(EquivocatesOverMemories):
-    """E2 and E7: two messages on two halves of the memories, and an attestation to each, which no scan came before."""
+    """E2 and E7: a process writes two messages to two halves of the memories, and attests to both without a scan."""
 
     name = "attests-blindly"
     broadcast = _AttestsAtOnce
@@ -286,9 +298,9 @@ class AttestsBlindly(EquivocatesOverMemories):
 
 
 class FloodsBooks(OnBooks):
-    """E13: as much as a register holds: many and long messages, far numbers, copies of what others never said.
+    """E13: a process fills its book with many messages, long messages, or forged copies with huge sequence numbers.
 
-    It goes to the limit of what an origin may say, and beyond it.
+    It reaches and exceeds the limit on what one origin may broadcast.
     """
 
     name = "floods-books"
@@ -302,13 +314,13 @@ class FloodsBooks(OnBooks):
         own, n = self.process.id, self.process.n
         kind = self.rng.choice((0, 1, 2, 3)) if self.left > 0 else 0
         self.left -= kind > 0
-        if kind == 1:  # many numbers, each a message
+        if kind == 1:  # more messages than an origin may send
             far = [self.told(k, self.bogus()) for k in range(len(book[own]) + 1, MESSAGES + 9)]
             return (self.fit(self.with_page(book, own, [*book[own], *far])),)
-        if kind == 2:  # one long message
+        if kind == 2:  # one very long message
             long = msgspec.structs.replace(self.bogus(), history=self.bogus().history * (room(n) // 8))
             return (self.fit(self.with_page(book, own, [*book[own], self.told(len(book[own]) + 1, long)])),)
-        if kind == 3:  # what another has never said, under far numbers
+        if kind == 3:  # forged copies of another process's messages, with a huge sequence number
             far_copy = Slot(Signed((own + 1) % n, SENT, Sent(10**9, self.bogus()), NOBODY))
             return (self.fit(self.with_page(book, (own + 1) % n, (far_copy,) * 2 * MESSAGES)),)
         return (book,)
@@ -317,9 +329,9 @@ class FloodsBooks(OnBooks):
         return Slot(self.process.sign(SENT, Sent(number, content)))
 
     def fit(self, book: Book) -> Book:
-        """``book`` without the end of its longest page, so that the register holds it."""
-        most = self.process.regions[book_of(self.process.id)].register_bytes
-        while len(ENCODE(book)) > most:
+        """Return ``book`` with its longest pages shortened until it fits in the register."""
+        max_bytes = self.process.regions[book_of(self.process.id)].register_bytes
+        while len(ENCODE(book)) > max_bytes:
             longest = max(range(len(book)), key=lambda origin: len(ENCODE(book[origin])))
             book = self.with_page(book, longest, book[longest][: len(book[longest]) * 3 // 4])
         return book
@@ -331,9 +343,9 @@ class FloodsBooks(OnBooks):
 
 
 class SwellsCertificate(OnBooks):
-    """E13: certificates of its messages that hold the same true attestations as often as its register has room.
+    """E13: a process pads its certificates with repeated valid attestations until they almost fill its register.
 
-    Whoever copies one has no room left for anything else.
+    A process that copied such a certificate would have no space left for anything else.
     """
 
     name = "swells-certificate"
@@ -351,7 +363,7 @@ class SwellsCertificate(OnBooks):
             await watch.changed()
 
     def certificate(self, number: int, slot: Slot[Any], books: Sequence[Any]) -> Slot[Any] | None:
-        """A slot with such a certificate, once there are attestations enough with its own."""
+        """Return a slot with a padded certificate, or None until there are f+1 attestations including its own."""
         own = self.process.id
         said = message_of(slot)
         if said is None:
@@ -365,8 +377,8 @@ class SwellsCertificate(OnBooks):
         if len(found) <= tolerated(self.process.n):
             return None
         attestations = tuple(found.values())
-        bare = self.process.regions[book_of(own)].register_bytes - 2 * len(ENCODE(self.book[own])) - 1000
-        times = max(1, bare // len(ENCODE(attestations)))
+        free_bytes = self.process.regions[book_of(own)].register_bytes - 2 * len(ENCODE(self.book[own])) - 1000
+        times = max(1, free_bytes // len(ENCODE(attestations)))
         return Slot(None, None, Certificate(said, attestations * times))
 
 

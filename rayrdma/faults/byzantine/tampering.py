@@ -1,7 +1,10 @@
-"""A Byzantine process whose honest execution of Robust Backup is tampered with before it is written (P19, section 4.1).
+"""Base classes for attacks that tamper with an honest execution of Robust Backup (P19, section 4.1).
 
-The attacks themselves are in `rayrdma.faults.byzantine.robust_backup`, `transmission` and `preferential`. They fit
-Preferential Paxos too, and Fast & Robust, which they drive to its backup by a panic.
+A process's *book* is the register in which it publishes its broadcast state. The book has one page per *origin*
+(sender), and a page has one slot per sequence number.
+
+The attacks themselves are in `rayrdma.faults.byzantine.robust_backup`, `transmission` and `preferential`. They also
+apply to Preferential Paxos, and to Fast & Robust, which they force into its backup by panicking.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ from .generic import ANOTHER, OnMemories
 
 
 class Tampering(Facade):
-    """An honest execution whose book goes through its behaviour's hands before it is written."""
+    """A facade that lets its behaviour alter the honest execution's book before each write."""
 
     def __init__(self, behaviour: OnBooks) -> None:
         super().__init__(behaviour.process)
@@ -40,17 +43,18 @@ class Tampering(Facade):
     def writes(self, memory: int, region: str, register: int, value: Any) -> tuple[Any, ...]:
         if region != book_of(self.id):
             return (value,)
-        if value is not self._written:  # else it is the same write, to another memory
+        if value is not self._written:  # Tamper only once per book, although it is written to each memory separately.
             self._written, self._shown = value, self._behaviour.tampered(value)
         return self._behaviour.for_memory(memory, self._shown)
 
 
 class OnBooks(OnMemories):
-    """What these attacks have in common: an honest execution with changes, and more writes at other times.
+    """The base class for attacks that alter an honest execution's book and make extra writes of their own.
 
     Attributes:
-        over: what the honest execution sends its messages through, if it is not what an honest process has.
-        broadcast: likewise, by which it says something to everybody.
+        over: the `Transmitter` subclass that the execution uses to send and validate messages, or None for the honest
+            one.
+        broadcast: the `Certified` subclass that the execution uses to broadcast, or None for the honest one.
     """
 
     attacks: ClassVar[tuple[type[Protocol], ...]] = (RobustBackup, FastAndRobust)
@@ -62,7 +66,7 @@ class OnBooks(OnMemories):
         self.seconds: dict[int, Signed[Sent[Any]]] = {}
         facade = Tampering(self)
         self.begin(facade, value)
-        if issubclass(self.protocol, FastAndRobust):  # or there would be no backup
+        if issubclass(self.protocol, FastAndRobust):  # Fast & Robust starts its backup only after a panic.
             await self.on_the_fast_path(facade)
             self.write(own_region(self.process.id), PANIC, Panic())
         await self.attack()
@@ -74,26 +78,29 @@ class OnBooks(OnMemories):
         facade.start(protocol.propose(value))
 
     def change(self, backup: RobustBackup) -> None:
-        """Change parts of the honest execution before it starts."""
+        """Install the replacement transmitter and broadcast, if any, before the honest execution starts."""
         if self.over is not None:
             backup.transmitter = self.over(backup.process, backup.of, backup.decided, backup.acceptable)
         if self.broadcast is not None:
             backup.transmitter.links = self.broadcast(backup.process, backup.transmitter._delivered)
 
     async def attack(self) -> None:
-        """Do more than tamper, at other times than those at which an honest process writes."""
+        """Make additional writes, independently of the honest execution's. By default, do nothing."""
 
     def tampered(self, book: Book) -> tuple[Any, ...]:
-        """What is written instead of a book: the same on all memories, or on each half another."""
+        """Remember the honest book, and return the result of `tamper` for it."""
         self.book = book
         return self.tamper(book)
 
     def tamper(self, book: Book) -> tuple[Any, ...]:
-        """The books that are written instead of an honest one."""
+        """Return the books to write in place of the honest one: one for all memories, or one for each half."""
         return (book,)
 
     def for_memory(self, memory: int, shown: Sequence[Any]) -> tuple[Any, ...]:
-        """Of what is shown, the part of one memory, if any; the halves are the plan's."""
+        """Select the value that one memory receives, as a 1-tuple, or return () if that memory is skipped.
+
+        A single value in ``shown`` goes to every memory. Two values go to the two halves that the plan defines.
+        """
         if len(shown) == 1:
             return (shown[0],)
         if memory == self.spared:
@@ -102,7 +109,11 @@ class OnBooks(OnMemories):
 
     @cached_property
     def spared(self) -> int | None:
-        """Of an odd number of memories at times one gets neither part: so a majority may show either part alone."""
+        """The memory that receives neither of two conflicting values, or None if each memory receives one.
+
+        With an odd number of memories, one in the larger half is skipped with probability 1/2. A majority can then show
+        either value without the other.
+        """
         memories, rng = self.process.memories, self.plan.draw("spared")
         more = [memory for memory in memories if memory not in self.plan.half(len(memories), "memories")]
         return rng.choice(more) if len(memories) > len(more) > len(memories) // 2 and rng.random() < 0.5 else None
@@ -111,38 +122,45 @@ class OnBooks(OnMemories):
         self.write(book_of(self.process.id), 0, *shown)
 
     def write(self, region: str, register: int, *values: Any) -> None:
-        """Write a value to all memories, or two to a half each."""
+        """Write one value to all memories, or two values to one half of the memories each."""
         for memory in self.process.memories:
             for value in self.for_memory(memory, values):
                 self.process.write(memory, region, register, value)
 
     def with_page(self, book: Book, origin: int, changed: Sequence[Slot[Any]]) -> Book:
-        """``book`` with another page about ``origin``."""
+        """Return a copy of ``book`` in which the page of ``origin`` is replaced by ``changed``."""
         return (*book[:origin], tuple(changed), *book[origin + 1 :])
 
     def second(self, slot: Slot[Any]) -> Slot[Any]:
-        """Another message of this process under the same number, always the same one."""
-        said = message_of(slot)
-        if said is None:
+        """Return a slot with a conflicting message, signed by this process, for the same sequence number.
+
+        Repeated calls for one sequence number return the same message.
+        """
+        message = message_of(slot)
+        if message is None:
             return slot
-        number = said.value.number
+        number = message.value.number
         if number not in self.seconds:
-            content = otherwise(said.value.content)
+            content = otherwise(message.value.content)
             self.seconds[number] = self.process.sign(SENT, Sent(number, content))
         return Slot(self.seconds[number])
 
     def seconds_of(self, book: Book) -> Book:
-        """``book`` with other messages of this process, all of them."""
+        """Return a copy of ``book`` in which each of this process's own messages is replaced by a conflicting one."""
         own = self.process.id
         return self.with_page(book, own, [self.second(slot) for slot in book[own]])
 
     def bogus(self) -> Transmission[Any, Any]:
-        """A message that decides another value, of no history."""
+        """Return a message that announces a decision for `ANOTHER`, with a history that does not justify it."""
         value = Preference(ANOTHER, Evidence(None, None)) if prefers(self.protocol) else ANOTHER
         return Transmission(EVERYBODY, Decision(ANOTHER), (Input(value),))
 
     async def on_the_fast_path(self, facade: Facade) -> None:
-        """A while; at times until its honest execution has decided, and others with it: that is what is to be kept."""
+        """Stay on the fast path for a random time before the caller panics.
+
+        Half of the time, wait for the honest execution to decide. Other processes have then probably decided too, and
+        the backup must preserve their decision.
+        """
         late = self.rng.random() < 0.5
         await self.a_while()
         for _ in range(40):
@@ -152,24 +170,24 @@ class OnBooks(OnMemories):
 
 
 def backup_of(protocol: Any) -> RobustBackup:
-    """The Robust Backup that a protocol is, or that it falls back to."""
+    """Return the protocol itself if it is a Robust Backup, or its backup if it is Fast & Robust."""
     found = protocol.backup if isinstance(protocol, FastAndRobust) else protocol
     assert isinstance(found, RobustBackup)
     return found
 
 
 def prefers(protocol: type[Any]) -> bool:
-    """Whether the inputs of a protocol's backup come with evidence."""
+    """Return whether the inputs to a protocol's backup carry evidence."""
     return issubclass(protocol, PreferentialPaxos | FastAndRobust)
 
 
 def message_of(slot: Slot[Any]) -> Signed[Sent[Any]] | None:
-    """The message in a slot, alone or in its certificate."""
+    """Return the message in a slot or in the slot's certificate, or None if there is none."""
     return slot.message if slot.certificate is None else slot.certificate.message
 
 
 def otherwise(content: Transmission[Any, Any]) -> Transmission[Any, Any]:
-    """Another message: with another value, or, if there is none in it, to another receiver."""
+    """Return a conflicting message: one with a different value or, if it has no value, a different receiver."""
     changed: Transmission[Any, Any] = _with_value(content, ANOTHER)
     if ENCODE(changed) != ENCODE(content):
         return changed

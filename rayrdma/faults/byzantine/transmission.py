@@ -1,7 +1,10 @@
-"""Attacks on Robust Backup's transmissions: histories that did not happen, messages that do not follow from them.
+"""Attacks on Robust Backup's transmissions: false histories, and messages that contradict their history.
 
-E8 to E11 of the algorithms' list, and what the check of histories can not see: a process that believes to lead for
-ever. They fit Preferential Paxos too, and Fast & Robust.
+A *transmission* is a protocol message together with the sender's *history*, the events that led to it. Receivers replay
+the history to validate the message.
+
+This module has the attacks E8 to E11, part of E13, and one that validation cannot detect: a process that always claims
+to be the leader. They also apply to Preferential Paxos and Fast & Robust.
 """
 
 from __future__ import annotations
@@ -29,7 +32,7 @@ History = tuple[Any, ...]
 
 
 class _Links(Certified):
-    """An honest broadcast of what a behaviour says instead."""
+    """An honest broadcast that lets the behaviour replace each message before it is sent."""
 
     def __init__(self, behaviour: OnTransmissions, transmitter: Transmitter) -> None:
         super().__init__(transmitter.process, transmitter._delivered)
@@ -40,11 +43,11 @@ class _Links(Certified):
 
 
 class OnTransmissions(OnBooks):
-    """What these attacks have in common: an honest execution, but from its k-th message on something else is said.
+    """The base class for attacks that falsify an honest execution's messages, from a random one of the first three on.
 
     Attributes:
-        transmitter: the honest execution's.
-        history: what it has said of itself so far.
+        transmitter: the honest execution's transmitter.
+        history: all the events that this process has reported so far.
     """
 
     async def run(self, value: Value) -> None:
@@ -58,7 +61,7 @@ class OnTransmissions(OnBooks):
         self.transmitter.links = _Links(self, self.transmitter)
 
     def instead(self, transmission: Transmission[Any, Any]) -> Transmission[Any, Any]:
-        """What is broadcast instead of an honest message."""
+        """Return the transmission to broadcast, falsified if the attack has begun, and record its history."""
         self.said += 1
         shown = self.lie(transmission) if self.said >= self.from_number else transmission
         self.history += shown.history
@@ -66,14 +69,17 @@ class OnTransmissions(OnBooks):
 
     @abstractmethod
     def lie(self, transmission: Transmission[Any, Any]) -> Transmission[Any, Any]:
-        """Another transmission instead of an honest one."""
+        """Return a falsified version of an honest transmission."""
 
     def telling(self, transmission: Transmission[Any, Any], history: History) -> Transmission[Any, Any]:
         return msgspec.structs.replace(transmission, history=history)
 
 
 class ClaimsReceipt(OnTransmissions):
-    """E8: it has received what nobody has certified, what went to another, or something twice; or from nobody."""
+    """E8: a process claims to have received a message that it cannot have received.
+
+    The message was never certified, was addressed to another process, was already received, or has no valid sender.
+    """
 
     name = "claims-receipt"
 
@@ -95,7 +101,7 @@ class ClaimsReceipt(OnTransmissions):
 
 
 class RewritesHistory(OnTransmissions):
-    """E9: of what happened to it something is left out, in another order, or different; or it happens for ever."""
+    """E9: a process omits, reorders, alters or repeats events in the history that it reports."""
 
     name = "rewrites-history"
 
@@ -123,7 +129,11 @@ class RewritesHistory(OnTransmissions):
 
 
 class ContradictsHistory(OnTransmissions):
-    """E10: promises that hide what it has accepted, other values than it has to propose, answers to no question."""
+    """E10: a process sends messages that contradict its history.
+
+    It hides accepted values in its promises, proposes or decides the wrong value, or replies to requests that were
+    never made.
+    """
 
     name = "contradicts-history"
 
@@ -152,7 +162,7 @@ class ContradictsHistory(OnTransmissions):
 
 
 class TwoInputs(OnTransmissions):
-    """E11: it proposes two values, at once, or one more later."""
+    """E11: a process proposes two inputs, either together or one after the other."""
 
     name = "two-inputs"
 
@@ -167,7 +177,7 @@ class TwoInputs(OnTransmissions):
 
 
 class _Insisting(Transmitter):
-    """Leads for ever, and hears neither that it has succeeded nor that anybody else has."""
+    """A transmitter that always acts as leader and ignores other processes' `Accepted` and `Decision` messages."""
 
     async def run(self, value: Any) -> None:
         with self.process.nursery() as self._timers:
@@ -187,9 +197,9 @@ class _Insisting(Transmitter):
 
 
 class InsistsOnLeading(OnBooks):
-    """A proposer that takes itself for the leader for ever, raises its ballot above everybody's, and never succeeds.
+    """A proposer that always considers itself the leader and keeps raising its ballot, but never succeeds.
 
-    Nothing that it says can be held against it: what Omega says is believed.
+    Validation cannot reject its messages, because a process's claims about Omega's output cannot be verified.
     """
 
     name = "insists-on-leading"
@@ -197,7 +207,7 @@ class InsistsOnLeading(OnBooks):
 
 
 class BringsMuch(OnBooks):
-    """E13: it proposes a big value, so that whoever has to repeat it has less room for the rest."""
+    """E13: a process proposes a large value, which uses up register space in every process that must repeat it."""
 
     name = "brings-much"
 

@@ -1,4 +1,4 @@
-"""Two honest executions under one identity (Bano and others, "Twins: BFT systems made robust", OPODIS'21)."""
+"""Two honest executions under one identity (Bano et al., "Twins: BFT systems made robust", OPODIS'21)."""
 
 from __future__ import annotations
 
@@ -10,20 +10,24 @@ from .generic import ANOTHER
 
 
 class _Twin(Facade):
-    """One of the two. With each timer that it sets, as for a new view, it is drawn anew whether it hears the others."""
+    """One of the two executions.
+
+    Whenever it starts a timer, typically for a new view, a random draw decides whether it receives other processes'
+    messages until the next one.
+    """
 
     def __init__(self, behaviour: Behaviour, number: int) -> None:
         super().__init__(behaviour.process)
         self._number = number
-        self._rng = behaviour.plan.draw("twins")  # the same numbers for both
+        self._rng = behaviour.plan.draw("twins")  # both twins draw the same sequence
         self._listens = True
-        self._to_itself: list[bytes] = []  # the messages that are under way
+        self._to_itself: list[bytes] = []  # this twin's messages to itself that are in flight
 
     def hears(self, sender: int) -> bool:
         return self._listens or sender == self.id
 
     def _start_timer(self, sleep: Sleep, duration: float) -> None:
-        self._listens = self._rng.randrange(3) != self._number  # one of them is deaf, or the other, or neither
+        self._listens = self._rng.randrange(3) != self._number  # at most one twin is cut off per draw
         super()._start_timer(sleep, duration)
 
     def _send(self, to: int, message: Record, depth: int) -> None:
@@ -33,16 +37,17 @@ class _Twin(Facade):
 
     def _deliver(self, sender: int, message: Record, depth: int) -> None:
         if sender == self.id:
-            if ENCODE(message) not in self._to_itself:  # it is the other twin's
+            if ENCODE(message) not in self._to_itself:  # the other twin sent this message
                 return
             self._to_itself.remove(ENCODE(message))
         super()._deliver(sender, message, depth)
 
 
 class Twins(Behaviour):
-    """Two honest executions with two inputs speak to everybody, and each is deaf in some views.
+    """A process that runs two honest executions with different inputs, each missing messages in some views.
 
-    So the process proposes twice, votes twice, and forgets its votes and locks, whatever the protocol calls them.
+    Both executions send to all processes. In effect, the process proposes twice, votes twice, and forgets its votes and
+    locks, without any code specific to the protocol.
     """
 
     name = "twins"

@@ -1,4 +1,4 @@
-"""Attacks on the message-passing protocols in views, PBFT and FaB (algorithms of views, `rayrdma.protocols.views`)."""
+"""Attacks on the view-based message-passing protocols PBFT and FaB (see `rayrdma.protocols.views`)."""
 
 from __future__ import annotations
 
@@ -18,16 +18,16 @@ from .generic import ANOTHER, Distorting
 
 class _InViews(Distorting):
     attacks = (PBFT, FaB)
-    leads = False  # everybody does, in turn
+    leads = False  # leadership rotates, so the first leader has no advantage
 
     def another(self, proposal: Proposal | Offer, **changed: Any) -> Record:
-        """The same message of a leader with another value, signed as it must be."""
+        """Return a validly signed copy of a leader's proposal with the value `ANOTHER` and the ``changed`` fields."""
         ballot = Ballot(proposal.proposal.value.view, ANOTHER)
         return msgspec.structs.replace(proposal, proposal=self.process.sign(PROPOSE, ballot), **changed)
 
 
 class TwoProposals(_InViews):
-    """A leader that proposes two values to two halves; and to everybody it votes for what they voted for."""
+    """A leader that proposes different values to two halves of the processes, and echoes each one's votes back."""
 
     name = "two-proposals"
 
@@ -38,13 +38,16 @@ class TwoProposals(_InViews):
             yield to, message
 
     def hear(self, sender: int, message: Record) -> None:
-        """Let every process find that a further one agrees with it."""
+        """Reply to a correct process's vote with an identical vote, so that it sees one more supporter."""
         if isinstance(message, Vote) and message.vote.signer == sender and sender not in self.plan.members:
             self.process.send(sender, Vote(self.process.sign(message.vote.role, message.vote.value)))
 
 
 class VoteTwice(_InViews):
-    """Votes for two values in every view and phase, and once more for the first; proposes two to everybody."""
+    """A process that votes for two values in every view and phase, and then repeats its first vote.
+
+    As leader, it proposes both values to every process.
+    """
 
     name = "vote-twice"
 
@@ -58,7 +61,7 @@ class VoteTwice(_InViews):
 
 
 class OmitLocks(_InViews):
-    """Forgets what it voted for when it changes views; as a leader it proposes its own value over others' locks."""
+    """A process that omits its earlier votes from view changes and, as leader, overrides other processes' locks."""
 
     name = "omit-locks"
 
@@ -80,7 +83,7 @@ def _claims_nothing(change: Any) -> bool:
 
 
 class StaleLock(_InViews):
-    """Claims, in its view changes, votes that were cast in an older instance or for another ballot."""
+    """A process whose view changes cite votes that were cast in an earlier instance or for another ballot."""
 
     name = "stale-lock"
 
@@ -102,7 +105,10 @@ class StaleLock(_InViews):
 
 
 class ForgedQuorum(_InViews):
-    """Announces decisions with its own vote counted many times, with others' names on it, or with too few."""
+    """A process that announces decisions with invalid certificates.
+
+    A certificate holds the process's own vote, alone, repeated, or relabelled with every process's name.
+    """
 
     name = "forged-quorum"
 

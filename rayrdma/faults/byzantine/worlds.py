@@ -1,4 +1,7 @@
-"""Two worlds, one after the other, for processes that did not see the first."""
+"""An attack on Robust Backup that shows slow processes a second execution in place of the first.
+
+A process's *book* is the register in which it publishes its messages, attestations and certificates.
+"""
 
 from __future__ import annotations
 
@@ -15,11 +18,11 @@ from rayrdma.protocols.robust_backup import RobustBackup
 from .generic import ANOTHER
 
 FIRST_WORLD = 300
-"""Delays, or milliseconds, after which the second one begins."""
+"""How long the first execution lasts: in delays in the simulator, and in milliseconds on Ray."""
 
 
 class _Changed(Completion[Any]):
-    """What an operation answers, changed before anybody sees it."""
+    """A completion that applies a function to another operation's response."""
 
     __slots__ = ("_change",)
 
@@ -35,7 +38,7 @@ class _Changed(Completion[Any]):
 
 
 class _SeesMembersOnly(Facade):
-    """It sees the books of the plan's members only."""
+    """A facade whose reads of all books return only those of the Byzantine processes."""
 
     def __init__(self, behaviour: Behaviour) -> None:
         super().__init__(behaviour.process)
@@ -52,9 +55,10 @@ class _SeesMembersOnly(Facade):
 
 
 class TwoWorlds(Behaviour):
-    """Honest for a while. Then all its books vanish, and with its colluders, seeing nobody else, it begins anew.
+    """A process that is honest at first, then erases its book and starts again with another value.
 
-    A process that was slow so far finds the second world, if its colluders are enough to certify it.
+    In the second execution it sees only its colluders. If they are numerous enough to certify messages, a process that
+    was too slow to see the first execution finds only the second.
     """
 
     name = "two-worlds"
@@ -68,6 +72,6 @@ class TwoWorlds(Behaviour):
         honest.fence()
         for memory in process.memories:
             process.write(memory, book_of(process.id), 0, ())
-        await process.sleep(FIRST_WORLD / 10)  # until those of the others have vanished too
+        await process.sleep(FIRST_WORLD / 10)  # wait for the colluders to erase their books too
         self.act(_SeesMembersOnly(self), ANOTHER)
         await process.event()

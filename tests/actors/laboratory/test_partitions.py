@@ -30,7 +30,7 @@ def test_who_is_cut_off_is_not_waited_for_and_comes_back(transport: str, on_ray:
 
 def test_ray_tells_how_many_machines_there_are_and_what_came_too_late_is_named(on_ray: str) -> None:
     run = RunConfig("ray", timeout=120)
-    with pytest.raises(UsageError, match="names node1, but the run has node0 alone"):
+    with pytest.raises(UsageError, match="names node1, but the run has only node0"):
         Experiment("protected-memory-paxos", run=run, faults=[MachineCrash(1)]).run()
     now, late = (Partition((("p2",), ("m2",)), at, at + 1) for at in (0, 1000))
     result = Experiment("protected-memory-paxos", run=run, faults=[MachineCrash(0, 1000), now, late]).run()
