@@ -10,19 +10,20 @@ from typing import TYPE_CHECKING, Any
 from .legacy import LegacyFinder
 
 if TYPE_CHECKING:
+    from rayrdma.actors.objects.api.config import init
+    from rayrdma.actors.objects.api.context import now, random
     from rayrdma.actors.objects.api.decorator import Handle, ReplicatedClass, get_actor, read, replicated
+    from rayrdma.actors.objects.api.errors import HeadLost
     from rayrdma.actors.objects.api.joined import Joined
     from rayrdma.actors.objects.api.messages import cancel, send
+    from rayrdma.actors.objects.api.status_types import MailStatus, PoolStatus, ReplicaStatus, Status
     from rayrdma.actors.objects.api.transactions import together, transaction
-    from rayrdma.actors.objects.persistence.storage_config import init
     from rayrdma.actors.objects.primitives.barriers import Barrier
     from rayrdma.actors.objects.primitives.collections import Agreement, Counter, Dict
     from rayrdma.actors.objects.primitives.dead_letters import DeadLetter
     from rayrdma.actors.objects.primitives.group import Group, Membership
     from rayrdma.actors.objects.primitives.locks import Election, Lock, Semaphore
     from rayrdma.actors.objects.primitives.queues import Queue
-    from rayrdma.actors.objects.replica.status import MailStatus, PoolStatus, ReplicaStatus, Status
-    from rayrdma.actors.ray_support.head import HeadLost
     from rayrdma.checks.observation import Check, Observation, Violation
     from rayrdma.clusters.topology import Topology, make_topology
     from rayrdma.experiment import Experiment, RunConfig, ScalingConfig, replay
@@ -46,11 +47,10 @@ if TYPE_CHECKING:
     from rayrdma.model.quorums import majority
     from rayrdma.model.regions import Record, Region, Value
     from rayrdma.model.signatures import Signed
-    from rayrdma.replication.state_machine.actor_machine import now, random
     from rayrdma.results.result import Result, Round
 
 _MODULES = {
-    "actors.ray_support.head": "HeadLost",
+    "actors.objects.api.errors": "HeadLost",
     "actors.objects.primitives.group": "Group Membership",
     "actors.objects.api.joined": "Joined",
     "actors.objects.primitives.barriers": "Barrier",
@@ -59,10 +59,10 @@ _MODULES = {
     "actors.objects.primitives.dead_letters": "DeadLetter",
     "actors.objects.primitives.queues": "Queue",
     "actors.objects.api.decorator": "Handle ReplicatedClass get_actor read replicated",
-    "actors.objects.replica.status": "MailStatus PoolStatus ReplicaStatus Status",
+    "actors.objects.api.status_types": "MailStatus PoolStatus ReplicaStatus Status",
     "actors.objects.api.transactions": "together transaction",
     "actors.objects.api.messages": "cancel send",
-    "actors.objects.persistence.storage_config": "init",
+    "actors.objects.api.config": "init",
     "checks.observation": "Check Observation Violation",
     "clusters.topology": "Topology make_topology",
     "experiment": "Experiment RunConfig ScalingConfig replay",
@@ -76,7 +76,7 @@ _MODULES = {
     "model.quorums": "majority",
     "model.regions": "Record Region Value",
     "model.signatures": "Signed",
-    "replication.state_machine.actor_machine": "now random",
+    "actors.objects.api.context": "now random",
     "results.result": "Result Round",
 }
 _MODULE = {name: module for module, names in _MODULES.items() for name in names.split()}

@@ -165,7 +165,9 @@ MOVED_MODULES = {
 }
 """Maps the name that a module had in a release to its current name."""
 
-MOVED_NAMES: dict[str, str] = {}
+MOVED_NAMES: dict[str, str] = {
+    "actors.objects.storage_options:init": "actors.objects.api.config:init",
+}
 """Maps ``module:name`` in a release to the current one, if the name has changed or has left its module's successor."""
 
 _PREFIX = f"{__package__}."

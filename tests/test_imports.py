@@ -11,6 +11,8 @@ from pathlib import Path
 
 import pytest
 
+import rayrdma
+
 ROOT = Path(__file__).parents[1]
 REPLICATION = "serde", "consensus", "state_machine", "pools", "lifecycle", "harness"
 FRAMEWORK = (
@@ -161,6 +163,24 @@ def test_who_uses_one_thing_does_not_load_the_others(module: str, unneeded: tupl
     loaded = subprocess.run([sys.executable, "-c", code], capture_output=True, check=True, text=True).stdout.split()
     assert f"rayrdma.{module}" in loaded
     assert not {f"rayrdma.{other}" for other in unneeded} & set(loaded)
+
+
+def test_public_names_of_the_framework_come_from_its_public_packages() -> None:
+    """Everything else under actors/, replication/ and storage/ is private."""
+    framework = "rayrdma.actors.", "rayrdma.replication.", "rayrdma.storage."
+    public = "rayrdma.actors.objects.api.", "rayrdma.actors.objects.primitives."
+    sources = {name: f"rayrdma.{module}" for name, module in rayrdma._MODULE.items()}
+    assert sources.keys() == set(rayrdma.__all__)
+    assert {f"{module}.{name}" for name, module in sources.items()} <= {name for name, _ in imports("__init__.py")}
+    for name, module in sources.items():
+        defined_in = getattr(getattr(rayrdma, name), "__module__", "")
+        if module.startswith(framework) or defined_in.startswith(framework):
+            assert module.startswith(public), f"rayrdma.{name} comes from the private module {module}"
+
+
+def test_names_that_work_without_ray_do_not_import_it() -> None:
+    code = "import sys; from rayrdma import UsageError, now, random; assert 'ray' not in sys.modules"
+    subprocess.run([sys.executable, "-c", code], check=True)
 
 
 def test_every_package_has_a_layer() -> None:

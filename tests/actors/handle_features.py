@@ -20,8 +20,8 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.api import handle
 from rayrdma.actors.objects.common.background_failures import failures
+from rayrdma.actors.objects.directory import call_router
 from rayrdma.actors.objects.directory.create import leave_pool
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.model.errors import UsageError
@@ -316,7 +316,7 @@ def stop(scene: Scene) -> Steps:
 
 def across_rays(storage_path: str) -> dict[str, str]:
     """Return the features that fail in the next Ray."""
-    handle.PAUSE = 0.0
+    call_router.PROBE_AFTER_IDLE_S = 0.0
     with ray_session():
         rayrdma.init(storage_path=storage_path)
         scenes = [Scene(placement, same_ray=False) for placement in PLACEMENTS]

@@ -43,9 +43,10 @@ class Nearby:
         spec = SimpleNamespace(reads=reads, ttl=0, birth=birth, origin=birth, storage=None, pack=packed)
         callers = SimpleNamespace(one=lambda: contextlib.nullcontext(self), take=lambda: self, release=lambda _: None)
         self._info = SimpleNamespace(name=name, address="", addressed=lambda call: call, callers=callers, spec=spec)
+        self._router = SimpleNamespace(info=self._info, call=self._route, with_recovery=self._with_recovery)
 
-    def _anywhere(self, call: Callable[[Nearby], Any], repeatable: bool = False) -> Any:
-        return call(self)
+    def _with_recovery(self, attempt: Callable[[Any], Any], repeatable: bool = False) -> Any:
+        return attempt(self._router)
 
     def __getattr__(self, method: str) -> Any:
         return Call(self._call, method)
@@ -53,7 +54,7 @@ class Nearby:
     def _call(self, method: str, *args: Any) -> Any:
         return unpack(self._execute(method, pack(args)))
 
-    def _call_directly(self, method: str, args: tuple[Any, ...], *_: Any, repeatable: bool = False) -> Any:
+    def _route(self, method: str, args: tuple[Any, ...], *_: Any, repeatable: bool = False) -> Any:
         return self._call(method, *args)
 
     def command(

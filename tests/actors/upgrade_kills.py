@@ -62,7 +62,7 @@ class UpgradeKills:
                 killer = threading.Timer(SOON * rng.random(), os.kill, (victim, signal.SIGKILL))
                 killer.start()
                 time.sleep(SOON * rng.random())
-                tally._call_directly(UPGRADE, (codes[upgrade % 2],), {}, None, False)  # what `upgrade` ends with
+                tally._router.call(UPGRADE, (codes[upgrade % 2],), {}, None, False)  # what `upgrade` ends with
                 assert tally.upgraded() == upgrade + 2, "an upgrade was lost, or carried out twice"
                 killer.join()
             replicas = wait_for(lambda: settled(tally), "all replicas")

@@ -38,8 +38,8 @@ import msgspec
 # Stored objects have handles and their methods under the name of this module.
 from rayrdma.actors.objects.api.handle import Handle as Handle
 from rayrdma.actors.objects.api.handle import Method as Method
-from rayrdma.actors.objects.api.handle import methods_of
 from rayrdma.actors.objects.code.bundle import code_of, modules_in
+from rayrdma.actors.objects.code.class_inspection import methods_of
 from rayrdma.actors.objects.code.reference_check import expect_lasting
 from rayrdma.actors.objects.directory.create import (
     NewMember,

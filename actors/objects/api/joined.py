@@ -5,12 +5,16 @@ from __future__ import annotations
 import threading
 import time
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.directory.call_router import CallRouter
+from rayrdma.actors.objects.directory.create import leave_pool
 from rayrdma.actors.objects.directory.recovery import GONE, unknown
 from rayrdma.actors.objects.node.log_directory import LogFolder
+from rayrdma.actors.objects.refs.pooled_ref import MemberInfo
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.replica.status import ReplicaStatus
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
@@ -92,3 +96,23 @@ class Joined:
     def _leave(self) -> None:
         self._replica.leave()
         self._callers.close()
+
+
+def join_actor(router: CallRouter, leads: bool) -> Joined:
+    """Start a replica of an actor in this process. A pooled actor is first moved out of its pool.
+
+    Args:
+        leads: whether the new replica is to become the leader.
+    """
+
+    def attempt(current: CallRouter) -> Joined:
+        if isinstance(current.info, MemberInfo):
+            current.wait_for_ray_calls()
+            current.switch_to(leave_pool(current.info, "a process has joined it"))
+        version = current.refresh_version()  # may restore the actor, so `current.info` is read afterwards
+        spec, folder = current.info.spec_to_begin().upgraded(version), current.info.folder()
+        replica = LocalReplica(folder, spec, partial(folder.claim_id, leads))
+        rejoin = None if spec.storage is None else partial(join_actor, current, leads)
+        return Joined(current.info.name, folder, spec, replica, rejoin)
+
+    return router.with_recovery(attempt, repeatable=True)

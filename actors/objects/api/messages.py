@@ -18,10 +18,10 @@ import cloudpickle
 from ray.actor import ActorMethod
 from ray.remote_function import RemoteFunction
 
+from rayrdma.actors.objects.api.call_targets import as_call
 from rayrdma.actors.objects.api.handle import Method
 from rayrdma.actors.objects.code.reference_check import expect_lasting
 from rayrdma.actors.objects.directory.lookup import NamedMethod, receiver_of
-from rayrdma.actors.objects.primitives.base import as_call
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.serde.calls import pack

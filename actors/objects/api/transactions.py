@@ -6,9 +6,9 @@ from typing import Any
 
 import ray
 
+from rayrdma.actors.objects.api.call_targets import as_call
 from rayrdma.actors.objects.api.handle import Handle, Method
 from rayrdma.actors.objects.directory.recovery import GONE, can_restore
-from rayrdma.actors.objects.primitives.base import as_call
 from rayrdma.actors.objects.refs.pooled_ref import MemberInfo
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.pools.member_table import NotHere
@@ -40,12 +40,12 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
         return []
     handles = [handle for handle, *_ in parts]
     for handle in handles:
-        handle._settle()
-    handles[0]._probe_after_pause(timeout)
+        handle._router.wait_for_ray_calls()
+    handles[0]._router.probe_if_idle(timeout)
     if _first_apart(handles) is not None:  # some of them may not have noticed that their pool was restored
         for handle in handles:
             if can_restore(handle._info):
-                handle._locate(timeout)
+                handle._router.locate(timeout)
     if (apart_from_first := _first_apart(handles)) is not None:
         raise apart(apart_from_first._info.name)
     first, packed = handles[0]._info, []
@@ -59,7 +59,7 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
         except NotHere:  # the leader has moved or ended one in the place of this step, and the next try names that
             continue
         except GONE as error:
-            handles[0]._recover(first, error, repeatable=False)
+            handles[0]._router.recover(first, error, repeatable=False)
 
 
 together = transaction

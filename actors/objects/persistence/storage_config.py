@@ -1,4 +1,4 @@
-"""Where an object is stored: as it says itself, else as `init` said for its job, else as the environment says."""
+"""Resolves an actor's storage path: from its own options, else from `rayrdma.init`, else from the environment."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ logger = logging.getLogger(__name__)
 
 
 class JobStorage(Record, frozen=True):
-    """What `init` said."""
+    """What `rayrdma.init` said."""
 
     storage_path: str = ""
     flush_seconds: float | None = None
@@ -39,18 +39,8 @@ class JobStorage(Record, frozen=True):
 _read_job = msgspec.msgpack.Decoder(JobStorage).decode
 
 
-def init(storage_path: str | Path, flush_seconds: float | None = None, keep: float | None = None) -> None:
-    """Store all objects that this job makes from now on, also in its tasks and actors, and find them there.
-
-    Objects that say ``storage_path`` themselves are stored where they say. Call `ray.init` before, if you do.
-
-    Args:
-        storage_path, flush_seconds, keep: as `replicated` takes them. Without a path the environment has it again.
-    Raises:
-        UsageError: a file is there.
-    """
-    expect_seconds(flush_seconds=flush_seconds, keep=keep)
-    job = JobStorage(absolute(storage_path), flush_seconds, keep)
+def set_job_storage(job: JobStorage) -> None:
+    """Publish the storage settings of this Ray job to all of its processes, with the credentials for its bucket."""
     _internal_kv_put(_job_key(), ENCODE(job), namespace=NAMESPACE)
     share_credentials(job.storage_path)
 

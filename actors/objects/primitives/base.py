@@ -15,17 +15,16 @@ arguments that it had, and stay even if clients no longer send it.
 
 from __future__ import annotations
 
-import inspect
 import math
 import time
 from collections.abc import Callable, Mapping
-from functools import partial
 from pathlib import Path
 from threading import TIMEOUT_MAX
 from typing import Any, ClassVar, TypedDict, Unpack
 
 import ray
 
+from rayrdma.actors.objects.api.call_targets import ActorWrapper
 from rayrdma.actors.objects.api.decorator import OWN_PROCESSES, Handle, check_same_pool, either_or, replicated
 from rayrdma.actors.objects.directory.create import DEFAULT
 from rayrdma.actors.objects.directory.recovery import GONE, is_final
@@ -63,7 +62,7 @@ class Options(TypedDict, total=False):
     labels: Mapping[str, str] | None
 
 
-class ReadyMade:
+class ReadyMade(ActorWrapper):
     """One of them.
 
     Attributes:
@@ -151,7 +150,7 @@ class ReadyMade:
         try:
             if not ray.is_initialized() and info.callers is None:  # A call would start a new Ray.
                 raise ObjectStopped
-            return self._actor._call_directly(method, args, {}, timeout, False, repeatable=True)
+            return self._actor._router.call(method, args, {}, timeout, False, repeatable=True)
         except (*GONE, Moved) as error:
             if is_final(info, error):
                 return None
@@ -160,15 +159,6 @@ class ReadyMade:
     def stop(self) -> None:
         """End it, for everybody."""
         self._actor.stop()
-
-
-def as_call(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
-    """A call without its `functools.partial`; if it is one of a ready-made object, as a call of that one's state."""
-    if isinstance(method, partial):
-        method, args, kwargs = method.func, method.args + args, method.keywords | kwargs
-    if inspect.ismethod(method) and isinstance(method.__self__, ReadyMade):
-        return *method.__self__._as_message(method.__name__, args, kwargs), {}
-    return method, args, kwargs
 
 
 def until_true(method: str, *args: Any, in_turn: bool = True) -> WaitCall:

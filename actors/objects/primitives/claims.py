@@ -37,6 +37,7 @@ from rayrdma.actors.objects.api.handle import Handle
 from rayrdma.actors.objects.client.blocking import nothing, result
 from rayrdma.actors.objects.client.session_pool import Callers
 from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.recovery import GONE
 from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
 from rayrdma.actors.objects.refs.ray_calls import answer_of, references
@@ -157,12 +158,13 @@ class Claim:
             if event is not None:
                 expect_no_step("wait for another object")
             return getattr(self._actor, method)(*args)
-        return self._actor._anywhere(partial(self._call, method, args, event, until), repeatable=self._repeatable)
+        call = partial(self._call, method, args, event, until)
+        return self._actor._router.with_recovery(call, repeatable=self._repeatable)
 
     async def call_async(self, method: str, *args: Any, event: WaitCall | None = None, until: float = 0.0) -> Any:
         """Call a method as `call` does, without blocking the event loop."""
         call = partial(self._call_async, method, args, event, until)
-        return await self._actor._anywhere_in_loop(call, repeatable=self._repeatable)
+        return await self._actor._router.with_recovery_async(call, repeatable=self._repeatable)
 
     def roll_back(self) -> None:
         """Undo whatever the calls have taken, including the one in flight."""
@@ -181,8 +183,10 @@ class Claim:
         if (cleanup := self._start_rollback()) is not None and may_wait:
             await cleanup.wait_async()
 
-    def _call(self, method: str, args: tuple[Any, ...], event: WaitCall | None, until: float, home: Handle) -> Any:
-        info = home._info
+    def _call(
+        self, method: str, args: tuple[Any, ...], event: WaitCall | None, until: float, router: CallRouter
+    ) -> Any:
+        info = router.info
         if self._with_birth:
             args = info.spec.birth, *args
         if event is not None:
@@ -191,7 +195,7 @@ class Claim:
             if event is not None:
                 with contextlib.suppress(GetTimeoutError):
                     info.wait(event, until - time.monotonic())
-            return self._fetch(self._submit(home, method, args))
+            return self._fetch(self._submit(router, method, args))
         arguments, event = info.spec.pack(args, {}), event and info.addressed(event)
         self._in_flight = flight = _InFlight(callers, callers.take())
         try:
@@ -205,9 +209,9 @@ class Claim:
         return self._decode()
 
     async def _call_async(
-        self, method: str, args: tuple[Any, ...], event: WaitCall | None, until: float, home: Handle, again: bool
+        self, method: str, args: tuple[Any, ...], event: WaitCall | None, until: float, router: CallRouter, again: bool
     ) -> Any:
-        info = home._info
+        info = router.info
         if self._with_birth:
             args = info.spec.birth, *args
         if event is not None:
@@ -217,7 +221,7 @@ class Claim:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(None if until == math.inf else until - time.monotonic()):
                         await info.wait_in_loop(event)
-            reference = self._submit(home, method, args)
+            reference = self._submit(router, method, args)
             with contextlib.suppress(Exception):  # `_fetch` raises it again.
                 await reference
             return self._fetch(reference)
@@ -259,7 +263,7 @@ class Claim:
             self._answer = None
         return value
 
-    def _submit(self, home: Handle, method: str, args: tuple[Any, ...]) -> ray.ObjectRef:
+    def _submit(self, router: CallRouter, method: str, args: tuple[Any, ...]) -> ray.ObjectRef:
         """Make a call through Ray. Another thread submits it, so that an interruption cannot lose its ObjectRef."""
         errors: list[BaseException] = []
         running = threading.Lock()
@@ -268,7 +272,7 @@ class Claim:
             try:
                 with self._submitting:
                     if not self._abandoned:
-                        self._answer = home._remote_calls.call(method, args, {})
+                        self._answer = router.remote_calls.call(method, args, {})
             except BaseException as error:
                 errors.append(error)
             running.release()

@@ -586,9 +586,9 @@ class Refusing:
 @pytest.mark.parametrize(
     ("kind", "message"),
     [
-        (Property, r"^Property\.size can not be replicated: it is a property, async or a generator; make it a plain"),
-        (Waiting, r"^Waiting\.wait can not be replicated: "),
-        (Stopping, r"^Stopping\.stop has a name that every handle uses for itself; take another one$"),
+        (Property, r"^Property\.size is a property and cannot be replicated\. Replace @property with "),
+        (Waiting, r"^Waiting\.wait is an async method and cannot be replicated\. "),
+        (Stopping, r"^Stopping\.stop clashes with the stop\(\) method of every handle\. Rename it\.$"),
     ],
 )
 def test_what_can_not_be_replicated_is_said_at_once(kind: type, message: str) -> None:
@@ -600,7 +600,7 @@ def test_what_can_not_be_replicated_is_said_at_once(kind: type, message: str) ->
 @pytest.mark.parametrize(
     ("wrong", "message"),
     [
-        (lambda: rayrdma.replicated(Stopping), r"^Stopping\.stop has a name that every handle uses for itself; "),
+        (lambda: rayrdma.replicated(Stopping), r"^Stopping\.stop clashes with the stop\(\) method "),
         (lambda: rayrdma.replicated(replicas="3"), r"^an object needs a replica and a memory, not '3' and 3; "),
         (lambda: rayrdma.replicated(state_bytes=0), r"^a log can not have state_bytes=0; give at least 1$"),
         (lambda: rayrdma.replicated(state_bytes="1 MB"), r"^state_bytes is a whole number, not '1 MB'$"),

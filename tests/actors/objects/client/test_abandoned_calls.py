@@ -195,7 +195,7 @@ def test_async_calls_do_not_need_the_default_executor(journal: Any, first: str) 
     """Its threads may all be waiting for this very call, as in ``asyncio.to_thread(jobs.get)``."""
     if first == "probe":
         journal._info.spec.storage = "stored"
-        journal._probe_after_pause = lambda timeout: None
+        journal._router.probe_if_idle = lambda timeout: None
     else:
         journal._log.stalled = True
         time_out(journal)

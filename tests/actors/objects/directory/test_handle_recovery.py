@@ -25,7 +25,7 @@ pytestmark = pytest.mark.live
 
 @pytest.fixture
 def stored(on_ray: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
-    monkeypatch.setattr("rayrdma.actors.objects.api.handle.PAUSE", 0)  # as if every handle had been idle
+    monkeypatch.setattr("rayrdma.actors.objects.directory.call_router.PROBE_AFTER_IDLE_S", 0)  # always idle
     rayrdma.init(storage_path=tmp_path)
     yield
     rayrdma.init(storage_path="")

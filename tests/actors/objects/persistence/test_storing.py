@@ -488,10 +488,10 @@ def test_a_handle_goes_on_with_an_object_that_was_lost(
     status = wait_for(lambda: (status := shop.status()).whole and status, "all replicas")
     lose(status.pool or "shop", status.leader.pid)
     wait_for(lambda: all(is_ending(replica.pid) for replica in status.replicas.values()), "all of them to end")
-    monkeypatch.setattr("rayrdma.actors.objects.api.handle.PAUSE", 3_600)
+    monkeypatch.setattr("rayrdma.actors.objects.directory.call_router.PROBE_AFTER_IDLE_S", 3_600)
     with pytest.raises(ray.exceptions.ActorDiedError, match=r"^'shop' was lost during this call, and is back from its"):
         shop.sell(100)
-    monkeypatch.setattr("rayrdma.actors.objects.api.handle.PAUSE", 0)
+    monkeypatch.setattr("rayrdma.actors.objects.directory.call_router.PROBE_AFTER_IDLE_S", 0)
     assert (shop.sell(1), idle.sell(1), ray.get(remote.sell.remote(1))) == (4, 5, 6)
     stops.stop()
     another = rayrdma.replicated(shares=shares)(Shop).options(name="shop").remote()

@@ -1,0 +1,26 @@
+"""Settings that apply to all replicated actors of a Ray job."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from rayrdma.actors.objects.persistence.storage_config import JobStorage, expect_seconds, set_job_storage
+from rayrdma.storage.paths import absolute
+
+
+def init(storage_path: str | Path, flush_seconds: float | None = None, keep: float | None = None) -> None:
+    """Set the storage path for the actors that this job creates or looks up from now on, also in its tasks and actors.
+
+    An actor's own ``storage_path`` takes precedence. If you call `ray.init`, call it first.
+
+    Args:
+        storage_path: a directory that all nodes share, or a bucket such as ``s3://bucket/folder``. If it is empty, the
+            environment variable RAYRDMA_STORAGE_PATH applies again.
+        flush_seconds: how many seconds of acknowledged calls may be lost with the cluster. None means 0 for a directory
+            and 1 for a bucket.
+        keep: for how many seconds `rayrdma backup --at` can recover each past state of an actor.
+    Raises:
+        UsageError: the storage path is a file, or ``flush_seconds`` or ``keep`` is not a number of seconds.
+    """
+    expect_seconds(flush_seconds=flush_seconds, keep=keep)
+    set_job_storage(JobStorage(absolute(storage_path), flush_seconds, keep))

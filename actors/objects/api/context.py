@@ -1,0 +1,8 @@
+"""The time and the random numbers of a replicated method, which are the same on every replica.
+
+This module does not import Ray, so a class that uses them can be tested by itself.
+"""
+
+from rayrdma.replication.state_machine.actor_machine import now, random
+
+__all__ = ["now", "random"]

@@ -1,0 +1,5 @@
+"""Public exceptions of code that runs on Ray. Those that do not need Ray are in `rayrdma.model.errors`."""
+
+from rayrdma.actors.ray_support.head import HeadLost
+
+__all__ = ["HeadLost"]

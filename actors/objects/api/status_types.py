@@ -1,0 +1,5 @@
+"""The types that `Handle.status` and `Joined.status` return."""
+
+from rayrdma.actors.objects.replica.status import MailStatus, PoolStatus, ReplicaStatus, Status
+
+__all__ = ["MailStatus", "PoolStatus", "ReplicaStatus", "Status"]

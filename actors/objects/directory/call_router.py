@@ -1,0 +1,348 @@
+"""Routes the calls of one handle, and follows its actor when the actor leaves its pool or is restored from storage.
+
+A call goes directly to the leader if this process can reach it, and otherwise through Ray. When a call fails because
+the actor is elsewhere, `relocate` finds the new location. The call is then repeated, unless it is a command that may
+already have been executed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import time
+from collections.abc import Awaitable, Callable
+from typing import Any, TypeVar
+from weakref import WeakValueDictionary
+
+import ray
+from ray.exceptions import GetTimeoutError, RayError, RayTaskError
+
+from rayrdma.actors.objects.client.abandoned_calls import ray_calls
+from rayrdma.actors.objects.client.blocking import result
+from rayrdma.actors.objects.common.threads import in_new_thread
+from rayrdma.actors.objects.directory.recovery import (
+    ELSEWHERE,
+    GONE,
+    RECOVERABLE,
+    can_restore,
+    probe,
+    relocate,
+    unknown,
+)
+from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
+from rayrdma.actors.objects.refs.pooled_ref import MemberCalls, MemberInfo, remote_calls_of
+from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, answer_of, references
+from rayrdma.model.cached import cached_property
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.pools.dry_run import POOL_LACKS
+from rayrdma.replication.pools.member_table import NotHere
+from rayrdma.replication.serde.calls import LACKING, pack, unpack
+from rayrdma.replication.state_machine.actor_machine import CLASS_VERSION, call_inside, expect_outside, is_inside
+
+T = TypeVar("T")
+VERSION_READ_TIMEOUT_S = 2.0
+"""How long to wait for an actor to report the current version of its class."""
+PROBE_AFTER_IDLE_S = 2.0
+"""A router that has been idle for longer than this probes its stored actor before it sends a command."""
+ASYNC_PROBE_ATTEMPT_S = 2.0
+"""The timeout of each attempt to probe for an event loop. It is short because the process's exit waits for it."""
+
+
+class AsyncCallOrder:
+    """Keeps the order of a handle's calls from event loops while they wait for a probe or a recovery.
+
+    Attributes:
+        probing: how many calls wait for a probe. Later calls queue behind them.
+    """
+
+    def __init__(self) -> None:
+        self.probing = 0
+        self._locks: WeakValueDictionary[asyncio.AbstractEventLoop, asyncio.Lock] = WeakValueDictionary()
+
+    def lock(self) -> asyncio.Lock:
+        """Return the lock of the running event loop."""
+        return self._locks.setdefault(asyncio.get_running_loop(), asyncio.Lock())
+
+
+class CallRouter:
+    """The private half of a `Handle`: it sends the handle's calls in order, and recovers when they fail.
+
+    Normally a router updates `info` when its actor has moved. If earlier calls are still in flight to the old location,
+    it keeps `info`, and a second router repeats the failed call at the new location. Methods that take or return a
+    router therefore mean the one that reaches the actor now, which may not be ``self``.
+
+    Attributes:
+        info: the actor's last known location.
+    """
+
+    def __init__(self, info: ObjectInfo) -> None:
+        self.info = info
+        self._last_used = -math.inf  # the monotonic time of the last probe of a stored actor, or command to it
+
+    @cached_property
+    def remote_calls(self) -> RemoteCalls | MemberCalls:
+        """The session for calls that go through Ray."""
+        return remote_calls_of(self.info)
+
+    @cached_property
+    def _order(self) -> AsyncCallOrder:
+        return AsyncCallOrder()
+
+    def call(
+        self,
+        method: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        timeout: float | None,
+        stale: bool,
+        repeatable: bool = False,
+    ) -> Any:
+        """Call a method wherever the actor is, and return its result.
+
+        This is `with_recovery` around `call_once`, with the first attempt inlined for speed.
+
+        Args:
+            stale: whether any replica may serve the read, without checking that it is up to date.
+            repeatable: whether the method is safe to execute twice even though it is a command.
+        """
+        info = self.info
+        if is_inside():
+            return unpack(call_inside(info.name, info.address[1:], method, pack(args, kwargs)))
+        if info.spec.storage is not None and not (repeatable or info.spec.only_reads(method)):
+            self.probe_if_idle(timeout)
+            info = self.info
+        try:
+            return self.call_once(method, args, kwargs, timeout, stale)
+        except RECOVERABLE as error:
+            repeatable = repeatable or info.spec.only_reads(method)
+            router = self.recover(info, error, repeatable, timeout)
+
+        def retry(current: CallRouter) -> Any:
+            return current.call_once(method, args, kwargs, timeout, stale, isinstance(current.info, MemberInfo))
+
+        return router.with_recovery(retry, repeatable, timeout)
+
+    def call_once(
+        self,
+        method: str,
+        args: tuple[Any, ...],
+        kwargs: dict[str, Any],
+        timeout: float | None,
+        stale: bool,
+        logged: bool = False,
+    ) -> Any:
+        """Call a method at the last known location, without recovery, and return its result.
+
+        The call bypasses Ray unless only Ray reaches the actor, an argument is an ObjectRef, or earlier calls through
+        Ray are still in flight. A direct call could overtake those.
+
+        Args:
+            logged: whether to send even a read as a command, so that a pool's leader does a dry run of it.
+        """
+        info = self.info
+        callers, spec = info.callers, info.spec
+        if ray_calls.pending and not stale:
+            timeout = ray_calls.wait(spec.origin, timeout, self)
+        if callers is None or references(args, kwargs) or self.remote_calls.any_under_way:
+            if callers is not None:
+                timeout = callers.settle(timeout)
+            submitted = self.remote_calls.call(method, args, kwargs)
+            try:
+                return answer_of(submitted, timeout)
+            except BaseException:
+                self._abandon(method, submitted)
+                raise
+        reads = (stale or spec.skips_log(method)) and not logged
+        return result(callers.call(method + info.address, spec.pack(args, kwargs), reads, timeout, stale))
+
+    async def call_async(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], stale: bool) -> Any:
+        """Call a method wherever the actor is and return its result, without blocking the event loop."""
+
+        async def attempt(router: CallRouter, logged: bool) -> Any:
+            info = router.info
+            if ray_calls.pending and not stale:
+                await ray_calls.wait_in_loop(info.spec.origin, router)
+            if info.callers is None or references(args, kwargs) or router.remote_calls.any_under_way:
+                submitted = router.remote_calls.call(method, args, kwargs)
+                try:
+                    return await submitted
+                except RayTaskError as error:
+                    raise error.cause from error
+                except BaseException:
+                    router._abandon(method, submitted)
+                    raise
+            reads = (stale or info.spec.skips_log(method)) and not logged
+            caller = info.callers.in_loop()
+            response = caller.call(method + info.address, info.spec.pack(args, kwargs), reads, stale)
+            try:
+                await response
+            except asyncio.CancelledError:
+                caller.abandon(response)
+                raise
+            return result(response.result())
+
+        return await self.with_recovery_async(attempt, self.info.spec.only_reads(method))
+
+    def submit(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ray.ObjectRef:
+        """Submit a call through Ray, and return an ObjectRef of its result."""
+        expect_outside()
+        if ray_calls.pending:
+            ray_calls.wait(self.info.spec.origin, sender=self)
+
+        def attempt(router: CallRouter) -> ray.ObjectRef:
+            if isinstance(calls := router.remote_calls, MemberCalls) and calls.has_moved():
+                # If the router keeps the old location, the pool forwards the call.
+                router.recover(router.info, NotHere(), repeatable=True)
+            if can_restore(router.info):
+                router.probe_if_idle()
+                router.info.gateways.expect()
+            return router.remote_calls.call(method, args, kwargs)
+
+        return self.with_recovery(attempt, repeatable=True)  # an attempt that raises has sent nothing
+
+    def wait_for_ray_calls(self) -> None:
+        """Wait for this thread's abandoned call through Ray and, if the actor is pooled, for all calls through Ray."""
+        if ray_calls.pending:
+            ray_calls.wait(self.info.spec.origin)
+        if isinstance(calls := self.remote_calls, MemberCalls):
+            calls.settle()
+
+    def _abandon(self, method: str, call: ray.ObjectRef) -> None:
+        """Keep this thread's later calls, by any handle, behind a call through Ray that may still be in flight."""
+        if not self.info.spec.only_reads(method) and self.remote_calls.any_under_way:
+            ray_calls.add(self.info.spec.origin, call, self)
+
+    def refresh_version(self) -> bytes:
+        """Read the version of the actor's class, and update the method table in `info`, which an upgrade may change.
+
+        Returns:
+            The encoded version. It is empty if the actor was never upgraded or does not respond in time.
+        """
+        with contextlib.suppress(EnvironmentProblem, GetTimeoutError, RayError):
+            version: bytes = self.call(CLASS_VERSION, (), {}, VERSION_READ_TIMEOUT_S, False)
+            self.info.spec = self.info.spec.upgraded(version)
+            return version
+        return b""
+
+    def with_recovery(
+        self, attempt: Callable[[CallRouter], T], repeatable: bool = False, timeout: float | None = None
+    ) -> T:
+        """Return the result of ``attempt``, and repeat it at the new location whenever the actor has moved.
+
+        Args:
+            attempt: takes the router that reaches the actor now.
+            repeatable: whether ``attempt`` may run again if the actor was lost while it ran. If not, the actor is
+                restored and ObjectStopped is raised, because the outcome is unknown.
+            timeout: seconds for each step of the recovery that waits for the actor.
+        """
+        router = self
+        if ray_calls.pending and not repeatable:
+            ray_calls.wait(self.info.spec.origin, timeout)
+        while True:
+            if not repeatable:
+                router.probe_if_idle(timeout)
+            info = router.info
+            try:
+                return attempt(router)
+            except RECOVERABLE as error:
+                router = router.recover(info, error, repeatable, timeout)
+
+    async def with_recovery_async(
+        self, attempt: Callable[[CallRouter, bool], Awaitable[T]], repeatable: bool = False, again: bool = False
+    ) -> T:
+        """Do what `with_recovery` does without blocking the event loop. Calls keep their order through a recovery.
+
+        Args:
+            attempt: takes the router that reaches the actor now, and ``again``.
+            again: whether an earlier attempt has failed although the actor is still in a pool.
+        """
+        if self.info.spec.storage is not None:
+            await self._probe_if_idle_async(repeatable)
+        info = self.info
+        info.awaited += 1
+        try:
+            return await attempt(self, again)
+        except RECOVERABLE as error:
+            if isinstance(error, LACKING) and not hasattr(error, POOL_LACKS):  # the actor's own method raised it
+                raise
+            async with self._order.lock():
+                router = await in_new_thread(self.recover, info, error, repeatable)
+        finally:
+            info.awaited -= 1
+        if router is not self and not (info.awaited or self.remote_calls.any_under_way):
+            self.switch_to(router.info)
+        return await router.with_recovery_async(attempt, repeatable, isinstance(router.info, MemberInfo))
+
+    def recover(self, info: ObjectInfo, error: Exception, repeatable: bool, timeout: float | None = None) -> CallRouter:
+        """Return the router with which to repeat a call to ``info`` that has raised one of `RECOVERABLE`.
+
+        Raises:
+            ObjectStopped: the actor was lost during a call that is not ``repeatable``, so its outcome is unknown.
+        """
+        router = self
+        if self.info is info:
+            found = relocate(info, error, timeout)
+            if found is not info and isinstance(error, ELSEWHERE) and self._has_calls_in_flight():
+                # This router keeps the old location, because otherwise its next calls would overtake those in flight.
+                router = CallRouter(found)
+                router._order = self._order
+                router = vars(self).setdefault("_successor", router)  # atomic, so all threads get the same one
+            elif self.info is info:
+                self.switch_to(found)
+        elif not isinstance(error, (NotHere, *GONE)) and not vars(error).pop(POOL_LACKS, False):
+            raise error  # the actor's own method raised it, while another thread recovered
+        if isinstance(error, GONE) and not repeatable:
+            raise unknown(info.name) from None
+        return router
+
+    def _has_calls_in_flight(self) -> bool:
+        return bool(self.info.awaited) or self.remote_calls.any_under_way
+
+    def switch_to(self, info: ObjectInfo) -> None:
+        """Send all later calls to a new location."""
+        if info is not self.info:
+            self.remote_calls, self.info = remote_calls_of(info), info
+            self._last_used = -math.inf  # forces a probe: a pool may report a location that has been lost since
+
+    def locate(self, timeout: float | None = None) -> CallRouter:
+        """Return the router that reaches the actor now, even if this one has not noticed a move or a loss."""
+
+        def check(router: CallRouter) -> CallRouter:
+            if not isinstance(info := router.info, MemberInfo):
+                info.expect_alive()
+            elif info.follow(timeout) is not info:
+                raise NotHere
+            return router
+
+        return self.with_recovery(check, True, timeout)
+
+    def probe_if_idle(self, timeout: float | None = None) -> None:
+        """Restore a stored actor if it was lost while this router was idle.
+
+        The probe is a read. If a command failed instead, we could not know whether it had been applied.
+        """
+        if self.info.spec.storage is None:
+            return
+        if time.monotonic() > self._last_used + PROBE_AFTER_IDLE_S and not self.remote_calls.any_under_way:
+            self.with_recovery(lambda router: probe(router.info, timeout), True, timeout)
+        self._last_used = time.monotonic()
+
+    async def _probe_if_idle_async(self, repeatable: bool) -> None:
+        """Run `probe_if_idle` for an event loop. Later calls wait for the probe, so that they keep their order."""
+        order = self._order
+        if not order.probing:
+            if repeatable:
+                return
+            if time.monotonic() <= self._last_used + PROBE_AFTER_IDLE_S:
+                self._last_used = time.monotonic()
+                return
+        order.probing += 1
+        try:
+            async with order.lock():
+                while not repeatable and time.monotonic() > self._last_used + PROBE_AFTER_IDLE_S:
+                    with contextlib.suppress(GetTimeoutError):
+                        await in_new_thread(self.probe_if_idle, ASYNC_PROBE_ATTEMPT_S)
+                        break
+        finally:
+            order.probing -= 1
