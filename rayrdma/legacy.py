@@ -167,6 +167,13 @@ MOVED_MODULES = {
 
 MOVED_NAMES: dict[str, str] = {
     "actors.objects.storage_options:init": "actors.objects.api.config:init",
+    "replication.machine:Call": "replication.consensus.interface:Call",
+    "replication.machine:Moment": "replication.consensus.interface:Moment",
+    "replication.machine:OtherCode": "replication.consensus.interface:OtherCode",
+    "replication.machine:StateTooLarge": "replication.consensus.interface:StateTooLarge",
+    "replication.machine:now": "replication.state_machine.context:now",
+    "replication.machine:random": "replication.state_machine.context:random",
+    "replication.machine:NoRead": "replication.state_machine.methods:NoRead",
 }
 """Maps ``module:name`` in a release to the current one, if the name has changed or has left its module's successor."""
 

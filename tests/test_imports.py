@@ -139,7 +139,7 @@ def test_what_the_simulator_runs_does_no_io() -> None:
     """No clock, no files, no network, no randomness of their own but a process's seeded one."""
     banned = {"time", "os", "io", "socket", "asyncio", "threading", "secrets", "subprocess", "pathlib", "logging"}
     allowed = {
-        "replication/state_machine/actor_machine.py": {"time"},  # of now(), for classes that are tested by themselves
+        "replication/state_machine/context.py": {"time"},  # of now(), for classes that are tested by themselves
         "replication/serde/pickling.py": {"io"},  # BytesIO
     }
     for path in MODULES:

@@ -15,7 +15,6 @@ from rayrdma.replication.consensus import leader, log, reads, requests, serving,
 from rayrdma.replication.harness import replicated_log
 from rayrdma.replication.harness.reconfiguration import MovingLog
 from rayrdma.replication.harness.replicated_log import ReplicatedLog
-from rayrdma.replication.pools import sessions as pool_sessions
 
 from .mutant import Mutant
 
@@ -25,7 +24,7 @@ def known(protocol: type[Protocol], *parts: ModuleType) -> list[Mutant]:
     return Mutant.read(Path(__file__).with_name(f"{protocol.name.replace('-', '_')}.diff"), protocol, parts)
 
 
-LOG = sessions, pool_sessions, snapshots, reads, requests, state, waits, leader, log, serving
+LOG = sessions, snapshots, reads, requests, state, waits, leader, log, serving
 MUTANTS: tuple[Mutant, ...] = (
     *known(PROTOCOLS["paxos"]),
     *known(PROTOCOLS["fast-paxos"]),

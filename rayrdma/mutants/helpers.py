@@ -19,6 +19,7 @@ from rayrdma.protocols.dissemination import decide_and_tell
 from rayrdma.protocols.protected_memory_paxos import FIRST_LEADER, FIRST_PROPOSAL, SLOTS, Slot
 from rayrdma.replication.consensus.entries import LOG, NOTES_EACH, Configure, Entry, SnapshotHeader
 from rayrdma.replication.consensus.entries import read_batch as read_batch
+from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.harness.replicated_log import ReplicatedLog
 
 
@@ -158,12 +159,13 @@ async def start_again(protocol: Any) -> None:
     await protocol.replica.run()
 
 
-def fail(tell: Any, answer: Any) -> None:
-    """Pass a response to ``tell``, but report "failed" when the command's outcome is actually unknown.
+def fail(tell: Any, retry_type: type[AskAgain], answer: Any) -> None:
+    """Report a command whose outcome is unknown as failed, and pass any other response on to ``tell``.
 
-    The class is compared by name because a mutated module defines its own copy of it.
+    Args:
+        retry_type: the mutant's own `AskAgain` class, which is a copy of the real one.
     """
-    tell("failed" if type(answer).__name__ == "AskAgain" and not answer.early else answer)
+    tell("failed" if isinstance(answer, retry_type) and not answer.early else answer)
 
 
 def configures(batch: Any) -> bool:

@@ -6,7 +6,7 @@ import os
 from dataclasses import dataclass
 from typing import Any
 
-from rayrdma.replication.state_machine.actor_machine import is_inside
+from rayrdma.replication.state_machine.context import is_inside
 
 UNREADABLE_IN = "RAYRDMA_TEST_UNREADABLE_IN"
 """The environment variable with the pid of that process."""

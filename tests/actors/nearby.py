@@ -18,9 +18,10 @@ from rayrdma.actors.objects.api.decorator import ReplicatedClass, replicated
 from rayrdma.actors.objects.client.blocking import packed
 from rayrdma.actors.objects.primitives import base
 from rayrdma.replication.consensus.entries import Command
+from rayrdma.replication.consensus.interface import NEVER, Moment
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import NEVER, Moment, ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 
 
 class Nearby:

@@ -13,7 +13,7 @@ import ray
 import rayrdma
 from rayrdma.actors.objects.code.bundle import code_of
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.state_machine.actor_machine import UPGRADE
+from rayrdma.replication.consensus.interface import UPGRADE
 from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import OVER, call, call_remotely, settled
 from tests.actors.tally_versions import Counts, Pairs

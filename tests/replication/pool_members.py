@@ -8,12 +8,13 @@ import cloudpickle
 
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
+from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, key_of
 from rayrdma.replication.pools.members import pack_state
 from rayrdma.replication.pools.pool_machine import MAKE, Pool
 from rayrdma.replication.pools.sessions import sessions_of
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import READS, Moment
+from rayrdma.replication.state_machine.methods import READS
 
 SECOND, ROOMY = 10**9, 1 << 40
 _origins = count(1)

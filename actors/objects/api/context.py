@@ -3,6 +3,6 @@
 This module does not import Ray, so a class that uses them can be tested by itself.
 """
 
-from rayrdma.replication.state_machine.actor_machine import now, random
+from rayrdma.replication.state_machine.context import now, random
 
 __all__ = ["now", "random"]

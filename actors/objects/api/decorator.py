@@ -63,17 +63,14 @@ from rayrdma.actors.objects.spec.limits import NO_LIMIT, room, shape_for
 from rayrdma.actors.objects.spec.names import SEPARATOR, expect_name, full_name, split
 from rayrdma.model.errors import UsageError, whole
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.pools.dry_run import LARGE
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, key_of
 from rayrdma.replication.pools.members import first_state
 from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.values import expect_copies
-from rayrdma.replication.state_machine.actor_machine import (
-    READS,
-    StateTooLarge,
-    expect_outside,
-    is_inside,
-)
+from rayrdma.replication.state_machine.context import expect_outside, is_inside
+from rayrdma.replication.state_machine.methods import READS
 
 logger = logging.getLogger(__name__)
 

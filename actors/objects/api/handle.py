@@ -22,7 +22,7 @@ from rayrdma.actors.objects.refs.pooled_ref import MoveFailed
 from rayrdma.actors.objects.replica.status import Status
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.state_machine.actor_machine import expect_no_step, is_inside
+from rayrdma.replication.state_machine.context import expect_no_step, is_inside
 from rayrdma.storage.journal import Moved
 
 LOCATE_BEFORE_STOP_TIMEOUT_S = 2.0

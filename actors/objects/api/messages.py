@@ -27,7 +27,7 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import PICKLED, load
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine, running
+from rayrdma.replication.state_machine.context import MethodContext, running
 from rayrdma.replication.state_machine.outbox import ITSELF, MOST, Message, Receiver, Timer
 
 SHORTEST, LONGEST = 0.001, 1e9
@@ -98,7 +98,7 @@ def cancel(name: str) -> bool:
     return machine.mail.cancel(name, machine.outgoing)
 
 
-def _sender(what: str) -> ObjectMachine:
+def _sender(what: str) -> MethodContext:
     if (machine := running(what)) is None:
         raise UsageError(f"{what} must be called from a method of a replicated actor, other than __init__")
     return machine
@@ -110,7 +110,7 @@ def _nanoseconds(option: str, seconds: float, least: float) -> int:
     return int(seconds * 1e9)
 
 
-def _own(machine: ObjectMachine, method: Any) -> str:
+def _own(machine: MethodContext, method: Any) -> str:
     """The name of a method of the sender; empty if it is something else."""
     if not inspect.ismethod(method) or method.__self__ is not machine.value:
         return ""
@@ -121,7 +121,7 @@ def _own(machine: ObjectMachine, method: Any) -> str:
     raise UsageError(f"only public methods get messages; give {method.__name__} a name that does not begin with _")
 
 
-def _then(machine: ObjectMachine, then: Any) -> tuple[str, bytes] | None:
+def _then(machine: MethodContext, then: Any) -> tuple[str, bytes] | None:
     if then is None:
         return None
     method, args, kwargs = (then.func, then.args, then.keywords) if isinstance(then, partial) else (then, (), {})
@@ -139,7 +139,7 @@ def _expect_fit(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], hint
 
 
 def _message(
-    machine: ObjectMachine, method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], then: tuple[str, bytes] | None
+    machine: MethodContext, method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], then: tuple[str, bytes] | None
 ) -> tuple[Receiver, Message]:
     callee = b""
     if name := _own(machine, method):

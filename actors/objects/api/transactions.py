@@ -15,7 +15,7 @@ from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.members import apart
 from rayrdma.replication.pools.pool_machine import TOGETHER
 from rayrdma.replication.serde.calls import unpack
-from rayrdma.replication.state_machine.actor_machine import is_inside
+from rayrdma.replication.state_machine.context import is_inside
 
 
 def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:

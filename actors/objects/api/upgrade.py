@@ -23,11 +23,11 @@ from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
 from rayrdma.actors.objects.refs.pooled_ref import MemberInfo, pool_of
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.interface import UPGRADE
 from rayrdma.replication.pools.member_record import PooledClass
 from rayrdma.replication.pools.pool_machine import LIST, MOST, read_list
 from rayrdma.replication.serde.calls import unpack
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import UPGRADE
 from rayrdma.version import VERSION
 
 

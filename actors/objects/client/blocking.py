@@ -23,7 +23,7 @@ from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redir
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, UnknownSession
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import expect_outside
+from rayrdma.replication.state_machine.context import expect_outside
 from rayrdma.transports.local_socket import LocalSocketClient
 from rayrdma.transports.tcp import TcpCaller
 

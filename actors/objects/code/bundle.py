@@ -30,11 +30,11 @@ import msgspec
 from rayrdma.actors.objects.code.captured_values import captured_digest, dumps_current, with_own_identity
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
+from rayrdma.replication.consensus.interface import OtherCode
 from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.conversion import has_module
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import PLAIN
-from rayrdma.replication.state_machine.actor_machine import OtherCode
 
 INSTALLED = ("site-packages", "dist-packages")
 """Folders of packages. What they hold travels with the object only if its class comes from the same package."""

@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import Any
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.state_machine.actor_machine import READS, is_command
+from rayrdma.replication.state_machine.methods import READS, is_command
 
 RESERVED_NAMES = frozenset({"join", "status", "stop"})
 """The public attributes of `Handle`, which would hide members of the same name in a user's class.

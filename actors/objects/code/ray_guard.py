@@ -12,7 +12,7 @@ from typing import Any
 import ray
 
 from rayrdma.actors.ray_support import ray_private
-from rayrdma.replication.state_machine.actor_machine import expect_outside, is_inside
+from rayrdma.replication.state_machine.context import expect_outside, is_inside
 
 FUNCTIONS = "get", "put", "wait", "get_actor", "kill", "cancel"
 """Ray's functions that have an effect, or an answer that another replica would not get."""

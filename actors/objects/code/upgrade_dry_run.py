@@ -8,10 +8,11 @@ from functools import partial
 from rayrdma.actors.objects.code.bundle import ClassCode
 from rayrdma.actors.objects.code.importer import ObjectModules, loading
 from rayrdma.actors.objects.common.subprocess_call import elsewhere
+from rayrdma.replication.consensus.interface import NO_STATE, UPGRADE, Moment
 from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.conversion import lacking_field
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import NO_STATE, UPGRADE, Moment, ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 
 TRIED = Moment(1, 1)
 """When it is tried, for `now` and `random`."""

@@ -35,10 +35,11 @@ from rayrdma.actors.objects.refs.pooled_ref import MemberCalls, MemberInfo, remo
 from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, answer_of, references
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.consensus.interface import CLASS_VERSION
 from rayrdma.replication.pools.dry_run import POOL_LACKS
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import LACKING, pack, unpack
-from rayrdma.replication.state_machine.actor_machine import CLASS_VERSION, call_inside, expect_outside, is_inside
+from rayrdma.replication.state_machine.context import call_inside, expect_outside, is_inside
 
 T = TypeVar("T")
 VERSION_READ_TIMEOUT_S = 2.0

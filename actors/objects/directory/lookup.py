@@ -43,7 +43,7 @@ from rayrdma.actors.ray_support.nodes import named, this_job
 from rayrdma.clusters.needs import Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.pools.pool_machine import EMPTY
-from rayrdma.replication.state_machine.actor_machine import expect_outside
+from rayrdma.replication.state_machine.context import expect_outside
 from rayrdma.replication.state_machine.outbox import Receiver
 from rayrdma.storage.files import files_in
 from rayrdma.storage.journal import Epochs

@@ -29,11 +29,11 @@ from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, answer_of
 from rayrdma.actors.objects.spec.names import SEPARATOR
 from rayrdma.actors.ray_support.head import head
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
+from rayrdma.replication.consensus.interface import CLASS_VERSION
 from rayrdma.replication.pools.dry_run import POOL_LACKS
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import LIST, read_list
 from rayrdma.replication.serde.calls import LACKING
-from rayrdma.replication.state_machine.actor_machine import CLASS_VERSION
 from rayrdma.storage.journal import Moved
 from rayrdma.storage.paths import places_in, without_keys
 

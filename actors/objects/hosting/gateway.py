@@ -46,12 +46,12 @@ from rayrdma.actors.ray_support.nodes import actors_of, addresses, draining, thi
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.entries import Command
+from rayrdma.replication.consensus.interface import OtherCode
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import make_portable
-from rayrdma.replication.state_machine.actor_machine import OtherCode
 from rayrdma.transports.service import Serves
 from rayrdma.transports.tcp import TcpServer
 from rayrdma.version import FORMAT, VERSION

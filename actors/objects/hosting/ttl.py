@@ -1,4 +1,4 @@
-"""The manager's part in the ttl of a stand-alone actor: see `rayrdma.replication.lifecycle.expiry`."""
+"""The manager's part in the ttl of a stand-alone actor: see `rayrdma.replication.consensus.expiry`."""
 
 from __future__ import annotations
 
@@ -8,8 +8,8 @@ from collections.abc import Callable
 from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.actors.objects.common.background_failures import attempt
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.replication.consensus.expiry import CHECK_TTL
 from rayrdma.replication.consensus.serving import ReadCall
-from rayrdma.replication.lifecycle.expiry import CHECK_TTL
 from rayrdma.replication.serde.calls import pack, unpack
 
 CHECK_TIMEOUT_SECONDS = 10.0

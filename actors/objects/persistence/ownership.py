@@ -22,9 +22,10 @@ from rayrdma.actors.objects.persistence.records import (
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Storage
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.interface import HUGE, OtherCode
 from rayrdma.replication.consensus.sessions import machine_in
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import HUGE, OtherCode, split_snapshot
+from rayrdma.replication.state_machine.snapshot_format import split_snapshot
 from rayrdma.storage.files import StorageProblem, files_in, run
 from rayrdma.storage.journal import (
     Claim,

@@ -40,12 +40,13 @@ from rayrdma.actors.objects.persistence.replay import (
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, POOL_SHAPE, shape_for
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.interface import OtherCode
 from rayrdma.replication.consensus.outages import downtime_ns
-from rayrdma.replication.lifecycle.outcomes import ReplayDiffers, remedy
 from rayrdma.replication.lifecycle.replay import Replay
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass
 from rayrdma.replication.pools.pool_machine import EMPTY, Pool
-from rayrdma.replication.state_machine.actor_machine import OtherCode, join_snapshot
+from rayrdma.replication.state_machine.outcomes import ReplayDiffers, remedy
+from rayrdma.replication.state_machine.snapshot_format import join_snapshot
 from rayrdma.storage.files import files_in, run
 from rayrdma.storage.journal import Epochs, SignOfLife, Stored, read_newest
 from rayrdma.storage.paths import place_of, without_keys
@@ -286,7 +287,7 @@ def _accept_withheld(pool: Pool, record: MemberRecord) -> None:
     try:
         pool.wake(record.origin)
     except ReplayDiffers as error:
-        logger.warning("accepted for %r: %s", record.name, error.difference.partition("not restored: ")[2])
+        logger.warning("accepted for %r: %s", record.name, error.reason)
         pool.accept_replay(record)
     except OtherCode:  # it cannot be loaded here, so its calls stay withheld, with their outcomes
         pass

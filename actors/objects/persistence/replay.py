@@ -20,14 +20,15 @@ from rayrdma.actors.objects.common.subprocess_call import begin_step
 from rayrdma.actors.objects.persistence.records import PYTHON, Snapshot, read_snapshot
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import LogShape, MemorySet
-from rayrdma.replication.lifecycle.outcomes import remedy
 from rayrdma.replication.lifecycle.replay import Replay, read_stored_batch
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.pools.sessions import sessions_of
 from rayrdma.replication.serde.values import check_loads, expect_copies, load_snapshot
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine, join_snapshot, split_snapshot
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.outbox import Mail
+from rayrdma.replication.state_machine.outcomes import remedy
+from rayrdma.replication.state_machine.snapshot_format import join_snapshot, split_snapshot
 from rayrdma.storage.journal import Stored
 
 LOADING, SAVING = "loading its state", "pickling its state"

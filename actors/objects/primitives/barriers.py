@@ -18,7 +18,7 @@ from rayrdma.actors.objects.primitives.base import Options, ReadyMade, end_of, u
 from rayrdma.actors.objects.primitives.claims import Claim
 from rayrdma.actors.objects.primitives.lease_renewer import Renewal, Renewals
 from rayrdma.model.errors import whole
-from rayrdma.replication.state_machine.actor_machine import expect_no_step, lease_seconds_left, now
+from rayrdma.replication.state_machine.context import expect_no_step, lease_seconds_left, now
 
 PRESENCE = 3.0
 """Seconds after its last sign of life for which somebody counts who waits at a barrier."""

@@ -47,7 +47,7 @@ from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import Raised, error_in, may_import, unreadable
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import expect_no_step, is_inside
+from rayrdma.replication.state_machine.context import expect_no_step, is_inside
 
 CLEANUP_WAIT_S = 5.0
 """How long an interrupted caller waits for its cleanup. After that, the cleanup continues in the background."""

@@ -24,7 +24,7 @@ from rayrdma.actors.objects.primitives.base import UNKNOWN_LEASE_S, Options, Rea
 from rayrdma.actors.objects.primitives.claims import Claim, Cleanup
 from rayrdma.actors.objects.primitives.lease_renewer import Renewals
 from rayrdma.model.errors import UsageError, whole
-from rayrdma.replication.state_machine.actor_machine import expect_no_step, lease_seconds_left, now
+from rayrdma.replication.state_machine.context import expect_no_step, lease_seconds_left, now
 
 
 class Grant(NamedTuple):

@@ -22,7 +22,7 @@ from rayrdma.actors.objects.primitives.dead_letters import DeadLetter, ids_of
 from rayrdma.model.errors import EnvironmentProblem, UsageError, whole
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import LACKING
-from rayrdma.replication.state_machine.actor_machine import expect_no_step, lease_seconds_left, now
+from rayrdma.replication.state_machine.context import expect_no_step, lease_seconds_left, now
 
 DECODE_ERRORS = *LACKING, EnvironmentProblem, RaySystemError
 """What a call may raise if its result cannot be unpickled."""

@@ -36,7 +36,7 @@ from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.state_machine.actor_machine import expect_outside
+from rayrdma.replication.state_machine.context import expect_outside
 from rayrdma.transports.ownership import UntrustedPath
 from rayrdma.version import FORMAT
 

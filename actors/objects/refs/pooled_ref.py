@@ -29,8 +29,8 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import FIND, STOP, WHERE, MemberFacts
-from rayrdma.replication.serde.calls import error_in, pack
-from rayrdma.replication.state_machine.actor_machine import expect_outside
+from rayrdma.replication.serde.calls import pack, raised_in
+from rayrdma.replication.state_machine.context import expect_outside
 
 ORIGIN = 16
 """Hexadecimal digits of the origin of an object that is made in a pool."""
@@ -244,7 +244,7 @@ class MemberCalls:
 
 def require_here(answer: bytes) -> bytes:
     """Return a response without loading it, or raise NotHere if that is what it says."""
-    if error_in(answer).startswith(NotHere.__name__):
+    if raised_in(answer, NotHere):
         raise NotHere
     return answer
 

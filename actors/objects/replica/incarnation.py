@@ -34,12 +34,14 @@ from rayrdma.model.signatures import Identity, Signer, Verifier
 from rayrdma.model.tasks import Completion
 from rayrdma.model.waits import Change, Watch
 from rayrdma.replication.consensus.entries import LOG, Command, LogShape, MemorySet
+from rayrdma.replication.consensus.interface import NO_STATE, Call, OtherCode, StateMachine
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.log_clock import LogClock
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response, Server
 from rayrdma.replication.consensus.state import NOT_KEPT
 from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.state_machine.actor_machine import NO_STATE, Call, ObjectMachine, OtherCode, StateMachine
+from rayrdma.replication.pools.sessions import sessions_of
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.replication.state_machine.divergence import blame, retrace
 from rayrdma.transports.local_socket import LocalSocket
 from rayrdma.transports.shm import ShmConnection, ShmFan
@@ -139,6 +141,7 @@ class ObjectProtocol(Protocol):
             life=self.life,
             room=room,
             from_snapshot=self.machine.version == NO_STATE,
+            new_sessions=sessions_of,
         )
         if self.spec.storage is not None:
             self.replica.state.sessions.time = self.spec.storage.began

@@ -45,10 +45,11 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Region
 from rayrdma.model.tasks import Task
 from rayrdma.replication.consensus.entries import Command, Open
+from rayrdma.replication.consensus.interface import OtherCode
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.consensus.sessions import AskAgain, Sessions
 from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine, OtherCode
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.replication.state_machine.outbox import Mail, Receiver
 from rayrdma.transports.local_socket import LocalSocket
 

@@ -27,10 +27,10 @@ from rayrdma.actors.objects.services.ray_delivery import Undelivered, call_ray
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE, StateTooLarge
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import LACKING, may_import, pack, raised
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import CLASS_VERSION, REFUSE, StateTooLarge
 from rayrdma.replication.state_machine.outbox import (
     ITSELF,
     MAIL,

@@ -21,9 +21,10 @@ from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE, Region
 from rayrdma.replication.consensus.entries import LogShape
+from rayrdma.replication.consensus.interface import CLASS_VERSION, NO_STATE, UPGRADE, OtherCode
 from rayrdma.replication.pools.members import Notes
 from rayrdma.replication.pools.pool_machine import OWN_READS, MemberFacts, Pool
-from rayrdma.replication.state_machine.actor_machine import CLASS_VERSION, NO_STATE, UPGRADE, ObjectMachine, OtherCode
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.outbox import MAIL
 from rayrdma.storage.paths import beside, without_keys

@@ -45,14 +45,14 @@ from rayrdma.replication.consensus.entries import (
     Open,
     read_batch,
 )
+from rayrdma.replication.consensus.interface import StateMachine
 from rayrdma.replication.consensus.leader import COPIED, FIRST_NUMBER, Leader
 from rayrdma.replication.consensus.log_clock import LogClock
 from rayrdma.replication.consensus.reads import next_entry
 from rayrdma.replication.consensus.requests import Answer, Requests
-from rayrdma.replication.consensus.sessions import AskAgain
+from rayrdma.replication.consensus.sessions import AskAgain, Sessions
 from rayrdma.replication.consensus.snapshots import Snapshots
-from rayrdma.replication.consensus.state import NOT_KEPT, Diverged, ReplicaState
-from rayrdma.replication.state_machine.actor_machine import StateMachine
+from rayrdma.replication.consensus.state import NOT_KEPT, Diverged, ReplicaState, SessionsFactory
 
 
 class Replica:
@@ -66,6 +66,7 @@ class Replica:
         from_snapshot: whether the machine has no state yet.
         life: 0, or of a process that comes back without its state a higher one than any process has had.
         room: gives the most bytes that a state of a size may take by what is free here. Its shape may allow less.
+        new_sessions: creates the sessions that wrap the state machine. A pool needs its own subclass.
 
     Attributes:
         seen: the highest number of a term that it has seen or used.
@@ -84,6 +85,7 @@ class Replica:
         life: int = 0,
         room: Callable[[int], int] = lambda size: ANY_SIZE,
         from_snapshot: bool = False,
+        new_sessions: SessionsFactory = Sessions,
     ) -> None:
         self.process = process
         self.shape = shape
@@ -93,7 +95,7 @@ class Replica:
         if from_snapshot:  # on the first set, too
             first = MemorySet(-1, ())
         clock = clock if isinstance(clock, LogClock) else LogClock(clock, clock)
-        self.state = ReplicaState(process, machine, self.snapshots, shape, clock, diverged, first, room)
+        self.state = ReplicaState(process, machine, self.snapshots, shape, clock, diverged, first, room, new_sessions)
         self.requests = Requests(shape, self.state.sessions.growth)
         self.seen = life * LIFE
         self.told = memories

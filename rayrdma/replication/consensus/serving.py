@@ -9,10 +9,10 @@ from typing import Any
 from rayrdma.model.process import Process
 from rayrdma.model.regions import Record
 from rayrdma.replication.consensus.entries import Command, Configure, MemorySet, Open
+from rayrdma.replication.consensus.expiry import CHECK_TTL, check_ttl
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.sessions import AskAgain, Forgotten, Opened, RequestRefused, UnknownSession
 from rayrdma.replication.consensus.waits import WaitCall, Waits
-from rayrdma.replication.lifecycle.expiry import CHECK_TTL, check_ttl
 from rayrdma.replication.serde.values import dump, load
 
 READ_AGAIN = "read again"

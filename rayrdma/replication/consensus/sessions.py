@@ -27,9 +27,9 @@ from rayrdma.replication.consensus.entries import (
     Request,
     Upgraded,
 )
+from rayrdma.replication.consensus.interface import HUGE, NEVER, REFUSE, UPGRADE, Call, Moment, StateMachine
 from rayrdma.replication.consensus.outages import Outages, with_outage
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, SHORT, largest_number, may_have_large
-from rayrdma.replication.state_machine.actor_machine import HUGE, NEVER, REFUSE, UPGRADE, Call, Moment, StateMachine
 
 POSITIONS = 1 << 20
 """More than a batch has requests: with it slot and position make one number."""

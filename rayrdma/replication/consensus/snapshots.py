@@ -25,7 +25,7 @@ from rayrdma.replication.consensus.entries import (
     SnapshotHeader,
     snapshot_of,
 )
-from rayrdma.replication.state_machine.actor_machine import StateTooLarge
+from rayrdma.replication.consensus.interface import StateTooLarge
 
 REPEATED = 1 << 16
 """Bytes of batches that are added to any state, however small, before it is copied again. Who installs a snapshot

@@ -4,16 +4,15 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, Protocol
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.process import Process
 from rayrdma.replication.consensus.entries import Batch, LogShape, MemorySet, Request, Upgraded, read_batch
+from rayrdma.replication.consensus.interface import Call, Moment, StateMachine
 from rayrdma.replication.consensus.log_clock import LogClock
-from rayrdma.replication.consensus.sessions import machine_in
+from rayrdma.replication.consensus.sessions import Sessions, machine_in
 from rayrdma.replication.consensus.snapshots import Snapshot, Snapshots
-from rayrdma.replication.pools.sessions import sessions_of
-from rayrdma.replication.state_machine.actor_machine import Call, Moment, StateMachine
 
 DIGESTS = 100
 """A leader spends at most one part in so many of its time on comparing states, however large they are."""
@@ -38,12 +37,20 @@ nothing, if it was an upgrade in this slot that made another state than at the l
 """
 
 
+class SessionsFactory(Protocol):
+    """A constructor of `Sessions` or of a subclass, such as the one that a pool needs."""
+
+    def __call__(self, machine: StateMachine, most: int, memories: MemorySet, room: int, tidy: int) -> Sessions:
+        """Return new sessions for a state machine. The parameters are those of `Sessions`."""
+
+
 class ReplicaState:
     """That of one replica.
 
     Args:
         clock: measures log time and outages.
         room: gives the most bytes that a state of a size may take by what is free here.
+        new_sessions: creates the sessions that wrap the state machine.
 
     Attributes:
         applied: the last slot in it.
@@ -65,6 +72,7 @@ class ReplicaState:
         diverged: Diverged,
         memories: MemorySet,
         room: Callable[[int], int],
+        new_sessions: SessionsFactory,
     ) -> None:
         self.process = process
         self.shape = shape
@@ -73,7 +81,7 @@ class ReplicaState:
         self.advanced = process.signal()
         self.stuck = ""
         self.on_applied: Callable[[int, Batch, bytes], None] | None = None
-        self.sessions = sessions_of(
+        self.sessions = new_sessions(
             machine,
             shape.sessions,
             memories,

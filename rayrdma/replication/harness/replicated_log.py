@@ -17,11 +17,11 @@ from rayrdma.model.quorums import majority
 from rayrdma.model.regions import Record, Region, Value
 from rayrdma.model.tasks import Event, Signal
 from rayrdma.replication.consensus.entries import Command, Configure, LogShape, MemorySet, Open
+from rayrdma.replication.consensus.interface import REFUSE, UPGRADE, Call, Moment, StateMachine
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response, Server
 from rayrdma.replication.consensus.sessions import Forgotten, UnknownSession
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
-from rayrdma.replication.state_machine.actor_machine import REFUSE, UPGRADE, Call, Moment, StateMachine
 
 ASKED, TOLD, REFUSED, EXECUTED, DIVERGED = "asked", "told", "refused", "executed", "diverged"
 """What clients note for the checks, a request, its answer, or that it was refused; and replicas, a swap, and that their
@@ -65,9 +65,9 @@ class RegisterMachine(StateMachine):
             self._kept = arguments[::-1] if self._backwards else arguments
         return old
 
-    def try_call(self, call: Call, most: int) -> int | bytes:
+    def try_call(self, call: Call, max_bytes: int) -> int | bytes:
         method, arguments, _ = call
-        return FULL if method == SWAP and len(arguments) > max(len(self._kept), most) else 0
+        return FULL if method == SWAP and len(arguments) > max(len(self._kept), max_bytes) else 0
 
     def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
         if arguments.endswith(FAILS):

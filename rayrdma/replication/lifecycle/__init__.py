@@ -1,1 +1,1 @@
-"""Expiry and verified replay, which apply to stand-alone actors and to pools alike."""
+"""Verified replay of stored batches, for stand-alone actors and pools alike."""

@@ -19,9 +19,16 @@ import msgspec
 
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.consensus.entries import Batch, Command, read_batch
+from rayrdma.replication.consensus.interface import REFUSE
 from rayrdma.replication.consensus.outages import Outages
 from rayrdma.replication.consensus.sessions import Sessions
-from rayrdma.replication.lifecycle.outcomes import (
+from rayrdma.replication.pools.member_record import MemberRecord
+from rayrdma.replication.pools.member_table import LONG
+from rayrdma.replication.pools.pool_machine import TOGETHER, Pool
+from rayrdma.replication.serde.pickling import is_smaller
+from rayrdma.replication.serde.values import load
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.outcomes import (
     Comparison,
     Outcome,
     call_name,
@@ -30,12 +37,6 @@ from rayrdma.replication.lifecycle.outcomes import (
     read_outcomes,
     state_digest,
 )
-from rayrdma.replication.pools.member_record import MemberRecord
-from rayrdma.replication.pools.member_table import LONG
-from rayrdma.replication.pools.pool_machine import TOGETHER, Pool
-from rayrdma.replication.serde.pickling import is_smaller
-from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import REFUSE, ObjectMachine
 
 MAX_DIGESTED_STATE_BYTES = 1 << 16
 DIGEST_TIME_DIVISOR = 50

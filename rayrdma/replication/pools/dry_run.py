@@ -15,17 +15,17 @@ from typing import Any
 import msgspec
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.replication.consensus.interface import REFUSE, UPGRADE, Moment, OtherCode, StateTooLarge
 from rayrdma.replication.consensus.sessions import POSITIONS
-from rayrdma.replication.lifecycle.outcomes import ReplayDiffers
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, read_class, read_record
 from rayrdma.replication.pools.member_table import IMPORT, QUICK
 from rayrdma.replication.pools.members import CALL_BYTES, KEPT_BYTES, Member, Members, apart
 from rayrdma.replication.pools.pool_machine import MAKE, MOVE, TOGETHER, Pool
-from rayrdma.replication.serde.calls import error_in, largest_number, pack, raised
+from rayrdma.replication.serde.calls import error_in, largest_number, pack, raised, raised_in
 from rayrdma.replication.serde.class_state import expect_same, of_class
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import REFUSE, UPGRADE, Moment, OtherCode, StateTooLarge
 from rayrdma.replication.state_machine.outbox import MAIL, Mail
+from rayrdma.replication.state_machine.outcomes import ReplayDiffers
 
 LARGE = 4 << 20
 """Bytes of a member from which on it is moved: to pickle it would have its neighbours wait."""
@@ -203,7 +203,7 @@ class Twins(Members):
         twin.weight += CALL_BYTES + len(arguments)
         if why := twin.is_slow(method, took - self._others):
             return MOVE, pack((origin, why))
-        if (error := error_in(answer)) and (method == UPGRADE or error.startswith("MemoryError")):
+        if (method == UPGRADE and error_in(answer)) or raised_in(answer, MemoryError):
             return REFUSE, pack((answer,))  # it may not fail on all replicas
         if close or shared is not None or began > self._measures or twin.may_have_grown(took, arguments):
             try:

@@ -8,7 +8,7 @@ from hashlib import blake2b
 import msgspec
 
 from rayrdma.model.regions import Record
-from rayrdma.replication.state_machine.actor_machine import Moment
+from rayrdma.replication.consensus.interface import Moment
 
 
 class PooledClass(Record, frozen=True):

@@ -3,26 +3,20 @@
 from __future__ import annotations
 
 from collections import Counter, deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
-from typing import Any
+from itertools import zip_longest
 
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
-from rayrdma.replication.lifecycle.outcomes import ReplayDiffers, run_deferred
+from rayrdma.replication.consensus.interface import CLASS_VERSION, NEVER, REFUSE, UPGRADE, Moment, OtherCode
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, read_class
 from rayrdma.replication.pools.members import CALL_BYTES, KEPT_BYTES, Load, Member, Members, Notes, has_pooled_handle
 from rayrdma.replication.serde.calls import may_import, raised
 from rayrdma.replication.serde.values import dump, load
-from rayrdma.replication.state_machine.actor_machine import (
-    CLASS_VERSION,
-    NEVER,
-    REFUSE,
-    UPGRADE,
-    Moment,
-    NoRead,
-    OtherCode,
-)
+from rayrdma.replication.state_machine.actor_machine import lease_seconds_held
+from rayrdma.replication.state_machine.methods import NoRead
 from rayrdma.replication.state_machine.outbox import MAIL, Mail
+from rayrdma.replication.state_machine.outcomes import Comparison, ReplayDiffers, call_name, read_outcomes
 
 QUICK, LONG, IMPORT = 0.4, 5.0, 60.0
 """Seconds after which a process is ended that rehearses a call; that carries out a decided one; that loads a class."""
@@ -62,6 +56,7 @@ class Roster(Members):
         news: grows whenever a courier has something else to do than before.
         twins: that a leader has of those that are awake: see `rehearsal`.
         packs: whether code of the user's may run to pickle a state. A restore must not end by that.
+        refused_reads: the number of reads that were refused because they changed the state in a dry run.
         last: the origin of the member that was changed last.
         touched: the origins of those that were changed since somebody emptied it; None: any may have been.
     """
@@ -70,7 +65,7 @@ class Roster(Members):
         super().__init__(load, signalled, notes)
         self.clock, self.packs = clock, True
         self.twins: dict[str, Member] = {}
-        self.news = self._calls = 0
+        self.news = self.refused_reads = self._calls = 0
         self.begin_with([], {}, "")
 
     def begin_with(self, records: Sequence[MemberRecord], classes: dict[str, PooledClass], last: str) -> None:
@@ -230,12 +225,13 @@ class Roster(Members):
         if not (record.watched or may_import(arguments)):
             return (self.awake.get(origin) or self._wake(record)).call(called, arguments, NEVER)
         if not (pooled.ready_made or pooled.methods.get(called)):
-            return raised(NoRead(f"{called} may change the object since that was upgraded; get the handle anew"))
+            return raised(NoRead(called))
         try:
             member = self.awake.get(origin) or self._wake(record)
             self.notes.note(origin, called, QUICK, arguments)
             member.use_modules()
             if tried and not pooled.ready_made and (refusal := member.try_read(called, arguments)):
+                self.refused_reads += 1
                 return member.call(REFUSE, refusal, NEVER)
             return member.call(called, arguments, NEVER)
         except ReplayDiffers as error:
@@ -252,7 +248,7 @@ class Roster(Members):
     def _wake(self, record: MemberRecord, noted: bool = True) -> Member:
         origin, pooled = record.origin, self.classes[record.key]
         if origin in self._disputed:
-            raise ReplayDiffers(self._disputed[origin])
+            raise ReplayDiffers(record.name, self._disputed[origin])
         if record.watched and noted:
             self.notes.note(origin, "the loading of its state", IMPORT)
         mail = None if record.outcomes else self.mails.get(origin)  # a replay that differs must leave no trace
@@ -264,7 +260,7 @@ class Roster(Members):
             if deferred:
                 run_deferred(member)
         except ReplayDiffers as error:
-            self._disputed[origin] = str(error)
+            self._disputed[origin] = error.reason
             raise
         finally:
             self.step = step
@@ -322,7 +318,17 @@ class Roster(Members):
         return True
 
 
-def lease_seconds_held(value: Any, moment: Moment) -> float:
-    """Return the seconds until the last lease of a primitive ends, or 0 if it has none."""
-    leases: Callable[[], Iterable[tuple[float, float]]] = getattr(value, "_leases", tuple)
-    return max((moment.lease_seconds_left(until, seconds) for until, seconds in leases()), default=0.0)
+def run_deferred(member: Member) -> None:
+    """Execute the commands that a pooled actor's record still holds, and check them against their stored outcomes.
+
+    Raises:
+        ReplayDiffers: an outcome differs. The record is unchanged, so another process can try the commands again.
+    """
+    record, comparison = member.record, Comparison()
+    for (method, arguments, moment), stored in zip_longest(record.deferred, read_outcomes(record.outcomes)):
+        result = member.call(method, arguments, moment)
+        if stored is not None:
+            comparison.add(call_name(record.kind, method), method, stored, result, member.digest)
+    if comparison.difference:
+        raise ReplayDiffers(record.name, comparison.difference)
+    record.deferred, record.outcomes = (), b""

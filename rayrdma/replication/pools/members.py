@@ -17,13 +17,14 @@ from typing import Any, TypeAlias
 from msgspec.structs import replace
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.replication.consensus.interface import NEVER, Moment, OtherCode
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, key_of, read_class
 from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.calls import may_import
 from rayrdma.replication.serde.conversion import has_module, lacking_field
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import dump, expect_copies, load
-from rayrdma.replication.state_machine.actor_machine import NEVER, Moment, ObjectMachine, OtherCode
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.replication.state_machine.outbox import Mail, Outgoing, removed_positions
 
 CALL_BYTES, KEPT_BYTES = 64, 1 << 14

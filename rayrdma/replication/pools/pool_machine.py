@@ -27,13 +27,13 @@ import msgspec
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Record
+from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE, Moment, OtherCode
 from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, read_class, read_record
 from rayrdma.replication.pools.member_table import NotHere, Roster
 from rayrdma.replication.pools.members import Load, Notes
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, raised, unpack
 from rayrdma.replication.serde.values import dump, load
-from rayrdma.replication.state_machine.actor_machine import CLASS_VERSION, REFUSE, Moment, OtherCode
 
 MAKE, STOP, EXPIRE, TOGETHER, WHERE = "make", "stop", "expire", "together", "where"
 MOVE, MOVED, STUCK, TIDY, CLOSE = "move out", "moved", "stuck", "tidy", "close"

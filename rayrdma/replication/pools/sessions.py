@@ -6,6 +6,7 @@ from collections.abc import Callable, Sequence
 from typing import Any
 
 from rayrdma.replication.consensus.entries import Command, CommandPart, MemorySet, Request
+from rayrdma.replication.consensus.interface import Moment, StateMachine, StateTooLarge
 from rayrdma.replication.consensus.sessions import POSITIONS, Sessions
 from rayrdma.replication.pools.dry_run import LARGE, OUTGROWN, Instead, Twins
 from rayrdma.replication.pools.member_record import MemberRecord
@@ -13,7 +14,6 @@ from rayrdma.replication.pools.members import has_pooled_handle
 from rayrdma.replication.pools.pool_machine import CHORES, EXPIRE, MOVE, OWN_READS, TOGETHER, WHERE, Pool
 from rayrdma.replication.serde.calls import may_import, pack
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import Moment, StateMachine, StateTooLarge
 
 ROOM = 256 << 20
 """Bytes that a pool must have room for if a large member is to get processes of its own."""
@@ -48,8 +48,9 @@ class PoolSessions(Sessions):
             return self._pool.read(method, arguments, False)
         calls = self._reads[record.key + called] = self._reads.get(record.key + called, 0) + 1
         tried = calls & (calls - 1) == 0 and record.size < COMPARED
+        refused_before = self._pool.refused_reads
         answer = self._pool.read(method, arguments, tried)
-        if tried and b"leave out its @rayrdma.read" in answer:
+        if self._pool.refused_reads > refused_before:  # restart the count, so that the next call gets a dry run too
             self._reads[record.key + called] = 0
         return answer
 

@@ -133,13 +133,16 @@ def error_class_name(text: str) -> str:
 
 
 def raised_in(answer: bytes, error_type: type[Exception]) -> bool:
-    """Return whether a packed result holds an exception of the given type or of a subclass."""
-    if (record := _raised_record(answer)) is None:
+    """Return whether a packed result holds an exception of the given type. Subclasses with other names do not count.
+
+    Exceptions with other class names are not unpickled, because that could run the user's code.
+    """
+    if (record := _raised_record(answer)) is None or error_class_name(record.text) != error_type.__name__:
         return False
     try:
         return isinstance(pickle.loads(record.error), error_type)
     except Exception:  # the exception was too large or cannot be pickled, so only its class name was kept
-        return error_class_name(record.text) == error_type.__name__
+        return True
 
 
 def unreadable(error: Exception) -> type[Exception]:

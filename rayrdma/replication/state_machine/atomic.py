@@ -8,8 +8,9 @@ from __future__ import annotations
 
 from typing import Any
 
+from rayrdma.replication.consensus.interface import NEVER, Moment
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import NEVER, Moment, ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.replication.state_machine.outbox import removed_positions
 
 KEPT = 64

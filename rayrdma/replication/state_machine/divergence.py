@@ -5,10 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from copy import copy
 
-from rayrdma.replication.serde.calls import Raised
+from rayrdma.replication.consensus.interface import Call
+from rayrdma.replication.serde.calls import Raised, error_class_name
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import Call, ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.replication.state_machine.outbox import MAIL
 
 
@@ -23,7 +24,7 @@ def retrace(machine: ObjectMachine, before: bytes, commands: Sequence[Call]) -> 
     for command in commands:
         said = load(machine.call(*command))
         if isinstance(said, Raised):  # its type counts only: messages often have addresses of objects in them
-            said = said.text.partition(":")[0]
+            said = error_class_name(said.text)
         trace.append(digest((said, machine.value)) ^ machine.mail.digest())
     return trace
 
@@ -39,7 +40,7 @@ def blame(machine: ObjectMachine, before: bytes, commands: Sequence[Call], their
     if method := _first_difference(commands, ours, retrace(machine, before, commands)):
         return (
             f"{name}.{method} is not deterministic: on equal states, with equal arguments, it does two things; "
-            "take time and random numbers from now() and random() of rayrdma.replication.state_machine.actor_machine"
+            "take time and random numbers from rayrdma.now() and rayrdma.random()"
         )
     if theirs is not None and (method := _first_difference(commands, ours, theirs)):
         return (

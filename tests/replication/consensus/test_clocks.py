@@ -17,14 +17,16 @@ from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import mutate
 from rayrdma.replication.consensus import log_clock
 from rayrdma.replication.consensus.entries import Batch, Command, Expire, LogShape, MemorySet, Open, read_batch
+from rayrdma.replication.consensus.expiry import CHECK_TTL
+from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.log_clock import LogClock
 from rayrdma.replication.consensus.outages import MAX_OUTAGES, downtime_ns, with_outage
 from rayrdma.replication.consensus.serving import LOG_TIME, ClientRequest, ReadCall, Redirect, Response, Server
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, Sessions
-from rayrdma.replication.lifecycle.expiry import CHECK_TTL
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import Moment, ObjectMachine, lease_seconds_left, now, random
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.context import lease_seconds_left, now, random
 from rayrdma.simulator.kernel import Kernel
 from rayrdma.simulator.schedule import Constant, Parted
 

@@ -14,11 +14,13 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Region, Value
 from rayrdma.replication.consensus.entries import Command, LogShape, MemorySet, Open
+from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.sessions import AskAgain, Opened, RequestRefused
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.serde.values import dump
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine, StateTooLarge, now
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.context import now
 from rayrdma.simulator.kernel import Kernel
 from rayrdma.simulator.schedule import Constant
 

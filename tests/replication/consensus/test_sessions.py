@@ -11,9 +11,10 @@ from hypothesis import strategies as st
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open, Request
+from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.consensus.sessions import AskAgain, Forgotten, Opened, Sessions, UnknownSession, split
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import Moment, ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 
 
 class Adding:

@@ -13,6 +13,7 @@ from rayrdma.actors.objects.primitives.collections import Count, Entries
 from rayrdma.actors.objects.primitives.locks import Leases
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Batch
+from rayrdma.replication.consensus.interface import UPGRADE, OtherCode, StateTooLarge
 from rayrdma.replication.pools import members
 from rayrdma.replication.pools import pool_machine as pools
 from rayrdma.replication.pools.dry_run import LARGE, SLOW
@@ -31,7 +32,7 @@ from rayrdma.replication.pools.pool_machine import (
     PoolFull,
 )
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import UPGRADE, OtherCode, StateTooLarge, call_inside
+from rayrdma.replication.state_machine.context import call_inside
 from tests.replication.pool_members import SECOND, Led, making, pooled, replica
 
 RAN = Counter()

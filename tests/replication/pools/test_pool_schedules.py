@@ -14,11 +14,12 @@ import pytest
 from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import mutate
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
+from rayrdma.replication.consensus.interface import REFUSE
 from rayrdma.replication.pools import dry_run, member_table, members, pool_machine
 from rayrdma.replication.pools import sessions as pool_sessions
 from rayrdma.replication.pools.pool_machine import MAKE, STOP, TOGETHER
 from rayrdma.replication.serde.calls import error_in, pack, unpack
-from rayrdma.replication.state_machine.actor_machine import REFUSE, call_inside
+from rayrdma.replication.state_machine.context import call_inside
 from tests.replication.pool_members import ROOMY, making
 from tests.schedules import schedules
 

@@ -20,9 +20,11 @@ import pytest
 from hypothesis import given
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.serde.calls import MethodError, pack, unpack
+from rayrdma.replication.consensus.interface import NEVER, REFUSE, Call, Moment
+from rayrdma.replication.serde.calls import MethodError, pack, raised, raised_in, unpack
 from rayrdma.replication.serde.values import dump, load
-from rayrdma.replication.state_machine.actor_machine import NEVER, REFUSE, Call, Moment, ObjectMachine, now, random
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.context import now, random
 from rayrdma.replication.state_machine.divergence import blame, retrace
 from tests.replication.states import STATES
 
@@ -462,7 +464,8 @@ def test_a_part_of_an_array_is_sent_without_the_rest() -> None:
 
 SCRIPT = """
 import functools, pickle, sys
-from rayrdma.replication.state_machine.actor_machine import Moment, ObjectMachine
+from rayrdma.replication.consensus.interface import Moment
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.replication.serde.calls import pack
 class Tally:
     def __init__(self): self.seen = []
@@ -476,6 +479,14 @@ machine = ObjectMachine(Tally())
 answer = machine.call("add", pack((Vote("yes"),)), Moment(0, 0))
 sys.stdout.buffer.write(pickle.dumps((answer, machine.snapshot(), machine.digest())))
 """
+
+
+def test_an_exception_in_a_result_is_recognized_by_its_type() -> None:
+    assert raised_in(raised(MemoryError()), MemoryError)
+    assert raised_in(raised(MemoryError("x" * 1_000), 100), MemoryError), "also if only its text was kept"
+    assert not raised_in(raised(ValueError("MemoryError")), MemoryError)
+    assert not raised_in(raised(type("MemoryError", (Exception,), {})()), MemoryError)
+    assert not raised_in(pack(("Raised", "MemoryError")), MemoryError)
 
 
 def test_classes_of_a_script_travel() -> None:
@@ -500,7 +511,7 @@ def test_a_method_that_reads_the_clock_is_named() -> None:
     calls = commands(("put", 1), ("draw",), ("when",), ("put", -1), ("clock",), ("put", 2))
     assert blame(machine, before, calls) == (
         "Account.clock is not deterministic: on equal states, with equal arguments, it does two things; "
-        "take time and random numbers from now() and random() of rayrdma.replication.state_machine.actor_machine"
+        "take time and random numbers from rayrdma.now() and rayrdma.random()"
     )
     assert machine.value.balance == 0, "it runs on copies"
     assert blame(machine, before, calls[:4]).startswith(

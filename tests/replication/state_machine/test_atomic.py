@@ -11,11 +11,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from rayrdma.replication.consensus.interface import NEVER, Moment
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.state_machine import atomic
-from rayrdma.replication.state_machine.actor_machine import NEVER, Moment, ObjectMachine, random
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
+from rayrdma.replication.state_machine.context import random
 
 
 class Bank:

@@ -11,19 +11,12 @@ import pytest
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Command, Upgraded
+from rayrdma.replication.consensus.interface import CLASS_VERSION, NEVER, REFUSE, UPGRADE, Moment, OtherCode
 from rayrdma.replication.consensus.sessions import split
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import (
-    CLASS_VERSION,
-    NEVER,
-    REFUSE,
-    UPGRADE,
-    Moment,
-    NoRead,
-    ObjectMachine,
-    OtherCode,
-    now,
-)
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.context import now
+from rayrdma.replication.state_machine.methods import NoRead
 from tests.replication.consensus.test_sessions import Slots
 
 AT = Moment(5_000_000_000, 1)

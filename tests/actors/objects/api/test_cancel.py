@@ -8,10 +8,12 @@ from msgspec.structs import replace
 
 import rayrdma
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.pools.members import POOLED_REF_MODULE
 from rayrdma.replication.pools.pool_machine import TOGETHER
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import Moment, ObjectMachine, call_inside
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.context import call_inside
 from rayrdma.replication.state_machine.outbox import ITSELF, MAIL, Collect, Mail, Message, Receipt, Receive, Receiver
 from tests.actors.outbox import Outbox
 

@@ -11,8 +11,9 @@ import rayrdma
 from rayrdma import UsageError
 from rayrdma.actors.objects.api import messages
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.consensus.interface import NEVER, UPGRADE, Moment
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import NEVER, UPGRADE, Moment, ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.outbox import ITSELF, MAIL, Collect, FallDue, Message, Receipt, Receive
 

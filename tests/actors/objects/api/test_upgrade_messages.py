@@ -77,7 +77,7 @@ from rayrdma.actors.objects.code.bundle import code_of
 from rayrdma.actors.objects.code.importer import ObjectModules, loading, pool_loading
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.state_machine.actor_machine import UPGRADE
+from rayrdma.replication.consensus.interface import UPGRADE
 from rayrdma.replication.pools.member_record import PooledClass
 from tests.actors.outbox import Outbox
 from tests.actors.objects.api.test_upgrade_messages import CHANGES, KINDS, SHOP, WAYS

@@ -17,8 +17,9 @@ import rayrdma
 from rayrdma.actors.objects.client import blocking
 from rayrdma.actors.objects.primitives.barriers import PRESENCE, Gate
 from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import Moment, ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 
 
 @pytest.mark.live

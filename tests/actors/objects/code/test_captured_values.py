@@ -91,7 +91,8 @@ UPGRADES = """
 from rayrdma.actors.objects.code.bundle import code_of, upgraded_code
 from rayrdma.actors.objects.code.importer import ObjectModules, loading, pool_loading
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.state_machine.actor_machine import UPGRADE, Moment, ObjectMachine
+from rayrdma.replication.consensus.interface import UPGRADE, Moment
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.replication.pools.member_record import PooledClass
 from rayrdma.replication.serde.calls import pack, unpack
 from tests.replication.pool_members import Led

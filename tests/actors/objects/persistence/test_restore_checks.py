@@ -35,13 +35,13 @@ from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Command
+from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, key_of
 from rayrdma.replication.pools.members import pack_state
 from rayrdma.replication.pools.pool_machine import EMPTY, MAKE, TOGETHER
 from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.state_machine.actor_machine import Moment
 from rayrdma.storage import files as storage_files
 from rayrdma.storage.paths import place_of
 from tests.actors.leftovers import wait_for

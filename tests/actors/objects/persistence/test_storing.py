@@ -48,10 +48,10 @@ from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
+from rayrdma.replication.consensus.interface import UPGRADE, OtherCode
 from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.lifecycle.replay import read_stored_batch
 from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.state_machine.actor_machine import UPGRADE, OtherCode
 from rayrdma.storage.files import files_in, run
 from rayrdma.storage.journal import Get, Journal, Moved, Put, SignOfLife, claim, read_epoch, snapshot_name
 from rayrdma.storage.paths import place_of

@@ -20,8 +20,9 @@ from rayrdma.actors.objects.primitives.queues import Items
 from rayrdma.actors.objects.refs.pooled_ref import MemberInfo
 from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import mutate
+from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import Moment, ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 
 pytest_plugins = ["tests.actors.nearby"]
 START_S = 1_800_000_000

@@ -20,8 +20,9 @@ from rayrdma.actors.objects.primitives.lease_renewer import JOB, Renewal, Renewa
 from rayrdma.actors.objects.primitives.locks import Leases
 from rayrdma.actors.objects.primitives.queues import Items
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import Moment, ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 
 pytest_plugins = ["tests.actors.nearby"]
 SECOND_NS = 10**9

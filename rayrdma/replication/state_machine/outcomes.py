@@ -10,23 +10,23 @@ import reprlib
 import shlex
 from collections.abc import Callable
 from contextlib import suppress
-from itertools import zip_longest
 from typing import Any
 
 import msgspec
 
-from rayrdma.replication.pools.members import Member
-from rayrdma.replication.serde.calls import error_in
+from rayrdma.legacy import MOVED_NAMES
+from rayrdma.replication.consensus.interface import UPGRADE, OtherCode
+from rayrdma.replication.serde.calls import error_class_name, error_in
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import UPGRADE, OtherCode
 from rayrdma.replication.state_machine.outbox import MAIL, Receipt
 from rayrdma.version import FORMAT
 
 MAX_RESULT_BYTES = 256
 """A result up to this size is stored. Of a larger one, the outcome only says that the call returned."""
 MAX_ERROR_CHARS = 200
-_REMEDY = "if a library has changed"
+_CURRENT_NAMES = {old.partition(":")[2]: new.partition(":")[2] for old, new in MOVED_NAMES.items()}
+"""The current name of each of rayrdma's classes that an earlier release stored under another name."""
 
 State = Callable[[], int]
 """Returns the digest of an actor's state now."""
@@ -51,17 +51,21 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
 
 
 class ReplayDiffers(OtherCode):
-    """A stored command does not do what it did when it was acknowledged."""
+    """Replaying the stored commands of the actor ``name`` does not do what they did when they were acknowledged.
 
-    @property
-    def difference(self) -> str:
-        """The message without its remedy."""
-        return str(self).partition(_REMEDY)[0].rstrip("; ")
+    Attributes:
+        reason: which command differs, and how.
+        difference: the error message without the remedy at its end.
+    """
+
+    def __init__(self, name: str, reason: str) -> None:
+        self.reason, self.difference = reason, f"{name!r} was not restored: {reason}"
+        super().__init__(f"{self.difference}; {remedy(name)}")
 
 
 def outcome_of(method: str, result: bytes, state: int = 0) -> Outcome:
     """Return the outcome of a command, given its packed result and the digest of the state after it."""
-    error = ", ".join(each.partition(":")[0] for each in _errors(method, result))
+    error = ", ".join(map(error_class_name, _errors(method, result)))
     keeps = not error and len(result) <= MAX_RESULT_BYTES and not method.startswith(MAIL)
     return Outcome(result if keeps else b"", error, state, FORMAT if state else 0)
 
@@ -128,12 +132,18 @@ def state_digest(state: State) -> int:
 
 
 def _compare_results(method: str, stored: Outcome, result: bytes) -> str:
-    if stored.error == outcome_of(method, result).error and (not stored.result or _equal(stored.result, result)):
+    same_errors = _error_classes(stored) == _error_classes(outcome_of(method, result))
+    if same_errors and (not stored.result or _equal(stored.result, result)):
         return ""
     error = first_error(method, result)
     now = f"raises {error}" if error else "succeeds" if method.startswith(MAIL) else f"returns {_shown(result)}"
     then = f"raised {stored.error}" if stored.error else f"returned {_shown(stored.result)}" * bool(stored.result)
     return f"{now}, but it {then or 'succeeded'} originally"
+
+
+def _error_classes(outcome: Outcome) -> list[str]:
+    """Return the current names of an outcome's exception classes, so that renaming one does not fail a restore."""
+    return [_CURRENT_NAMES.get(name, name) for name in outcome.error.split(", ")]
 
 
 def _equal(stored: bytes, replayed: bytes) -> bool:
@@ -172,25 +182,9 @@ def remedy(name: str) -> str:
     """Return what the user can do about a replay that differs."""
     accept = shlex.join(("rayrdma", "accept-replay", name))
     return (
-        f"{_REMEDY}, restore the actor once with the old one; if a method is not deterministic or a read changes the "
-        f"state, keep the different state with `{accept}`"
+        "if a library has changed, restore the actor once with the old one; if a method is not deterministic or a read "
+        f"changes the state, keep the different state with `{accept}`"
     )
-
-
-def run_deferred(member: Member) -> None:
-    """Execute the commands that a pooled actor's record still holds, and check them against their stored outcomes.
-
-    Raises:
-        ReplayDiffers: they differ. The record is unchanged, so the commands can be tried again in another process.
-    """
-    record, comparison = member.record, Comparison()
-    for (method, arguments, moment), stored in zip_longest(record.deferred, read_outcomes(record.outcomes)):
-        result = member.call(method, arguments, moment)
-        if stored is not None:
-            comparison.add(call_name(record.kind, method), method, stored, result, member.digest)
-    if comparison.difference:
-        raise ReplayDiffers(f"{record.name!r} was not restored: {comparison.difference}; {remedy(record.name)}")
-    record.deferred, record.outcomes = (), b""
 
 
 def read_outcomes(data: bytes) -> list[Outcome | None]:

@@ -13,8 +13,6 @@ from rayrdma.model.tasks import Event
 from rayrdma.replication.consensus.entries import Expire
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.state import ReplicaState
-from rayrdma.replication.pools.member_table import lease_seconds_held
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 
 CHECK_TTL = "check the ttl"
 """A read whose argument is the ttl. Its result is 0 if the actor has expired, or else the seconds until it may."""
@@ -35,9 +33,6 @@ async def check_ttl(replica: Replica, ttl: float) -> float:
 
 def seconds_to_live(state: ReplicaState, ttl: float) -> float:
     """Return the seconds until the ttl is over if there is no further call. Messages and leases keep an actor alive."""
-    machine, moment = state.sessions.machine, state.moment()
-    assert isinstance(machine, ObjectMachine)
-    if machine.mail.waiting:
-        return ttl
+    moment = state.moment()
     idle_seconds = moment.service_ns(state.sessions.time) / 1e9
-    return max(ttl - idle_seconds, min(ttl, lease_seconds_held(machine.value, moment)))
+    return max(ttl - idle_seconds, min(ttl, state.sessions.machine.keep_alive_seconds(moment)))

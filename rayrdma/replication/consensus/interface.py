@@ -1,0 +1,121 @@
+"""The interface between the replicated log and the state machine that it applies commands to."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Sequence
+from typing import Protocol, TypeAlias
+
+from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.model.regions import Record
+from rayrdma.replication.consensus.outages import Outages, downtime_ns
+
+# The next three strings are method names in stored logs, so they must never change.
+UPGRADE = "upgrade the class"
+"""The built-in command that switches a state machine to the class version in its argument."""
+REFUSE = "refuse an upgrade"
+"""The built-in command that a leader logs in place of any call that fails its dry run.
+
+It changes nothing. Its argument is the packed exception, which it returns to the caller.
+"""
+CLASS_VERSION = "version of the class"
+"""The built-in read that returns the argument of the last `UPGRADE`, or empty bytes if there has been none."""
+NO_STATE = b"none"
+"""The class version of a state machine that has no state yet, and must first restore a snapshot."""
+HUGE = 1 << 24
+"""A snapshot above this size in bytes is restored without copying it, and only after the old state has been freed."""
+
+
+class Moment(Record, frozen=True):
+    """The log timestamp and random seed of a command. Every replica executes the command with the same values.
+
+    Attributes:
+        time_ns: the log time, in nanoseconds since 1970.
+        seed: seeds the command's random numbers, together with the time. It differs between commands, or at least
+            between batches.
+        outages: recent periods in which the actor could not serve calls.
+        legacy: whether the command was logged in format 3. True is the default, because stored moments of that format
+            lack the field.
+    """
+
+    time_ns: int
+    seed: int
+    outages: Outages = ()
+    legacy: bool = True
+
+    def service_ns(self, since_ns: int) -> int:
+        """Return how much log time has passed since ``since_ns``, not counting outages."""
+        return self.time_ns - since_ns - downtime_ns(self.outages, since_ns)
+
+    def lease_seconds_left(self, until: float, seconds: float) -> float:
+        """Return the seconds left of a lease of length ``seconds`` that ends at ``until``. Outages extend the lease."""
+        left = until - self.time_ns / 1e9
+        if not self.outages or math.isinf(until):
+            return left
+        return left + downtime_ns(self.outages, int((until - seconds) * 1e9)) / 1e9
+
+
+NEVER = Moment(0, 0)
+"""The `Moment` that marks a call as a read, which is not logged and so has no timestamp. Test for it with ``is``."""
+
+Call: TypeAlias = tuple[str, bytes, Moment]
+"""The parameters of `StateMachine.call`: the method's name, its packed arguments and the command's `Moment`."""
+
+
+class StateTooLarge(UsageError):
+    """A state would take ``size`` bytes, which is more than the limit of ``max_bytes``."""
+
+    def __init__(self, size: int, max_bytes: int) -> None:
+        super().__init__(
+            f"the state would take {size} bytes, and may take {max_bytes}: remove something first, or give it more "
+            "room, by state_bytes of the replicated actor or free memory of the machine"
+        )
+
+
+class OtherCode(EnvironmentProblem):
+    """This process cannot load or run the code that the actor needs, so it cannot host a replica."""
+
+
+class StateMachine(Protocol):
+    """A deterministic state machine, to which a replicated log applies its commands.
+
+    The ``try_*`` methods are dry runs, which leave the state unchanged. If a dry run fails, it returns a *refusal*:
+    the packed arguments of the `REFUSE` command that takes the call's place.
+    """
+
+    def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
+        """Execute a command or a read, and return its packed result. An exception is returned as a result too."""
+
+    def try_call(self, call: Call, max_bytes: int) -> int | bytes:
+        """Return by how many bytes a command would grow the state, or a refusal.
+
+        The command is refused if it grows the state to more than ``max_bytes``, or leaves one that cannot be copied.
+        """
+
+    def try_read(self, method: str, arguments: bytes) -> bytes:
+        """Return a refusal if a read would change the state, and otherwise empty bytes."""
+        return b""
+
+    def try_arguments(self, method: str, arguments: bytes) -> bytes:
+        """Return a refusal if this process cannot unpickle the arguments of a call, and otherwise empty bytes."""
+        return b""
+
+    def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
+        """Return the digest that the state would have after an `UPGRADE` with these arguments, or a refusal."""
+
+    def keep_alive_seconds(self, moment: Moment) -> float:
+        """Return for how many seconds from ``moment`` the state machine must not expire, even if nobody calls it."""
+        return 0.0
+
+    def digest(self) -> int:
+        """Return a 64-bit hash that is equal on all replicas whose states are equal."""
+
+    def snapshot(self) -> bytes:
+        """Return the whole state, serialized."""
+
+    def pieces(self) -> Sequence[bytes]:
+        """Return a snapshot as consecutive pieces, so that a large state need not be copied into one buffer."""
+        return (self.snapshot(),)
+
+    def restore(self, data: bytes) -> None:
+        """Replace the state with the one in a snapshot."""

@@ -1,0 +1,144 @@
+"""The context of a running replicated method: deterministic time and random numbers, and guards against side effects.
+
+Every replica executes every command, and a restore executes it again. A method therefore takes time and random numbers
+from the log, and must not call other actors directly. Outside a replicated method, `now` and `random` use the system's
+clock and generator, so that a class can be unit-tested without a cluster.
+"""
+
+from __future__ import annotations
+
+from contextvars import ContextVar
+from random import Random
+from time import time
+from typing import Any, Protocol
+
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.interface import NEVER, Moment
+from rayrdma.replication.state_machine.outbox import Mail, Outgoing
+
+
+class MethodContext(Protocol):
+    """The part of a state machine that its running method can reach through `now`, `random` and ``rayrdma.send``.
+
+    Attributes:
+        value: the instance of the user's class.
+        moment: the running command's log timestamp and seed, or `NEVER` during a read.
+        mail: the actor's outbox.
+        waiting: the number of messages that were in the outbox when the method started.
+        outgoing: the messages that the method has sent or cancelled so far. They reach the outbox when it ends.
+        generator: the generator that `random` returned last; None if there is none yet.
+        drawn_at: the moment that ``generator`` was seeded from.
+    """
+
+    value: Any
+    moment: Moment
+    mail: Mail
+    waiting: int
+    outgoing: list[Outgoing]
+    generator: Random | None
+    drawn_at: Moment | None
+
+    def call_neighbour(self, name: str, origin: str, method: str, arguments: bytes) -> bytes:
+        """Call another actor of the same pool, as described for `call_inside`."""
+
+
+CURRENT_CONTEXT: ContextVar[MethodContext] = ContextVar("the context of the running replicated method")
+"""The context of the replicated method that this thread is running. Unset outside of such a method."""
+_SYSTEM_RANDOM = Random()
+
+
+def running(what: str) -> MethodContext | None:
+    """Return the context of the running command, or None outside a replicated method.
+
+    Args:
+        what: the function that needs the context, such as ``"now()"``, for the error message.
+
+    Raises:
+        UsageError: the running method is read-only, so it has no log timestamp.
+    """
+    context = CURRENT_CONTEXT.get(None)
+    if context is not None and context.moment is NEVER:
+        raise UsageError(f"{what} needs a place in the log, which a method with @rayrdma.read has not; leave that out")
+    return context
+
+
+def now() -> float:
+    """Return seconds since 1970: the log time inside a replicated method, and `time.time` elsewhere.
+
+    Log time is equal on all replicas and never decreases. It follows a step of the wall clock only gradually.
+
+    Raises:
+        UsageError: called from a read-only method. Reads are not logged, so they have no log time.
+    """
+    return time() if (context := running("now()")) is None else context.moment.time_ns / 1e9
+
+
+def lease_seconds_left(until: float, seconds: float) -> float:
+    """Return the seconds left of a lease that was granted or last renewed with ``until = now() + seconds``.
+
+    The lease has expired if the result is not positive. Outages since the renewal do not count against it.
+
+    Raises:
+        UsageError: called from a read-only method. Reads are not logged, so they have no log time.
+    """
+    context = running("now()")
+    return until - time() if context is None else context.moment.lease_seconds_left(until, seconds)
+
+
+def random() -> Random:
+    """Return a random number generator, for use as in ``random().choice(names)``.
+
+    Inside a replicated method it is seeded from the log, so all replicas draw the same numbers.
+
+    Raises:
+        UsageError: called from a read-only method. Reads are not logged, so they have no seed.
+    """
+    if (context := running("random()")) is None:
+        return _SYSTEM_RANDOM
+    moment = context.moment
+    if context.generator is None or context.drawn_at != moment:  # commands with equal moments continue one sequence
+        # Stored batches are replayed with this seed, so its text must never change.
+        context.drawn_at, context.generator = moment, Random(f"Moment(time_ns={moment.time_ns}, seed={moment.seed})")
+    return context.generator
+
+
+def is_inside() -> bool:
+    """Return whether this thread is running a replicated method."""
+    return CURRENT_CONTEXT.get(None) is not None
+
+
+def call_inside(name: str, origin: str, method: str, arguments: bytes) -> bytes:
+    """Call another actor from the running replicated method, and return the packed result.
+
+    Args:
+        name: the called actor's full name.
+        origin: the called actor's id; empty if it is a stand-alone actor.
+
+    Raises:
+        UsageError: the two actors are not in the same pool.
+    """
+    return CURRENT_CONTEXT.get().call_neighbour(name, origin, method, arguments)
+
+
+def expect_outside(what: str = "replicated actors") -> None:
+    """Raise UsageError inside a replicated method, where a call to ``what`` would be repeated by every replica."""
+    if (context := CURRENT_CONTEXT.get(None)) is not None:
+        raise forbidden_call_error(context, what)
+
+
+def expect_no_step(what: str) -> None:
+    """Raise UsageError inside a replicated method, for an operation that is not allowed even within a pool.
+
+    Args:
+        what: the operation as a verb phrase, for the error message.
+    """
+    if (context := CURRENT_CONTEXT.get(None)) is not None:
+        raise UsageError(f"a method of {type(context.value).__name__} can not {what}; have its caller do that")
+
+
+def forbidden_call_error(context: MethodContext, what: str) -> UsageError:
+    """Return the error for a replicated method that tries to call ``what`` directly instead of sending a message."""
+    return UsageError(
+        f"a method of {type(context.value).__name__} can not call {what}, for each replica would; "
+        "say rayrdma.send(other.method, ...), or return what is to be done, and have the caller do it"
+    )

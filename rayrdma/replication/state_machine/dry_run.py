@@ -1,0 +1,81 @@
+"""Dry runs of a call on a copy of an actor, which check the size of its state and that its reads change nothing."""
+
+from __future__ import annotations
+
+from copy import copy
+from typing import Any, Protocol
+
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.consensus.interface import NEVER, Call, StateMachine, StateTooLarge
+from rayrdma.replication.serde.calls import pack, raised, raised_in
+from rayrdma.replication.serde.class_state import expect_same, of_class
+from rayrdma.replication.serde.digest import digest
+from rayrdma.replication.serde.values import load, parts
+from rayrdma.replication.state_machine.outbox import MAIL, read_command
+
+MAX_REFUSAL_BYTES = 1_000
+"""The size limit of an exception in a refusal. Of a larger exception, only the start of its message is logged."""
+
+
+class CopyableMachine(StateMachine, Protocol):
+    """A state machine whose shallow copy shares no state with it once the copy has restored a snapshot.
+
+    Attributes:
+        value: the instance of the user's class.
+    """
+
+    value: Any
+
+
+def pack_refusal(error: BaseException) -> bytes:
+    """Return a refusal: the arguments of a ``REFUSE`` command that returns ``error`` to the caller of a failed call."""
+    return pack((raised(error, MAX_REFUSAL_BYTES),))
+
+
+def dry_run_command(machine: CopyableMachine, call: Call, max_bytes: int) -> int | bytes:
+    """Execute a command on a copy of the actor. Return by how many bytes the state grew, or a refusal.
+
+    The command is refused if it grows the state beyond ``max_bytes``, runs out of memory, changes a class attribute,
+    or leaves a state that cannot be copied.
+    """
+    method, arguments, _ = call
+    if method == MAIL:  # outbox bookkeeping runs no user code, and is how a full actor gets rid of its messages
+        return 0
+    if method.startswith(MAIL) and getattr(read_command(load(arguments)[0][0]), "sender", None) == "":
+        max_bytes += len(arguments)  # the actor's messages to itself are part of its state, but are about to leave it
+    shadow = copy(machine)
+    try:
+        shadow.restore(machine.snapshot())
+        size_before = sum(map(len, shadow.pieces()))  # measure the copy: equal states may pickle to different sizes
+        class_attributes = of_class(type(shadow.value))
+        result = shadow.call(*call)
+        expect_same(class_attributes)
+        size_after = sum(map(len, shadow.pieces()))  # the host may lack the memory for a snapshot in one piece
+    except UsageError as error:
+        return pack_refusal(UsageError(f"{type(machine.value).__name__}.{method} was not carried out, for {error}"))
+    if raised_in(result, MemoryError):
+        return pack((result,))  # the call might succeed on a host with more memory, and the replicas would diverge
+    if size_after > max(size_before, max_bytes):
+        return pack_refusal(StateTooLarge(size_after, max_bytes))
+    return max(1, size_after - size_before)  # never 0: a method that doubles the state adds nothing while it is empty
+
+
+def dry_run_read(machine: CopyableMachine, method: str, arguments: bytes) -> bytes:
+    """Execute a read on a copy of the actor. Return a refusal if it changed the copy, and otherwise empty bytes."""
+    shadow = copy(machine)
+    try:
+        snapshot = machine.snapshot()
+        # Comparing snapshots is faster, but equal states may pickle differently, so the digest has the last word.
+        for fingerprint in shadow.snapshot, shadow.digest:
+            shadow.restore(snapshot)
+            before = fingerprint()
+            shadow.call(method, arguments, NEVER)
+            if fingerprint() == before:
+                return b""
+    except UsageError:  # the state cannot be copied, which is reported to the callers of commands instead
+        return b""
+    name = type(machine.value).__name__
+    original = dict(parts(name, machine.value))
+    changed = (part for part, value in parts(name, shadow.value) if digest(value) != digest(original.get(part, ...)))
+    message = f"{name}.{method} changes {next(changed, name)}; leave out its @rayrdma.read"
+    return pack((raised(UsageError(message)),))

@@ -1,0 +1,50 @@
+"""Rules for which methods of a user's class can be replicated, and which of them are read-only."""
+
+from __future__ import annotations
+
+import inspect
+from functools import lru_cache
+from typing import Any
+
+from rayrdma.model.errors import RayrdmaError
+from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE
+
+READS = "_rayrdma_reads"
+"""The attribute that ``@rayrdma.read`` sets on a read-only method. Stored classes have it, so it must never change."""
+GIVES_WAY = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
+"""Tests for functions that can suspend. Those cannot be commands, because other commands would run before they end."""
+
+
+class NoRead(RayrdmaError, RuntimeError):
+    """A method was called as a read, but an upgrade has made it a command. It was not executed. Exit code 65."""
+
+    exit_code = 65
+
+    def __init__(self, method: str) -> None:
+        super().__init__(f"{method} may change the object since that was upgraded; get the handle anew")
+
+
+def is_command(member: Any) -> bool:
+    """Return whether a class attribute can be replicated: it is a method, and neither async nor a generator."""
+    return inspect.isroutine(member) and not any(suspends(member) for suspends in GIVES_WAY)
+
+
+@lru_cache(maxsize=4096)
+def find_method(cls: type, method: str) -> Any:
+    """Return a public method of a class, unbound. Raise AttributeError if there is none that can be replicated."""
+    if method.startswith("_") or not is_command(getattr(cls, method, None)):
+        available = [name for name in dir(cls) if not name.startswith("_") and is_command(getattr(cls, name))]
+        raise AttributeError(
+            f"{cls.__name__} has no method {method!r} that can be replicated; it has "
+            f"{', '.join(available) or 'none'} (public ones, neither async nor generators)"
+        )
+    return inspect.getattr_static(cls, method)
+
+
+def check_read_only(value: Any, method: str) -> None:
+    """Raise `NoRead` unless a method of ``value`` is read-only.
+
+    A handle from before an upgrade may still call the method as a read, which would change the state outside the log.
+    """
+    if method not in (CLASS_VERSION, REFUSE) and not getattr(inspect.getattr_static(value, method, None), READS, False):
+        raise NoRead(method)

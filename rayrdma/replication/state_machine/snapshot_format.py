@@ -1,0 +1,70 @@
+"""The snapshot format of one actor: its class version, its pickled state and its outbox.
+
+If the actor was never upgraded and its outbox was never used, the snapshot is the pickled state alone. Otherwise it is
+a MessagePack array of ``(version, state)`` or ``(version, state, outbox)``. The first byte tells the three forms apart.
+"""
+
+from __future__ import annotations
+
+import pickle
+from collections.abc import Sequence
+from types import SimpleNamespace
+from typing import Any
+
+import msgspec
+
+from rayrdma.model.errors import UsageError
+from rayrdma.model.regions import ENCODE, Pieces
+from rayrdma.replication.consensus.interface import HUGE
+from rayrdma.replication.serde import pickling
+from rayrdma.replication.serde.values import check_loads, dump, expect_copies
+
+_TWO_PARTS_HEADER = ENCODE((b"", b""))[:1]
+_THREE_PARTS_HEADER = ENCODE((b"", b"", b""))[:1]
+
+
+def join_snapshot(version: bytes, state: bytes, outbox: bytes) -> bytes:
+    """Return the snapshot that consists of a class version, a pickled state and a serialized outbox."""
+    return ENCODE((version, state, outbox)) if outbox else ENCODE((version, state)) if version else state
+
+
+def split_snapshot(snapshot: bytes) -> tuple[bytes, bytes, bytes]:
+    """Return a snapshot's class version, pickled state and serialized outbox. A part that it lacks is empty."""
+    if snapshot[:1] not in (_TWO_PARTS_HEADER, _THREE_PARTS_HEADER):
+        return b"", snapshot, b""
+    version, state, *outbox = msgspec.msgpack.decode(snapshot, type=list[bytes])
+    return version, state, b"".join(outbox)
+
+
+def pickle_state(value: Any) -> bytes:
+    """Pickle an actor's state. If that fails, raise a UsageError that names the attribute at fault."""
+    try:
+        return dump(value, type(value).__name__)
+    except UsageError:
+        expect_copies(value)
+        raise
+
+
+def snapshot_pieces(version: bytes, value: Any, outbox: bytes) -> Sequence[bytes]:
+    """Return the snapshot of the state ``value`` as consecutive pieces.
+
+    Large ``bytes`` objects in the state become pieces without being copied, so they take no additional memory.
+
+    Raises:
+        UsageError: the state cannot be pickled or loaded again. The message names the attribute at fault.
+    """
+    for pickler in pickling.Pickler, pickling.CloudPickler:  # as in `dump`, cloudpickle is the slower fallback
+        pieces: list[bytes] = []
+        # bytes() copies mutable buffers only, which later commands could change before the snapshot is written.
+        file = SimpleNamespace(write=lambda piece, add=pieces.append: add(bytes(piece)))
+        try:
+            pickler(file, pickle.HIGHEST_PROTOCOL).dump(value)
+        except Exception:
+            continue
+        if pickler is pickling.CloudPickler or all(piece.find(b"__main__") < 0 for piece in pieces):
+            if sum(map(len, pieces)) < HUGE:  # a larger state is checked when it is stored
+                check_loads(value, b"".join(pieces))
+            if outbox:
+                return _THREE_PARTS_HEADER, ENCODE(version), *Pieces(pieces).encoded, ENCODE(outbox)
+            return (_TWO_PARTS_HEADER, ENCODE(version), *Pieces(pieces).encoded) if version else pieces
+    return (join_snapshot(version, pickle_state(value), outbox),)  # both picklers failed, so this raises the reason

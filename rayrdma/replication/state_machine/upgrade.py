@@ -1,0 +1,52 @@
+"""Conversion of an actor's state to another version of its class."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any, TypeAlias
+
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.serde.conversion import TakenApart
+from rayrdma.replication.serde.values import expect_copies
+from rayrdma.replication.state_machine.context import MethodContext
+from rayrdma.replication.state_machine.outbox_upgrade import check_waiting
+
+VersionLoader: TypeAlias = Callable[[bytes], type]
+"""A function that switches this process to a class version, including its modules, and returns the class.
+
+Its argument is that of an ``UPGRADE`` command, or empty for the version that the actor was created with.
+"""
+
+
+def load_no_version(version: bytes) -> type:
+    """Raise UsageError. This is the `VersionLoader` of a state machine that cannot be upgraded."""
+    raise UsageError("this state machine has no other version of its class")
+
+
+def convert_state(actor: MethodContext, load: VersionLoader, old: bytes, new: bytes, dry_run: bool) -> Any:
+    """Return a copy of an actor's state as an instance of a new class version. The old version is loaded afterwards.
+
+    Args:
+        old: the class version that the actor runs now.
+        new: the class version to convert to.
+        dry_run: whether to also check that the new version accepts the pending messages. Only a dry run may do so,
+            because an upgrade that is already in the log must never fail.
+
+    Raises:
+        UsageError: the new state cannot be copied, or the conversion sent or cancelled a message.
+    """
+    try:
+        new_class = load(new)
+        load(old)  # taking the state apart runs the old version's code
+        old_state = TakenApart(actor.value, new_class)
+        load(new)
+        value = old_state.made_anew()
+        expect_copies(value)
+        if dry_run:
+            check_waiting(actor.mail, value, lambda: load(new), lambda: load(old))
+        if actor.outgoing:
+            raise UsageError("an upgrade can not send or cancel messages; call a method after it that does")
+        return value
+    finally:
+        actor.outgoing = []
+        load(old)
