@@ -5,6 +5,10 @@ how the order of a set, another in every process, gets into a state. What does n
 objects lie in memory, whether two equal parts are one object, and what `functools.cached_property` keeps. An object is
 what pickle sees of it, so its digest survives a copy.
 
+Digests are stored, and a later release compares them when it restores an actor. They therefore ignore what a release
+may change freely: the names of rayrdma's own classes and functions, the messages of its own exceptions, and the notes
+that it adds to any exception.
+
 Objects may lead back to each other, so this is colour refinement: a part's first colour is its own plain content; then
 its colour comes from those of the parts in it, again and again, until that tells no more parts from each other.
 """
@@ -86,7 +90,7 @@ def open_part(part: Any) -> tuple[str, Any]:
         plain = sorted(dumps(each, FORMAT) for each in part if type(each) in PLAIN)
         return "set", [*plain, *(each for each in part if type(each) not in PLAIN)]
     if isinstance(part, NAMED):
-        return "name", [part.__qualname__]  # not its module, which is __main__ in one process only
+        return "name", [_stable_name(part)]
     if isinstance(part, ModuleType):
         return "name", [part.__name__]
     numpy = sys.modules.get("numpy")
@@ -100,14 +104,31 @@ def open_part(part: Any) -> tuple[str, Any]:
         arguments = (frozenset(part),)
     if type(state) is dict and not (cached := cached_names(kind)).isdisjoint(state):
         state = {name: value for name, value in state.items() if name not in cached}
+    if isinstance(part, BaseException):
+        arguments = () if _is_own(kind) else arguments
+        if type(state) is dict:
+            state = {name: value for name, value in state.items() if name != "__notes__"} or None
     return "object", [
-        kind.__qualname__,
-        getattr(function, "__qualname__", function),
+        _stable_name(kind),
+        _stable_name(function),
         *(each for each in arguments if each is not kind),
         *([*state, *state.values()] if type(state) is dict else [state]),
         *(items or ()),
         *chain.from_iterable(pairs or ()),
     ]
+
+
+def _is_own(definition: Any) -> bool:
+    """Return whether a class or function is part of rayrdma."""
+    return str(getattr(definition, "__module__", "")).startswith("rayrdma.")
+
+
+def _stable_name(definition: Any) -> Any:
+    """Return what stands for a class or callable in a digest: its name, or one fixed name for all of rayrdma's own.
+
+    The module is left out, because a script's module is ``__main__`` in one process only.
+    """
+    return "rayrdma" if _is_own(definition) else getattr(definition, "__qualname__", definition)
 
 
 def _elements(array: Any) -> Any:

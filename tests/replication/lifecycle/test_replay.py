@@ -1,18 +1,21 @@
 """V1: a replay that differs from the acknowledged execution is reported, and no other replay is."""
 
+import sys
 from itertools import count
 from pathlib import Path
-from types import SimpleNamespace
+from types import ModuleType, SimpleNamespace
 
 import pytest
 
+from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import mutate
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
 from rayrdma.replication.consensus.sessions import POSITIONS, Sessions
-from rayrdma.replication.lifecycle import outcomes, replay
+from rayrdma.replication.lifecycle import replay
 from rayrdma.replication.serde.calls import pack
+from rayrdma.replication.state_machine import outcomes
 from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.replication.state_machine.outbox import MAIL, Message, Receive
 
@@ -91,6 +94,55 @@ def test_exactly_the_replays_that_differ_are_reported():
 def test_a_mutant_is_caught(bug):
     with pytest.raises(AssertionError, match=bug.told_by):
         check(SimpleNamespace(**mutate(replay, bug.name, bug.edits, {}, [outcomes])))
+
+
+def defined(name, base=object, module="rayrdma.some_module"):
+    """Return a new class that pickle finds by its name, as if a release of rayrdma or of a library had it."""
+    cls = type(name, (base,), {"__module__": module})
+    setattr(sys.modules[module], name, cls)
+    return cls
+
+
+@pytest.fixture
+def modules(monkeypatch):
+    for name in "rayrdma.some_module", "some_library":
+        monkeypatch.setitem(sys.modules, name, ModuleType(name))
+
+
+@pytest.mark.usefixtures("modules")
+@pytest.mark.parametrize(("call", "leads"), [(KEEP, True), (SHOW, False)], ids=["state", "result"])
+class TestALaterRelease:
+    def test_may_rename_its_classes(self, call, leads):
+        assert not differences([call], defined("OldRef"), defined("NewRef"), leads)
+
+    def test_may_reword_its_errors(self, call, leads):
+        assert not differences([call], lambda: UsageError("old words"), lambda: UsageError("new words"), leads)
+
+    def test_may_reword_the_note_that_it_adds_to_errors(self, call, leads):
+        def noted(note):
+            error = KeyError("a")
+            error.add_note(note)
+            return error
+
+        assert not differences([call], lambda: noted("old words"), lambda: noted("new words"), leads)
+
+    def test_still_notices_other_classes_and_messages_of_a_library(self, call, leads):
+        assert differences([call], defined("A", module="some_library"), defined("B", module="some_library"), leads)
+        assert differences([call], lambda: KeyError("a"), lambda: KeyError("b"), leads)
+
+
+@pytest.mark.usefixtures("modules")
+def test_a_raised_error_may_be_reworded_and_renamed(monkeypatch):
+    def raising(name, message):
+        def function():
+            raise defined(name, UsageError)(message)
+
+        return function
+
+    first, later = raising("OldError", "old words"), raising("NewError", "new words")
+    assert differences([SHOW], first, later, leads=False)
+    monkeypatch.setitem(outcomes._CURRENT_NAMES, "OldError", "NewError")  # as an entry in MOVED_NAMES does
+    assert not differences([SHOW], first, later, leads=False)
 
 
 def test_digests_stay_within_their_share_of_the_time():
