@@ -166,6 +166,9 @@ MOVED_MODULES = {
 """Maps the name that a module had in a release to its current name."""
 
 MOVED_NAMES: dict[str, str] = {
+    "actors.objects.log_folder:MajorityLost": "actors.objects.node.errors:MajorityLost",
+    "actors.objects.log_folder:ObjectStopped": "actors.objects.node.errors:ObjectStopped",
+    "actors.objects.log_folder:SharedMemoryFull": "actors.objects.node.errors:SharedMemoryFull",
     "actors.objects.storage_options:init": "actors.objects.api.config:init",
     "replication.machine:Call": "replication.consensus.interface:Call",
     "replication.machine:Moment": "replication.consensus.interface:Moment",

@@ -15,7 +15,8 @@ import cloudpickle
 from rayrdma.actors.laboratory.call_benchmark import TimedCounter
 from rayrdma.actors.objects.code.bundle import code_of
 from rayrdma.actors.objects.code.importer import USERS
-from rayrdma.actors.objects.node.log_directory import LogFolder, MachineShare
+from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.node.segments import MachineShare
 from rayrdma.actors.objects.replica.incarnation import NAP, Incarnation
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
 from rayrdma.replication.consensus.entries import Command, LogShape, MemorySet, Open
@@ -35,10 +36,10 @@ ADD, GET = pack((1,)), ReadCall("get", pack(()))
 class SteppedReplica:
     """A replica of a counter, as every object has them, but stepped by who times it; and the session of a client."""
 
-    def __init__(self, folder: LogFolder, id: int) -> None:
+    def __init__(self, folder: LogDirectory, id: int) -> None:
         first, code = cloudpickle.dumps(TimedCounter()), code_of(TimedCounter, {})
         spec = ObjectSpec("counter", {}, first, REPLICAS, MEMORIES, SHAPE, (), code=code, present=code)
-        replica_id = folder.claim_id(process=id)
+        replica_id = folder.membership.claim_id(process=id)
         self._incarnation = Incarnation(folder, spec, USERS, (), replica_id, lambda leader, led: None)
         self._process, self.replica = self._incarnation.process, self._incarnation.replica
         self.close = self._incarnation.end
@@ -94,14 +95,14 @@ class SteppedReplica:
 
 
 @contextmanager
-def log_folder() -> Iterator[LogFolder]:
+def log_folder() -> Iterator[LogDirectory]:
     """The memories of a log on this machine."""
-    folder, every = LogFolder(f"rayrdma-{secrets.token_hex(8)}"), tuple(range(MEMORIES))
-    folder.make(SHAPE, REPLICAS, until=os.getpid())
+    folder, every = LogDirectory(f"rayrdma-{secrets.token_hex(8)}"), tuple(range(MEMORIES))
+    folder.create(SHAPE, REPLICAS, owner_pid=os.getpid())
     try:
         here = MachineShare("", 0, every, (0, REPLICAS), "")
-        folder.take((here,), here)
-        folder.settle(MemorySet(0, every))
+        folder.add_memory_set((here,), here)
+        folder.segments.activate(MemorySet(0, every))
         yield folder
     finally:
         folder.remove()
@@ -149,7 +150,7 @@ def followed(commands: int) -> Iterator[tuple[SteppedReplica, Sequence[BaseProce
     with log_folder() as folder, closing(SteppedReplica(folder, 0)) as leader:
         leader.open()
         with followers(_follow, folder.path.name, commands) as processes:
-            while len(folder.appeared()) < REPLICAS:
+            while len(folder.membership.registered()) < REPLICAS:
                 ended(processes)
                 time.sleep(0.01)
             yield leader, processes
@@ -168,6 +169,6 @@ def throughput(batches: int = BATCHES) -> float:
 
 def _follow(id: int, name: str, commands: int) -> None:
     """In a process of its own: apply what is decided, until that many commands are."""
-    replica = SteppedReplica(LogFolder(name), id)
+    replica = SteppedReplica(LogDirectory(name), id)
     while replica.count < commands:
         replica.follow()

@@ -47,8 +47,8 @@ class LogDouble:
         delay_s: by which each response is late.
     """
 
-    moved = reads_near = False
-    whole = True
+    moved = prefers_local_reads = False
+    single_node = True
 
     def __init__(self, path: Path) -> None:
         self.path = str(path)
@@ -62,11 +62,11 @@ class LogDouble:
         self._thread = threading.Thread(target=self._serve)
         self._thread.start()
 
-    def expect(self) -> None:
+    def check_available(self) -> None:
         if self.error is not None:
             raise self.error
 
-    def next_after(self, process: int) -> int:
+    def next_candidate(self, process: int) -> int:
         return 0
 
     def pid(self, process: int) -> int | None:

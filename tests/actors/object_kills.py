@@ -182,7 +182,7 @@ class ObjectKills:
         stops, kind = kind.startswith("stopped "), kind.removeprefix("stopped ")
         if kind == "memory":
             folder = tally._info.folder()
-            memory = folder.attach(rng.choice(folder.present.memories))
+            memory = folder.segments.attach(rng.choice(folder.segments.active_set.memories))
         elif kind in ("gateway", "manager"):
             gateways = tally._info.gateways
             _, _, pid = ray.get((gateways.manager if kind == "manager" else gateways.present()).describe.remote(FORMAT))

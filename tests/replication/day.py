@@ -10,7 +10,7 @@ import time
 from contextlib import closing
 from pathlib import Path
 
-from rayrdma.actors.objects.node.log_directory import LogFolder
+from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.benchmarks.log import REPLICAS, SteppedReplica, log_folder
 from rayrdma.simulator.explore.workers import processes
 
@@ -46,7 +46,7 @@ class Scale:
 
 def follow(name: str, id: int, commands: int) -> tuple[int, int]:
     """In a process of its own."""
-    replica, scale = SteppedReplica(LogFolder(name), id), Scale(commands)
+    replica, scale = SteppedReplica(LogDirectory(name), id), Scale(commands)
     while (count := replica.count) < commands:
         replica.follow()
         scale.look(count)
@@ -59,7 +59,7 @@ def day(commands: int) -> list[tuple[int, int]]:
         scale = Scale(commands)
         leader.open()
         followers = [pool.submit(follow, folder.path.name, id, commands) for id in range(1, REPLICAS)]
-        while len(folder.appeared()) < REPLICAS:
+        while len(folder.membership.registered()) < REPLICAS:
             time.sleep(0.01)
         while not all(follower.done() for follower in followers):
             leader.ask(commands)

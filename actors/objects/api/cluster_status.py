@@ -7,7 +7,7 @@ import contextlib
 import ray
 
 from rayrdma.actors.objects.directory.pool_registry import find_member, some_names
-from rayrdma.actors.objects.node.log_directory import ObjectStopped
+from rayrdma.actors.objects.node.errors import ObjectStopped
 from rayrdma.actors.objects.persistence.pool_replay import PREFIX
 from rayrdma.actors.objects.refs.actor_ref import find
 from rayrdma.actors.objects.replica.status import ALL, Status

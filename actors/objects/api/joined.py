@@ -13,7 +13,8 @@ from rayrdma.actors.objects.client.session_pool import Callers
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.create import leave_pool
 from rayrdma.actors.objects.directory.recovery import GONE, unknown
-from rayrdma.actors.objects.node.log_directory import LogFolder
+from rayrdma.actors.objects.node.dialing import LocalDialer
+from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.refs.pooled_ref import MemberInfo
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.replica.status import ReplicaStatus
@@ -33,14 +34,14 @@ class Joined:
     def __init__(
         self,
         name: str,
-        folder: LogFolder,
+        folder: LogDirectory,
         spec: ObjectSpec,
         replica: LocalReplica,
         rejoin: Callable[[], Joined] | None = None,
     ) -> None:
         self._name, self._folder, self._spec = name, folder, spec
         self._replica, self._rejoin = replica, rejoin
-        self._callers = Callers(name, folder, replica, spec.birth)
+        self._callers = Callers(name, LocalDialer(folder), replica, spec.birth)
         self._checked, self._rejoining = 0.0, threading.RLock()
 
     def __getattr__(self, method: str) -> Callable[..., Any]:
@@ -70,7 +71,7 @@ class Joined:
     def _rejoin_if_lost(self) -> None:
         with self._rejoining:
             try:
-                self._folder.expect()
+                self._folder.check_available()
             except GONE:
                 if self._rejoin is None:
                     raise
@@ -111,7 +112,7 @@ def join_actor(router: CallRouter, leads: bool) -> Joined:
             current.switch_to(leave_pool(current.info, "a process has joined it"))
         version = current.refresh_version()  # may restore the actor, so `current.info` is read afterwards
         spec, folder = current.info.spec_to_begin().upgraded(version), current.info.folder()
-        replica = LocalReplica(folder, spec, partial(folder.claim_id, leads))
+        replica = LocalReplica(folder, spec, partial(folder.membership.claim_id, leads))
         rejoin = None if spec.storage is None else partial(join_actor, current, leads)
         return Joined(current.info.name, folder, spec, replica, rejoin)
 

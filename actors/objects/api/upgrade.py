@@ -18,7 +18,7 @@ from rayrdma.actors.objects.code.class_inspection import methods_of
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.recovery import RECOVERABLE
 from rayrdma.actors.objects.hosting.gateway import gateways_of
-from rayrdma.actors.objects.node.log_directory import ObjectStopped
+from rayrdma.actors.objects.node.errors import ObjectStopped
 from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
 from rayrdma.actors.objects.refs.pooled_ref import MemberInfo, pool_of
 from rayrdma.model.errors import EnvironmentProblem, UsageError

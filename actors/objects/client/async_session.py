@@ -21,7 +21,7 @@ from typing import Any, NamedTuple
 from rayrdma.actors.objects.client.abandoned_calls import AbandonedCommands
 from rayrdma.actors.objects.client.blocking import PATIENCE, TICK, more_patience, nothing, read_reply
 from rayrdma.actors.objects.common.threads import in_new_thread
-from rayrdma.actors.objects.node.log_directory import Folder
+from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.actors.process.omega import is_ending
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Command, Open
@@ -73,14 +73,14 @@ class AsyncCaller:
 
     def __init__(
         self,
-        folder: Folder,
+        dialer: Dialer,
         expect_replica: Callable[[], None],
         abandoned: AbandonedCommands,
         settle: Callable[[], None],
     ) -> None:
-        self._folder, self._expect_replica = folder, expect_replica
+        self._dialer, self._expect_replica = dialer, expect_replica
         self._abandoned, self._settle_abandoned = abandoned, settle
-        self._leader = folder.next_after(-1)
+        self._leader = dialer.next_candidate(-1)
         self._connection: LocalSocketClient | TcpCaller | None = None
         self._places = count()
         self._session = self._last = self._asked = self._answered = 0
@@ -232,12 +232,12 @@ class AsyncCaller:
             connection, self._keep_until = self._slow.pop(self._leader)
         else:
             try:
-                connection = self._folder.connect(self._leader)
+                connection = self._dialer.connect(self._leader)
             except OSError:
                 return self._lose()
             now = time.monotonic()
             self._keep_until = now + max(KEEP_SLOW_CONNECTION_S, now - next(iter(self._under_way.values())).since)
-        self._connection, self._leads, self._pid = connection, False, self._folder.pid(self._leader)
+        self._connection, self._leads, self._pid = connection, False, self._dialer.pid(self._leader)
         asyncio.get_running_loop().add_reader(connection.fileno(), self._receive, connection)
         self._unsent = deque(self._under_way.values())
         self._send(connection)
@@ -288,10 +288,10 @@ class AsyncCaller:
                 connection.close()
             self._connection, self._full = None, False
         try:
-            self._folder.expect()
-            if self._folder.moved:
-                self._folder = self._folder.anew()
-            self._leader = self._folder.next_after(self._leader) if leader is None else leader
+            self._dialer.check_available()
+            if self._dialer.moved:
+                self._dialer = self._dialer.reload()
+            self._leader = self._dialer.next_candidate(self._leader) if leader is None else leader
         except Exception as error:
             return self._fail(error)
         loop.call_later(TICK, self._connect)

@@ -14,7 +14,7 @@ import msgspec
 from rayrdma.actors.objects.client.abandoned_calls import AbandonedCommands
 from rayrdma.actors.objects.client.blocking import MOST_PATIENCE, TICK, more_patience, nothing, read_reply
 from rayrdma.actors.objects.common.threads import in_new_thread
-from rayrdma.actors.objects.node.log_directory import Folder
+from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.serving import ClientRequest, Redirect, Response
 from rayrdma.replication.consensus.sessions import RequestRefused, UnknownSession
@@ -29,8 +29,8 @@ class LoopClient:
         repeated: whether the last request may have been carried out before the one that was answered.
     """
 
-    def __init__(self, folder: Folder) -> None:
-        self._folder, self._leader = folder, folder.next_after(-1)
+    def __init__(self, dialer: Dialer) -> None:
+        self._dialer, self._leader = dialer, dialer.next_candidate(-1)
         self._slow = False  # whether the last attempt reached a replica and timed out
         self.repeated = False
 
@@ -47,17 +47,17 @@ class LoopClient:
                 continue
             self.repeated = True
             patience = more_patience(patience, time.monotonic() - began) if self._slow else patience
-            self._folder.expect()
-            if self._folder.moved:
-                self._folder = self._folder.anew()
-            self._leader = self._folder.next_after(self._leader) if told is None else told.leader
+            self._dialer.check_available()
+            if self._dialer.moved:
+                self._dialer = self._dialer.reload()
+            self._leader = self._dialer.next_candidate(self._leader) if told is None else told.leader
             await asyncio.sleep(TICK)
 
     async def _try(self, request: Open | Command | WaitCall, patience: float) -> Response | Redirect | None:
         """What the leader says, on a connection of its own; None: nothing."""
         self._slow = False
         try:
-            connection = self._folder.connect(self._leader)
+            connection = self._dialer.connect(self._leader)
         except OSError:
             return None
         loop, readable = asyncio.get_running_loop(), asyncio.Event()
@@ -85,8 +85,8 @@ class LoopWaiter:
         settle: makes one blocking attempt to settle the abandoned commands.
     """
 
-    def __init__(self, folder: Folder, abandoned: AbandonedCommands, settle: Callable[[], None]) -> None:
-        self._folder, self._client = folder, LoopClient(folder)
+    def __init__(self, dialer: Dialer, abandoned: AbandonedCommands, settle: Callable[[], None]) -> None:
+        self._dialer, self._client = dialer, LoopClient(dialer)
         self._abandoned, self._settle = abandoned, settle
         self._session = self._last = 0
 
@@ -129,11 +129,11 @@ class LoopWaiter:
 
     async def _hold(self, command: Command, event: WaitCall, until: float) -> Any:
         """Wait for an event. A leader on this machine then carries the command out."""
-        if self._folder.whole:
+        if self._dialer.single_node:
             event = msgspec.structs.replace(event, command=command)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(None if until == float("inf") else until - time.monotonic()):
                 answer = await self._client.ask(event)
-                if self._folder.whole:
+                if self._dialer.single_node:
                     return answer
         return await self._client.ask(command)

@@ -15,7 +15,7 @@ from ray.exceptions import GetTimeoutError
 
 from rayrdma.actors.objects.code.reference_check import expect_lasting
 from rayrdma.actors.objects.common.spin import BusyWait
-from rayrdma.actors.objects.node.log_directory import Folder
+from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.actors.process.omega import is_ending
 from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.replication.consensus.entries import Command, Configure, Open
@@ -68,15 +68,15 @@ class LogClient:
 
     def __init__(
         self,
-        folder: Folder,
+        dialer: Dialer,
         elected: Callable[[], int | None] | None = None,
         expect_replica: Callable[[], None] = lambda: None,
     ) -> None:
-        self._folder = folder
+        self._dialer = dialer
         self._elected, self._expect_replica = elected or (lambda: None), expect_replica
         self._followed = self._elected()
         # The least of those that live leads.
-        self._leader = folder.next_after(-1) if self._followed is None else self._followed
+        self._leader = dialer.next_candidate(-1) if self._followed is None else self._followed
         self._callers: dict[int, tuple[int | None, LocalSocketClient | TcpCaller]] = {}
         self._asked = 0
         self._owed: dict[int, int] = {}  # by replica, the request that a connection which was kept may still answer
@@ -118,15 +118,15 @@ class LogClient:
                 raise GetTimeoutError(f"there was no answer within {timeout} seconds")
             if told is None:
                 if (now := time.monotonic()) >= tried + patience:  # else that replica is gone, and not slow
-                    starts_over = type(request) in (ReadCall, WaitCall) or self._folder.pid(self._leader) is not None
+                    starts_over = type(request) in (ReadCall, WaitCall) or self._dialer.pid(self._leader) is not None
                     patience = more_patience(patience, now - began if starts_over else 0.0)
-                self._folder.expect()
+                self._dialer.check_available()
                 if time.monotonic() > look:
                     self._expect_replica()
                     look = time.monotonic() + 3 * PATIENCE
-                if self._folder.moved:
-                    self._folder = self._folder.anew()
-                self._leader = self._folder.next_after(self._leader)
+                if self._dialer.moved:
+                    self._dialer = self._dialer.reload()
+                self._leader = self._dialer.next_candidate(self._leader)
             else:
                 if told.early and time.monotonic() > began + turn:
                     raise AskAgain(early=True)
@@ -226,9 +226,9 @@ class LogClient:
             self._callers.popitem()[1][1].close()
 
     def _call(self, process: int) -> tuple[int | None, LocalSocketClient | TcpCaller | None]:
-        pid = self._folder.pid(process)
+        pid = self._dialer.pid(process)
         with contextlib.suppress(OSError):
-            self._callers[process] = pid, self._folder.connect(process)
+            self._callers[process] = pid, self._dialer.connect(process)
             return self._callers[process]
         return pid, None
 
@@ -236,10 +236,10 @@ class LogClient:
 class Teller:
     """Hands commands to who leads on this machine, and waits for nobody. Some may be lost. Threads may share it."""
 
-    def __init__(self, folder: Folder) -> None:
-        self._folder = folder
+    def __init__(self, dialer: Dialer) -> None:
+        self._dialer = dialer
         self._turn = threading.RLock()
-        self._leader = folder.next_after(-1)
+        self._leader = dialer.next_candidate(-1)
         self._socket: LocalSocketClient | None = None
 
     def tell(self, commands: Iterable[Command]) -> None:
@@ -249,15 +249,15 @@ class Teller:
         with self._turn:
             if self._socket is not None and (answer := self._socket.receive(0)) is not None:
                 told = read_reply(answer) if answer else None  # who does not lead says who does
-                self._leader = told.leader if isinstance(told, Redirect) else self._folder.next_after(self._leader)
+                self._leader = told.leader if isinstance(told, Redirect) else self._dialer.next_candidate(self._leader)
                 self._socket.close()
                 self._socket = None
             if self._socket is None:
                 try:
-                    connection = self._folder.connect(self._leader)
+                    connection = self._dialer.connect(self._leader)
                     self._socket = connection if isinstance(connection, LocalSocketClient) else None
                 except OSError:  # it has died since somebody named it
-                    self._leader = self._folder.next_after(self._leader)
+                    self._leader = self._dialer.next_candidate(self._leader)
             if self._socket is not None:
                 for command in commands:
                     self._socket.offer(ClientRequest(0, command))

@@ -26,7 +26,7 @@ from rayrdma.actors.objects.client.async_session import AsyncCaller
 from rayrdma.actors.objects.client.async_wait import LoopClient, LoopWaiter
 from rayrdma.actors.objects.client.blocking import LogClient, Teller, nothing
 from rayrdma.actors.objects.common.fork_hooks import forks
-from rayrdma.actors.objects.node.log_directory import Folder
+from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.actors.objects.replica.runner import ASK_AFTER, LocalReplica
 from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.ray_support.nodes import NAMESPACE
@@ -54,13 +54,13 @@ class Caller:
 
     def __init__(
         self,
-        folder: Folder,
+        dialer: Dialer,
         replica: LocalReplica | None,
         expect_replica: Callable[[], None],
         abandoned: AbandonedCommands,
     ) -> None:
-        self._replica, self._folder, self._abandoned = replica, folder, abandoned
-        self.client = LogClient(folder, None if replica is None else lambda: replica.leader, expect_replica)
+        self._replica, self._dialer, self._abandoned = replica, dialer, abandoned
+        self.client = LogClient(dialer, None if replica is None else lambda: replica.leader, expect_replica)
         self._session = self._last = 0
         self._unsettled: Command | None = None
 
@@ -135,12 +135,12 @@ class Caller:
 
     def _hold(self, command: Command, event: WaitCall, until: float) -> tuple[Any, bool] | None:
         """Wait for an event. A leader on this machine then carries the command out: what came of that."""
-        if self._folder.whole:
+        if self._dialer.single_node:
             event = msgspec.structs.replace(event, command=command)
         with contextlib.suppress(GetTimeoutError):
             while (answer := self.client.ask(event, until - time.monotonic())) is None:
                 pass  # it has taken long, so this is to be asked again
-            return (answer, self.client.repeated) if self._folder.whole else None
+            return (answer, self.client.repeated) if self._dialer.single_node else None
         return None
 
     def read(self, method: str, arguments: bytes, timeout: float | None = None, stale: bool = False) -> Any:
@@ -153,15 +153,15 @@ class Caller:
             return self._near.ask(ReadCall(method, arguments, stale), timeout)
         if self._abandoned.pending:
             timeout = self._abandoned.settle(self.client, timeout)
-        if self._folder.reads_near and self._replica is None:
+        if self._dialer.prefers_local_reads and self._replica is None:
             with contextlib.suppress(GetTimeoutError):  # it may wait for a slot that is never decided
                 return self._near.ask(ReadCall(method, arguments), ASK_AFTER)
         return self._ask(ReadCall(method, arguments), timeout)[0]
 
     @cached_property
     def _near(self) -> LogClient:
-        nearest = self._folder.nearest()
-        return LogClient(self._folder, lambda: nearest)
+        nearest = self._dialer.nearest()
+        return LogClient(self._dialer, lambda: nearest)
 
     def _ask(self, request: Command | ReadCall, timeout: float | None) -> tuple[Any, bool]:
         """The answer, and whether the request may have been carried out before the one that was answered."""
@@ -187,8 +187,8 @@ class Callers:
         birth: identifies the log. All `Callers` of one log settle each other's abandoned commands.
     """
 
-    def __init__(self, name: str, folder: Folder, replica: LocalReplica | None = None, birth: str = "") -> None:
-        self._name, self._folder = name, folder
+    def __init__(self, name: str, dialer: Dialer, replica: LocalReplica | None = None, birth: str = "") -> None:
+        self._name, self._dialer = name, dialer
         self._abandoned = abandoned_commands(birth)
         self._begin(replica)
         forks.tell(self)
@@ -225,8 +225,8 @@ class Callers:
         try:
             return self._free.pop()
         except IndexError:
-            self._folder.expect()
-            return Caller(self._folder, self.replica, self._expect_replica, self._abandoned)
+            self._dialer.check_available()
+            return Caller(self._dialer, self.replica, self._expect_replica, self._abandoned)
 
     def call(
         self, method: str, arguments: bytes, reads: bool, timeout: float | None = None, stale: bool = False
@@ -265,15 +265,15 @@ class Callers:
 
     async def wait_in_loop(self, call: WaitCall) -> Any:
         """The same for an event loop, which goes on meanwhile."""
-        return await LoopClient(self._folder).ask(call)
+        return await LoopClient(self._dialer).ask(call)
 
     def take_in_loop(self) -> LoopWaiter:
         """Reserve a caller for a coroutine until `release`."""
         try:
             return self._waiters.pop()
         except IndexError:
-            self._folder.expect()
-            return LoopWaiter(self._folder, self._abandoned, self._try_to_settle)
+            self._dialer.check_available()
+            return LoopWaiter(self._dialer, self._abandoned, self._try_to_settle)
 
     def _expect_replica(self) -> None:
         """Ask Ray's actor why nobody answers.
@@ -294,14 +294,14 @@ class Callers:
         """The one that calls from the event loop that runs on this thread."""
         loop = asyncio.get_running_loop()
         if loop not in self._in_loops:
-            self._folder.expect()
-            self._in_loops[loop] = AsyncCaller(self._folder, self._expect_replica, self._abandoned, self._try_to_settle)
+            self._dialer.check_available()
+            self._in_loops[loop] = AsyncCaller(self._dialer, self._expect_replica, self._abandoned, self._try_to_settle)
         return self._in_loops[loop]
 
     def tell(self, commands: Iterable[Command]) -> None:
         """Hand commands to who leads, without waiting for their answers. Some may be lost."""
         if self._teller is None:
-            self._teller = Teller(self._folder)
+            self._teller = Teller(self._dialer)
         self._teller.tell(commands)
 
     def close(self) -> None:
@@ -314,7 +314,7 @@ class Callers:
     def close_if_gone(self) -> bool:
         """Release everything if the log was stopped or lost, and return whether it was."""
         try:
-            self._folder.expect()
+            self._dialer.check_available()
         except EnvironmentProblem:
             self._abandoned.clear()
             self.close()

@@ -18,7 +18,7 @@ from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorErr
 
 from rayrdma.actors.objects.hosting.gateway import failures_in, gateways_of
 from rayrdma.actors.objects.hosting.placement import end
-from rayrdma.actors.objects.node.log_directory import MajorityLost, ObjectStopped
+from rayrdma.actors.objects.node.errors import MajorityLost, ObjectStopped
 from rayrdma.actors.objects.persistence.pool_replay import NAMED, PREFIX, listed
 from rayrdma.actors.objects.refs.actor_ref import find, of_all
 from rayrdma.actors.objects.refs.pooled_ref import MemberInfo, PoolInfo, pool_of

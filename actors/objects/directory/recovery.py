@@ -18,7 +18,7 @@ from rayrdma.actors.objects.client.blocking import NOTHING
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.directory.create import leave_for_modules
 from rayrdma.actors.objects.directory.lookup import find_or_restore, find_receiver, receiver_of
-from rayrdma.actors.objects.node.log_directory import MajorityLost, ObjectStopped
+from rayrdma.actors.objects.node.errors import MajorityLost, ObjectStopped
 from rayrdma.actors.objects.persistence.pool_replay import NAMED, listed
 from rayrdma.actors.objects.persistence.records import read_description
 from rayrdma.actors.objects.persistence.storage_config import was_taken

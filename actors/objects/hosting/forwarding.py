@@ -16,7 +16,7 @@ from ray.exceptions import GetTimeoutError
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import Callers
 from rayrdma.actors.objects.hosting.reorder_buffer import Turns
-from rayrdma.actors.objects.node.log_directory import ObjectStopped
+from rayrdma.actors.objects.node.errors import ObjectStopped
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.sessions import AskAgain

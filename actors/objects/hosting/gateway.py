@@ -32,8 +32,12 @@ from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.hosting.forwarding import Forwarder
 from rayrdma.actors.objects.hosting.reorder_buffer import Turns
-from rayrdma.actors.objects.node.log_directory import LogFolder, MachineShares, MajorityLost, ObjectStopped, ReplicaId
+from rayrdma.actors.objects.node.dialing import LocalDialer
+from rayrdma.actors.objects.node.errors import MajorityLost, ObjectStopped
+from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.node.port_check import closed
+from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.objects.persistence.ownership import expect_stored_here
 from rayrdma.actors.objects.replica.runner import RESTART_JOB, LocalReplica
 from rayrdma.actors.objects.replica.status import ALL, NO_PART, Failure, ReplicaStatus, Status, local_failures, may_lose
@@ -94,7 +98,7 @@ class Gateway:
         folder: of its log.
     """
 
-    def __init__(self, name: str, spec: ObjectSpec, folder: LogFolder) -> None:
+    def __init__(self, name: str, spec: ObjectSpec, folder: LogDirectory) -> None:
         self._name, self._spec, self._folder = name, spec, folder
         self._replica: LocalReplica | None = None
         self._excluded = ""  # why there is none, for as long as this process lives
@@ -141,23 +145,23 @@ class Gateway:
     @method(concurrency_group=OVERVIEW)  # type: ignore[untyped-decorator]
     def shares(self) -> MachineShares:
         """Which machine has what of the object, and where processes that have no part of it reach that."""
-        folder = self._folder.anew()
-        folder.expect()
-        if not folder.whole:
-            return folder.shares
+        folder = self._folder.reload()
+        folder.check_available()
+        if not folder.segments.single_node:
+            return folder.segments.shares
         if self._server is None:  # so far, nobody has called from another machine
             secret, endpoint = secrets.token_hex(16), f"tcp://{ray.util.get_node_ip_address()}:*"
             self._server = TcpServer(
                 endpoint,
                 lambda process: secret,
                 no_memory,
-                folder.socket_path_near,
+                folder.membership.live_socket_path,
                 report=lambda job, error: background_failures.update(
                     self._spec.origin, job, error
                 ),  # a restore changes it
             )
             self._address = f"{self._server.address}|{secret}"
-        return (msgspec.structs.replace(folder.shares[0], address=self._address),)
+        return (msgspec.structs.replace(folder.segments.shares[0], address=self._address),)
 
     @method(concurrency_group=CALLS, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
     def open(self, nonce: str) -> int:
@@ -169,7 +173,8 @@ class Gateway:
         """The answer to a `Command` that is in the log by now, if no leader has died; or to a `ReadCall`."""
         request, _ = _decode_call(call)
         began = time.perf_counter()
-        here = self._folder.whole or isinstance(request, ReadCall)  # else the leader may be elsewhere, and not told
+        # else the leader may be elsewhere, and not told
+        here = self._folder.segments.single_node or isinstance(request, ReadCall)
         replica = self._replica
         answer = replica.look(request) if replica is not None and here else None
         if answer is None:
@@ -199,7 +204,7 @@ class Gateway:
 
     @cached_property
     def _forwarder(self) -> Forwarder:
-        return Forwarder(Callers(self._name, self._folder), self._spec.birth)
+        return Forwarder(Callers(self._name, LocalDialer(self._folder)), self._spec.birth)
 
     def _ask_now(self, request: Command | ReadCall) -> Any:
         with self._moving():
@@ -230,7 +235,8 @@ class Gateway:
 
     def _hold(self, claim_id: Callable[[], ReplicaId]) -> None:
         """Hold a replica here, unless this machine lacks something that the object's class needs."""
-        if self._spec.is_pool and self._folder.whole:  # else the actor that has the memories here has one
+        # else the actor that has the memories here has one
+        if self._spec.is_pool and self._folder.segments.single_node:
             self._watchdog = self._watchdog or Watchdog(self._folder.path, actor_id=self._spec.origin)
         try:
             if self._spec.storage is not None and len(self._spec.machines) > 1:
@@ -281,20 +287,21 @@ class Gateway:
     @method(concurrency_group=OVERVIEW)  # type: ignore[untyped-decorator]
     def status(self, members: str = "") -> Status:
         """How the object is, as far as its actors answer; and these ``members`` of a pool: see `pool_status`."""
-        folder, here = self._folder.anew(), addresses()
+        folder, here = self._folder.reload(), addresses()
         told = self._ask_all(members)
         known = [replica for said in told.values() for replica in said or ()]
-        pids = {folder.pid(process) or 0 for process in folder.appeared()} - {replica.pid for replica in known}
+        pids = {folder.membership.pid(process) or 0 for process in folder.membership.registered()}
+        pids -= {replica.pid for replica in known}
         joined = tuple(sorted(pid for pid in pids if not is_ending(pid)))
-        answering = [len(share.memories) for share in folder.shares if not closed(share, ANSWERS)]
-        staying = {share.machine for share in folder.shares} & here.keys() - draining()
+        answering = [len(share.memories) for share in folder.segments.shares if not closed(share, ANSWERS)]
+        staying = {share.machine for share in folder.segments.shares} & here.keys() - draining()
         holds = None not in told.values() and all(replica.process != NO_PART for replica in known)
         led = not self._spec.replicas or bool(joined) or any(replica.leads for replica in known)
         failures = self._collect_failures({actor for actor, said in told.items() if said is not None})
         return Status(
             name=self._name,
             kind=self._spec.kind,
-            machines=tuple(here.get(share.machine, "one that is lost") for share in folder.shares),
+            machines=tuple(here.get(share.machine, "one that is lost") for share in folder.segments.shares),
             memories=self._spec.memories,
             silent=self._spec.memories - sum(answering),
             applied=max((replica.applied for replica in known), default=0),
@@ -325,17 +332,18 @@ class Gateway:
         lacking = len(self._spec.machines) - machines
         if not lacking:
             return ""
-        if self._folder.whole or not self._spec.replicas:
+        if self._folder.segments.single_node or not self._spec.replicas:
             return "a machine that is not lost or drained, but it can not move"
         needs = self._spec.needs.words
         return f"{lacking} more machine{'s' * (lacking > 1)}{needs and f' with {needs}'} and room for it"
 
-    def _are_enough(self, replicas: list[ReplicaStatus], folder: LogFolder) -> bool:
+    def _are_enough(self, replicas: list[ReplicaStatus], folder: LogDirectory) -> bool:
         """Whether these are as many as the object is to have, and as far apart. Of a large state fewer are held."""
-        held = sum(any(replica.process in range(*share.ids) for replica in replicas) for share in folder.shares)
-        if held < min(self._spec.replicas, len(folder.shares)):
+        shares = folder.segments.shares
+        held = sum(any(replica.process in range(*share.ids) for replica in replicas) for share in shares)
+        if held < min(self._spec.replicas, len(shares)):
             return False
-        large = self._folder.whole and any(replica.size > LARGE // 2 for replica in replicas)
+        large = self._folder.segments.single_node and any(replica.size > LARGE // 2 for replica in replicas)
         return len(replicas) >= (min(ENOUGH, self._spec.replicas) if large else self._spec.replicas)
 
     def _ask_all(self, members: str = "") -> dict[str, list[ReplicaStatus] | None]:
@@ -353,7 +361,8 @@ class Gateway:
         """Raise OtherCode if no replica is left, and none will come, or HeadLost: then nobody answers any more."""
         if not head().check():
             return
-        if not self._excluded or list(self._folder.living()):  # a process that has joined the object holds one, too
+        # a process that has joined the object holds one, too
+        if not self._excluded or list(self._folder.membership.alive()):
             return
         if all(said and said[0].process == NO_PART and not said[0].restarting for said in self._ask_all().values()):
             raise OtherCode(self._excluded)
@@ -366,14 +375,16 @@ class Gateway:
         except (MajorityLost, OtherCode, HeadLost):
             raise
         except EnvironmentProblem:
-            if self._folder.whole:
+            if self._folder.segments.single_node:
                 raise
             raise AskAgain from None
 
     def _client(self) -> LogClient:
         if not hasattr(self._clients, "mine"):
             self._clients.mine = LogClient(
-                self._folder, lambda: replica.leader if (replica := self._replica) else None, self.expect_replica
+                LocalDialer(self._folder),
+                lambda: replica.leader if (replica := self._replica) else None,
+                self.expect_replica,
             )
         client: LogClient = self._clients.mine
         return client

@@ -3,7 +3,7 @@
 What happens when an object is made, `Inventory.remote()`:
 1. `ReplicatedClass` makes the first state, and says in an `ObjectSpec` what the object consists of.
 2. `make` has Ray start the `ObjectManager` under the object's name; whoever comes second gets the one that is there.
-3. The manager makes the memories: here in a `LogFolder`, or on several machines by a `MemoryPlacement`.
+3. The manager makes the memories: here in a `LogDirectory`, or on several machines by a `MemoryPlacement`.
 4. It has Ray start the other replicas (`ReplicaHost`), and holds one itself, which leads.
 5. `make` asks the actors what they are, and gives the caller an `ObjectInfo`, on which its `Handle` stands.
 """
@@ -28,14 +28,9 @@ from rayrdma.actors.objects.hosting.placement import MemoryPlacement, end
 from rayrdma.actors.objects.hosting.replica_actor import give_back_memory, make_replicas, replica_places
 from rayrdma.actors.objects.hosting.spec_store import SpecKey, drop, take_out
 from rayrdma.actors.objects.hosting.ttl import end_after_ttl
-from rayrdma.actors.objects.node.log_directory import (
-    LogFolder,
-    MachineShare,
-    MajorityLost,
-    ObjectStopped,
-    SharedMemoryFull,
-    explaining_no_room,
-)
+from rayrdma.actors.objects.node.errors import MajorityLost, ObjectStopped, SharedMemoryFull, explain_full_shared_memory
+from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.node.segments import MachineShare
 from rayrdma.actors.objects.persistence.ownership import begin_epoch, end_epoch, show_life
 from rayrdma.actors.objects.persistence.storage_config import note_taken
 from rayrdma.actors.objects.replica.runner import RESTART_DELAY_S, RESTART_JOB
@@ -70,7 +65,7 @@ class ObjectManager(Gateway):
 
     def __init__(self, name: str, given: ObjectSpec | SpecKey) -> None:
         spec = take_out(given)
-        super().__init__(name, spec, LogFolder(spec.folder(name, this_machine())))
+        super().__init__(name, spec, LogDirectory(spec.folder(name, this_machine())))
         self._restarted, self._has_epoch = was_here(), False
         self._stopped, self._joins = threading.Event(), threading.Lock()
         self._prepared: set[str] = set()  # machines that have the object's runtime_env
@@ -82,14 +77,14 @@ class ObjectManager(Gateway):
     def _create(self) -> None:
         """Create or restore the actor. A foreseeable error becomes a refusal: raised, it would be a page of Ray's."""
         try:
-            with explaining_no_room():
+            with explain_full_shared_memory():
                 self._open_storage()
         except (RayrdmaError, OSError) as error:
             named = isinstance(error, RayrdmaError) and not isinstance(error, SharedMemoryFull)
             self._refusal = NotRestored(str(error) if named else f"{self._name!r} cannot be restored: {error}")
             return
         try:
-            with explaining_no_room():
+            with explain_full_shared_memory():
                 self._make_memories()
                 self._fill()
                 self._join()
@@ -107,7 +102,7 @@ class ObjectManager(Gateway):
     def _try_restart(self) -> bool:
         """Take up the actor again after Ray has restarted this process. Return False if that must be retried."""
         try:
-            with explaining_no_room():
+            with explain_full_shared_memory():
                 self._open_storage()
                 self._make_memories()
             self._fill()
@@ -137,7 +132,7 @@ class ObjectManager(Gateway):
         """Begin this cluster's epoch in the storage, or find it again. A restart only reads, so a full disk is fine."""
         spec = self._spec
         if spec.storage is not None and not self._has_epoch:
-            again = self._restarted and (len(spec.machines) > 1 or self._folder.settled)
+            again = self._restarted and (len(spec.machines) > 1 or self._folder.segments.has_active_set)
             self._spec, self._has_epoch = begin_epoch(spec, spec.storage, again), True
             background_failures.forget(spec.origin)  # a restored actor has its stored origin from here on
             if not self._restarted:
@@ -145,7 +140,7 @@ class ObjectManager(Gateway):
 
     def _supervise(self) -> None:
         """Start the threads that look after the actor."""
-        self._filled = self._folder.present  # the memories whose machines have replicas
+        self._filled = self._folder.segments.active_set  # the memories whose machines have replicas
         _spawn("object manager", self._tend)
         if self._placement is not None:
             _spawn("placement", partial(self._keep_placed, self._placement))
@@ -175,34 +170,40 @@ class ObjectManager(Gateway):
         name, spec, folder = self._name, self._spec, self._folder
         self._placement = MemoryPlacement(name, spec) if len(spec.machines) > 1 else None
         if self._placement is None and self._restarted:
-            folder.expect()  # memories that are lost do not come back empty
-        folder.make(spec.shape, spec.processes, until=raylet())
+            folder.check_available()  # memories that are lost do not come back empty
+        folder.create(spec.shape, spec.processes, owner_pid=raylet())
         if self._placement is not None:
             self._follow(self._placement)
-        elif not folder.settled:
+        elif not folder.segments.has_active_set:
             memories = tuple(range(spec.memories))
             whole = MachineShare(this_machine(), 0, memories, (0, spec.processes), "")
-            folder.take((whole,), whole, spec.regions)
-            folder.settle(MemorySet(0, memories))
+            folder.add_memory_set((whole,), whole, spec.regions)
+            folder.segments.activate(MemorySet(0, memories))
         give_back_memory()
 
     def _follow(self, placement: MemoryPlacement) -> None:
         """Note where the log is, also if none of its memories is on this machine."""
-        self._folder.take(placement.shares, None)
-        self._folder.settle(placement.memories)
-        self._folder = self._folder.anew()
+        self._folder.add_memory_set(placement.shares, None)
+        self._folder.segments.activate(placement.memories)
+        self._folder = self._folder.reload()
 
     def _join(self) -> None:
         """Hold a replica here, which leads, if this machine has a part of the log."""
         with self._joins:
             folder, spec = self._folder, self._spec
-            if self._replica is None and not self._excluded and spec.replicas and folder.ids and self._may_hold():
-                self._hold(partial(folder.claim_id, leads=True))
+            if (
+                self._replica is None
+                and not self._excluded
+                and spec.replicas
+                and folder.membership.ids
+                and self._may_hold()
+            ):
+                self._hold(partial(folder.membership.claim_id, leads=True))
 
     def _fill(self) -> None:
         """Have a replica on every machine that has memories of the log: it takes the calls of that machine."""
         staying = addresses().keys() - draining()
-        machines = {share.host: share.machine for share in self._folder.shares if share.machine in staying}
+        machines = {share.host: share.machine for share in self._folder.segments.shares if share.machine in staying}
         self._places = replica_places(self._name, self._spec, machines, this_machine())
         make_replicas(self._name, self._places)
 
@@ -227,7 +228,7 @@ class ObjectManager(Gateway):
 
     def _try_join(self) -> None:
         if self._replica is None:  # a replica that exists restarts by itself, and reports under the same job
-            with self._attempt(RESTART_JOB), explaining_no_room():
+            with self._attempt(RESTART_JOB), explain_full_shared_memory():
                 self._join()
 
     def _news(self) -> News:
@@ -284,7 +285,7 @@ class ObjectManager(Gateway):
             return
         if placement.left() < majority(self._spec.memories):
             if not removed:
-                self._folder.lose()
+                self._folder.mark_majority_lost()
             placement.lose()
             if removed or self._spec.storage is not None:  # if it is stored, its next caller restores it
                 self._release()
@@ -317,7 +318,7 @@ class ObjectManager(Gateway):
 
     def _is_lost(self) -> bool:
         """Return whether another cluster has taken the actor over, or its memories were removed from /dev/shm."""
-        return (self._has_lost_memories() and not _is_orphaned()) or self._folder.left
+        return (self._has_lost_memories() and not _is_orphaned()) or self._folder.taken_over
 
     def _release(self) -> None:
         """End the processes of a lost actor and release its name. If it is stored, its next caller restores it."""
@@ -334,7 +335,7 @@ class ObjectManager(Gateway):
         self._finish(self._release_resources)
 
     def _release_resources(self) -> None:
-        if not self._folder.removed and self._folder.left:
+        if not self._folder.removed and self._folder.taken_over:
             note_taken(self._spec.birth)
         end(self._name)
         self._folder.remove()

@@ -11,7 +11,9 @@ from typing import Any
 import ray
 
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.node.log_directory import LogFolder, MachineShares, MajorityLost
+from rayrdma.actors.objects.node.errors import MajorityLost
+from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.objects.replica.status import Failure, local_failures
 from rayrdma.actors.objects.replica.watchdog import Watchdog, add_strike
 from rayrdma.actors.process.omega import heartbeat_region, is_ending
@@ -42,12 +44,12 @@ class ObjectMemoryHost:
     """
 
     def __init__(self, name: str, shape: LogShape, processes: int, own: Sequence[Region], pool: str) -> None:
-        self._folder = folder = LogFolder(name)
+        self._folder = folder = LogDirectory(name)
         if was_here():
             if folder.removed:  # it only tells the manager so, which then replaces it
                 return
-            folder.expect()
-        folder.make(shape, processes, until=raylet())
+            folder.check_available()
+        folder.create(shape, processes, owner_pid=raylet())
         self._own = own
         self._regions = [*shape.regions(processes), *own]
         self._log, self._beats = as_bytes(self._regions), as_bytes([heartbeat_region(processes)])
@@ -57,7 +59,9 @@ class ObjectMemoryHost:
         else:
             endpoint, key, secret = f"tcp://{ray.util.get_node_ip_address()}:*", new_key(), secrets.token_hex(16)
         report = partial(background_failures.update, name)
-        self._server = TcpServer(endpoint, lambda process: secret, self._serve, folder.socket_path_near, key, report)
+        self._server = TcpServer(
+            endpoint, lambda process: secret, self._serve, folder.membership.live_socket_path, key, report
+        )
         self._address = f"{self._server.address}|{secret}"
         if not known:  # a restart reuses the address and writes nothing, so it works while /dev/shm is full
             draft = place.with_suffix(".new")
@@ -72,10 +76,14 @@ class ObjectMemoryHost:
 
     def was_emptied(self, memories: Sequence[int]) -> bool:
         """Return whether these memories were removed, although the log still needs them and this node is alive."""
-        folder = self._folder.anew()
-        if folder.here(memories) == list(memories) or is_ending(raylet()):  # the directory ends with its node
+        folder = self._folder.reload()
+        if folder.segments.local(memories) == list(memories) or is_ending(raylet()):  # the directory ends with its node
             return False
-        return folder.removed or not folder.settled or folder.present.memories[0] <= memories[0]
+        return (
+            folder.removed
+            or not folder.segments.has_active_set
+            or folder.segments.active_set.memories[0] <= memories[0]
+        )
 
     def strike(self, name: str, strike: bytes) -> None:
         """Another machine has a strike against a member of the pool."""
@@ -84,7 +92,8 @@ class ObjectMemoryHost:
 
     def _serve(self, share: int, process: int) -> MemoryService:
         memory = max(share, -1 - share)
-        segment = self._folder.attach(memory, process) if share >= 0 else self._folder.attach_pulse(memory)
+        segments = self._folder.segments
+        segment = segments.attach(memory, process) if share >= 0 else segments.attach_heartbeats(memory)
         regions = self._log if share >= 0 else self._beats
         return MemoryService(ShmConnection(segment, regions, process, 0), regions)
 
@@ -102,31 +111,31 @@ class ObjectMemoryHost:
         Raises:
             MajorityLost: the directory was removed. The caller decides whether other nodes still have the log.
         """
-        if (folder := self._folder.anew()).removed:
+        if (folder := self._folder.reload()).removed:
             raise MajorityLost(f"{folder.path} was removed")
-        return (folder.present, folder.shares) if folder.settled else None
+        return (folder.segments.active_set, folder.segments.shares) if folder.segments.has_active_set else None
 
     def shares(self, first: int) -> MachineShares | None:
         """Who has what of the memories from this one on; None: they are not here."""
-        return self._folder.shares_from(first)
+        return self._folder.segments.read_shares(first)
 
     def take(self, shares: MachineShares) -> MachineShares:
         """Make those of a set that are to be here: who has what of it, as it was said first."""
         here = next(share for share in shares if share.machine == this_machine())
-        return self._folder.take(shares, here, self._own)
+        return self._folder.add_memory_set(shares, here, self._own)
 
     def covers(self, memories: MemorySet) -> int:
         """How many of these that are here have a snapshot with which a process can begin."""
         count = 0
-        for memory in self._folder.here(memories.memories):
-            connection = ShmConnection(self._folder.attach(memory), self._regions, 0, 0)
+        for memory in self._folder.segments.local(memories.memories):
+            connection = ShmConnection(self._folder.segments.attach(memory), self._regions, 0, 0)
             notes: Any = connection.post(Direct(READ_REGION, None, NOTES))
             count += any(type(note) is SnapshotHeader and note.slot >= memories.base for note in notes)
         return count
 
     def settle(self, memories: MemorySet) -> None:
         """Say which ones the log is on."""
-        self._folder.settle(memories)
+        self._folder.segments.activate(memories)
 
     def vacate(self, shares: MachineShares, memories: MemorySet) -> None:
         """End the memories here. Callers on this machine go on with the log where it is now."""
@@ -134,11 +143,11 @@ class ObjectMemoryHost:
 
     def lose(self) -> None:
         """Say that a majority of the memories is lost."""
-        self._folder.lose()
+        self._folder.mark_majority_lost()
 
     def tidy(self) -> None:
         """Let those go that the log has left."""
-        for memory in self._folder.anew().tidy():
+        for memory in self._folder.reload().segments.remove_obsolete():
             self._server.forget(memory)
 
     def stop(self) -> None:

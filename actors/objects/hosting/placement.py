@@ -16,7 +16,8 @@ from ray.exceptions import ActorUnschedulableError, RayActorError
 from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.hosting.memory_actor import ObjectMemoryActor
-from rayrdma.actors.objects.node.log_directory import MachineShare, MachineShares, MajorityLost
+from rayrdma.actors.objects.node.errors import MajorityLost
+from rayrdma.actors.objects.node.segments import MachineShare, MachineShares
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
 from rayrdma.actors.ray_support.nodes import (
     actors_of,
@@ -206,7 +207,7 @@ class MemoryPlacement:
             return
         if any(taken != shares for taken in self._on(shares, "take", shares)):
             return
-        # Replicas that stay behind never reach the new memories: see `LogFolder.vacate`. So nobody has to wait for
+        # Replicas that stay behind never reach the new memories: see `LogDirectory.vacate`. So nobody has to wait for
         # them to leave, which only saves a take-over in the midst of the move.
         for replica in self._actors("replica", without=shares):
             replica.hold.options(max_task_retries=0).remote(False)

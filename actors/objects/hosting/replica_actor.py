@@ -13,7 +13,8 @@ import ray
 
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.hosting.gateway import CALLS, SHORT_LIFE, TAKES_CALLS, Gateway, method
-from rayrdma.actors.objects.node.log_directory import LogFolder, explaining_no_room
+from rayrdma.actors.objects.node.errors import explain_full_shared_memory
+from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.replica.runner import RESTART_DELAY_S, RESTART_JOB
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Unavailable, expect_spec
 from rayrdma.actors.ray_support.nodes import NAMESPACE, on, this_machine
@@ -42,14 +43,14 @@ class ReplicaHost(Gateway):
 
     def __init__(self, name: str) -> None:
         spec = _fetch_spec(name)
-        folder = LogFolder(spec.folder(name, this_machine()))
+        folder = LogDirectory(spec.folder(name, this_machine()))
         super().__init__(name, spec, folder)
         give_back_memory()
         self._changes = threading.Lock()
         self._wanted = True
-        with background_failures.attempt(spec.origin, RESTART_JOB), explaining_no_room():
+        with background_failures.attempt(spec.origin, RESTART_JOB), explain_full_shared_memory():
             if self._may_hold():
-                self._hold(folder.claim_id)
+                self._hold(folder.membership.claim_id)
         threading.Thread(target=self._keep_replica, name="replica start", daemon=True).start()
 
     def _keep_replica(self) -> None:
@@ -63,7 +64,7 @@ class ReplicaHost(Gateway):
         if self._replica is None and not self._excluded:
             with background_failures.attempt(self._spec.origin, RESTART_JOB):
                 if self._wanted and not self._folder.vacated and not self._folder.removed:
-                    self._hold(self._folder.anew().claim_id)
+                    self._hold(self._folder.reload().membership.claim_id)
 
     @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
     def hold(self, holds: bool) -> None:

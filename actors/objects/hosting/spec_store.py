@@ -13,7 +13,7 @@ from typing import NamedTuple
 import cloudpickle
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
 
-from rayrdma.actors.objects.node.log_directory import ObjectStopped
+from rayrdma.actors.objects.node.errors import ObjectStopped
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
 from rayrdma.actors.ray_support.nodes import NAMESPACE
 

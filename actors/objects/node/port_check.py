@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import socket
 
-from rayrdma.actors.objects.node.log_directory import MachineShare, MachineShares
+from rayrdma.actors.objects.node.segments import MachineShare, MachineShares
 from rayrdma.actors.ray_support.nodes import this_machine
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports.endpoints import host_and_port

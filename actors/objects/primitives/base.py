@@ -28,7 +28,7 @@ from rayrdma.actors.objects.api.call_targets import ActorWrapper
 from rayrdma.actors.objects.api.decorator import OWN_PROCESSES, Handle, check_same_pool, either_or, replicated
 from rayrdma.actors.objects.directory.create import DEFAULT
 from rayrdma.actors.objects.directory.recovery import GONE, is_final
-from rayrdma.actors.objects.node.log_directory import ObjectStopped
+from rayrdma.actors.objects.node.errors import ObjectStopped
 from rayrdma.actors.objects.primitives.lease_renewer import RENEWALS_PER_LEASE, Renewal, Renewals, renewals_of
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.waits import WaitCall, digest_of

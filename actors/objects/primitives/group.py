@@ -124,7 +124,7 @@ class Membership:
         self._spec = spec = info.spec_to_begin()
         self._folder = folder = info.folder()
         self._watching: list[Callable[[int], None]] = []
-        claim_id = partial(folder.claim_id, process=folder.ids[rank])
+        claim_id = partial(folder.membership.claim_id, process=folder.membership.ids[rank])
         self._replica = LocalReplica(folder, spec, claim_id, spec.regions, self._elected)
         self._joined = Joined(info.name, folder, spec, self._replica)
         stored = "operate" in spec.reads

@@ -20,11 +20,12 @@ from rayrdma.actors.objects.hosting.manager_actor import ObjectManagerActor
 from rayrdma.actors.objects.hosting.placement import ENDED, end
 from rayrdma.actors.objects.hosting.replica_actor import make_replicas, replica_places
 from rayrdma.actors.objects.hosting.spec_store import drop, hand_in
-from rayrdma.actors.objects.node.log_directory import LogFolder, ObjectStopped
+from rayrdma.actors.objects.node.errors import ObjectStopped
+from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.port_check import expect_open
 from rayrdma.actors.objects.persistence.ownership import end_epoch
 from rayrdma.actors.objects.persistence.storage_config import tell_that_it_ends, tell_where
-from rayrdma.actors.objects.refs.endpoints import FarFolder, callers_of, close_callers_of_stopped_actors
+from rayrdma.actors.objects.refs.endpoints import RemoteDialer, callers_of, close_callers_of_stopped_actors
 from rayrdma.actors.objects.refs.exit_snapshots import snapshot_at_exit
 from rayrdma.actors.objects.refs.gateway_selector import Gateways, find_again
 from rayrdma.actors.objects.replica.status import Status
@@ -74,21 +75,21 @@ class ObjectInfo:
     def _home(self) -> str:
         """The name of its folder here. It may have been sent from another machine, or stopped since."""
         try:
-            if LogFolder(self._said_home).settled:
+            if LogDirectory(self._said_home).segments.has_active_set:
                 return self._said_home
         except UntrustedPath:  # with Ray, the actor is reached over TCP
             if not ray.is_initialized():
                 raise
         return self.gateways.spec.folder(self.name, this_machine())
 
-    def folder(self) -> LogFolder:
+    def folder(self) -> LogDirectory:
         """What the processes of this machine share of it.
 
         Raises:
             EnvironmentProblem: none of it is here.
         """
-        folder = LogFolder(self._home)
-        if not (folder.settled and folder.ids):
+        folder = LogDirectory(self._home)
+        if not (folder.segments.has_active_set and folder.membership.ids):
             raise EnvironmentProblem(f"{self.name!r} is on another machine; only processes there can join it")
         return folder
 
@@ -100,8 +101,8 @@ class ObjectInfo:
         with contextlib.suppress(EnvironmentProblem, PermissionError):  # it is elsewhere, or belongs to another user
             self.folder()
             return callers_of(self.name, self.spec.birth, home)
-        folder = FarFolder(self.gateways)
-        return Callers(self.name, folder, birth=self.spec.birth) if folder.open else None
+        dialer = RemoteDialer(self.gateways)
+        return Callers(self.name, dialer, birth=self.spec.birth) if dialer.open else None
 
     @property
     def gateways(self) -> Gateways:
@@ -114,7 +115,8 @@ class ObjectInfo:
         known = self._known
         if known is None or known.connection != connection():
             if known is not None and known.near:
-                LogFolder(self._home).expect()  # else Ray, if it has ended, would be started to look for the object
+                # else Ray, if it has ended, would be started to look for the object
+                LogDirectory(self._home).check_available()
             expect_outside()
             self._known = known = find_again(self.name, self.spec.birth)
             vars(self).setdefault("_home", known.spec.folder(self.name, this_machine()))
@@ -138,7 +140,7 @@ class ObjectInfo:
         gateways = self.gateways
         gateways.expect()
         if gateways.near:
-            LogFolder(self._home).expect()
+            LogDirectory(self._home).check_available()
 
     def spec_to_begin(self) -> ObjectSpec:
         """What the object is made of, with the first state, which a replica needs.
@@ -212,7 +214,7 @@ class ObjectInfo:
         except RayTaskError as error:  # its one line, without Ray's traceback
             raise error.cause from None
         ray.kill(manager)
-        LogFolder(self._home).remove()
+        LogDirectory(self._home).remove()
         close_callers_of_stopped_actors()
         if (callers := vars(self).get("callers")) is not None:  # they may be connected to another node
             callers.close()
@@ -270,7 +272,7 @@ def make(name: str, spec: ObjectSpec, get_if_exists: bool, meant_to_end: bool = 
     expect_kind(info, spec.kind)
     if new and info.spec.machines[0] == this_machine():
         try:
-            expect_open(info.folder().shares)
+            expect_open(info.folder().segments.shares)
         except EnvironmentProblem:  # it would never answer
             if spec.storage is None:
                 info.stop()

@@ -2,15 +2,16 @@
 
 from __future__ import annotations
 
-from typing import Any
-
 import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError, RayError
 
 from rayrdma.actors.objects.client.session_pool import Callers
 from rayrdma.actors.objects.common.fork_hooks import forks
-from rayrdma.actors.objects.node.log_directory import LogFolder, MachineShares, MajorityLost, ObjectStopped
+from rayrdma.actors.objects.node.dialing import Dialer, LocalDialer, connect_over_tcp
+from rayrdma.actors.objects.node.errors import MajorityLost, ObjectStopped
+from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.port_check import OPENING, closed
+from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.objects.refs.gateway_selector import Gateways, find_again
 from rayrdma.actors.ray_support.head import get
 from rayrdma.actors.ray_support.nodes import connection
@@ -19,10 +20,10 @@ from rayrdma.transports.tcp import TcpCaller
 MAX_CACHED_CALLERS = 256
 
 
-class FarFolder:
-    """What callers need of a `LogFolder`. All processes of the object are reached by tcp."""
+class RemoteDialer:
+    """A `Dialer` for an actor that has no usable directory on this node. It reaches every replica over TCP."""
 
-    moved = reads_near = whole = False
+    moved = prefers_local_reads = single_node = False
 
     def __init__(self, gateways: Gateways) -> None:
         self._gateways = gateways
@@ -34,21 +35,21 @@ class FarFolder:
         """Whether nothing between here and the object keeps connections away."""
         return all(closed(share, OPENING) is None for share in self._shares)
 
-    def anew(self) -> FarFolder:
+    def reload(self) -> RemoteDialer:
         """It finds by itself what has changed."""
         return self
 
     def pid(self, process: int) -> None:
         """No process is known here."""
 
-    def next_after(self, process: int) -> int:
+    def next_candidate(self, process: int) -> int:
         """Whom to ask who leads: a process of one machine after the other."""
         firsts = sorted(share.ids[0] for share in self._shares)
         return next((first for first in firsts if first > process), firsts[0])
 
     def nearest(self) -> int:
         """Any process, for none is near."""
-        return self.next_after(-1)
+        return self.next_candidate(-1)
 
     def connect(self, process: int) -> TcpCaller:
         """Whoever wants something of a process begins so.
@@ -56,12 +57,9 @@ class FarFolder:
         Raises:
             OSError: it was on a machine that is lost.
         """
-        for share in self._shares:
-            if process in range(*share.ids):
-                return TcpCaller(share.address, process)
-        raise ProcessLookupError(f"process {process} was on a machine that is lost")
+        return connect_over_tcp(self._shares, process)
 
-    def expect(self) -> None:
+    def check_available(self) -> None:
         """Nobody answers: find out from Ray, without waiting for it, whether the object is somewhere else by now.
 
         Raises:
@@ -92,21 +90,29 @@ class FarFolder:
             pass  # the next time it may know
 
 
-class NearFolder(LogFolder):
-    """The folder of an object that has a part here, as callers use it. They go on by tcp if the object moves away."""
+class RelocatingDialer(LocalDialer):
+    """A `LocalDialer` that hands over to a `RemoteDialer` when the actor moves off this node.
 
-    def __init__(self, folder: str, name: str, birth: str) -> None:
-        super().__init__(folder)
-        self._object = name, birth
+    Args:
+        directory: the actor's shared-memory directory on this node.
+        name: the actor's name, by which it is looked up after a move.
+        instance_id: identifies the actor's instance, so that a newer actor of the same name is not mistaken for it.
+    """
+
+    def __init__(self, directory: LogDirectory, name: str, instance_id: str) -> None:
+        super().__init__(directory)
+        self._name, self._instance_id = name, instance_id
 
     @property
     def moved(self) -> bool:
-        return self.vacated or super().moved
+        """Whether the actor has left this node, or its log has moved to other memories."""
+        return self.directory.vacated or super().moved
 
-    def anew(self) -> Any:
-        if self.vacated and ray.is_initialized() and not forks.ray_stayed:
-            return FarFolder(find_again(*self._object))
-        return NearFolder(self.path.name, *self._object)
+    def reload(self) -> Dialer:
+        """Return a dialer for the current placement: a remote one if the actor has left and Ray is usable."""
+        if self.directory.vacated and ray.is_initialized() and not forks.ray_stayed:
+            return RemoteDialer(find_again(self._name, self._instance_id))
+        return RelocatingDialer(self.directory.reload(), self._name, self._instance_id)
 
 
 _callers: dict[str, Callers] = {}
@@ -117,7 +123,7 @@ def callers_of(name: str, birth: str, folder: str) -> Callers:
     """Return this process's callers for the actor that has this folder here. All its handles share them."""
     if (callers := _callers.pop(folder, None)) is None:
         close_callers_of_stopped_actors()
-        callers = Callers(name, NearFolder(folder, name, birth), birth=birth)
+        callers = Callers(name, RelocatingDialer(LogDirectory(folder), name, birth), birth=birth)
     callers = _callers.setdefault(folder, callers)
     for oldest in list(_callers)[:-MAX_CACHED_CALLERS]:
         _callers.pop(oldest, None)

@@ -11,7 +11,8 @@ import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError
 
 from rayrdma.actors.objects.hosting.gateway import gateways_of
-from rayrdma.actors.objects.node.log_directory import LogFolder, ObjectStopped
+from rayrdma.actors.objects.node.errors import ObjectStopped
+from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.refs.head_loss import far_answers
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Unavailable, expect_spec
 from rayrdma.actors.process.omega import goes_on
@@ -77,7 +78,7 @@ class Gateways:
         self._ended = False
         self.choose()
         self.connection = connection()
-        self._folder = LogFolder(self.spec.folder(name, this_machine()))
+        self._folder = LogDirectory(self.spec.folder(name, this_machine()))
 
     @property
     def near(self) -> bool:
@@ -163,7 +164,7 @@ class Gateways:
     def _is_best(self, rank: Rank) -> bool:
         """Whether no better one can answer any more. One on a machine that is lost would keep everybody waiting."""
         if rank is Rank.FAR_MANAGER:
-            return not LogFolder(self.spec.folder(self.name, this_machine())).has_part
+            return not LogDirectory(self.spec.folder(self.name, this_machine())).membership.has_ids
         if rank is Rank.NEAR_MANAGER:
             return self.spec.replicas <= len(self.spec.machines)
         return rank is Rank.NEAR_REPLICA

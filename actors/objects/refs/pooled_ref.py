@@ -17,7 +17,7 @@ from ray.exceptions import ActorDiedError, GetTimeoutError
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import Callers
 from rayrdma.actors.objects.common.fork_hooks import forks
-from rayrdma.actors.objects.node.log_directory import ObjectStopped
+from rayrdma.actors.objects.node.errors import ObjectStopped
 from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
 from rayrdma.actors.objects.refs.gateway_selector import Gateways
 from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, answer_of, references

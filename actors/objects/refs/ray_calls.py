@@ -28,7 +28,7 @@ from rayrdma.actors.objects.client.blocking import within
 from rayrdma.actors.objects.client.session_pool import Callers
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
-from rayrdma.actors.objects.node.log_directory import MajorityLost
+from rayrdma.actors.objects.node.errors import MajorityLost
 from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
 from rayrdma.actors.ray_support.head import HeadLost, get, head
 from rayrdma.actors.ray_support.nodes import connection

@@ -12,7 +12,8 @@ from pathlib import Path
 
 from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.actors.objects.common.background_failures import attempt, report, resolve
-from rayrdma.actors.objects.node.log_directory import LogFolder
+from rayrdma.actors.objects.node.dialing import LocalDialer
+from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.replication.consensus.log_clock import LogClock
 from rayrdma.replication.consensus.serving import LOG_TIME, ReadCall
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, unpack
@@ -37,19 +38,19 @@ def log_clock(directory: Path, actor_id: str) -> LogClock:
     except FileNotFoundError:
         offset_ns = None
     clock = LogClock(time.time_ns, elapsed_ns, offset_ns, partial(_save_offset, path, actor_id))
-    if not (folder := LogFolder(directory.name)).whole:
+    if not (folder := LogDirectory(directory.name)).segments.single_node:
         arguments = weakref.ref(clock), folder, actor_id
         threading.Thread(target=synchronize, args=arguments, name="clock sync", daemon=True).start()
     return clock
 
 
-def synchronize(clock: weakref.ref[LogClock], folder: LogFolder, actor_id: str) -> None:
+def synchronize(clock: weakref.ref[LogClock], folder: LogDirectory, actor_id: str) -> None:
     """Ask the leader for the log time, until it responds or the replica has ended.
 
     Old batches cannot show that time: an idle log looks like a clock that is ahead.
     """
     request, pending = ReadCall(LOG_TIME, NO_ARGUMENTS), 2  # the second result is more precise: the leader is known
-    with contextlib.closing(LogClient(folder)) as client:
+    with contextlib.closing(LogClient(LocalDialer(folder))) as client:
         while pending and clock() is not None and not (folder.removed or folder.vacated):
             asked_at = elapsed_ns()
             try:

@@ -17,7 +17,8 @@ import msgspec
 
 from rayrdma.actors.objects.code.importer import Modules, ObjectModules
 from rayrdma.actors.objects.common.subprocess_call import elsewhere
-from rayrdma.actors.objects.node.log_directory import LogFolder, ReplicaId
+from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.replica.clock import log_clock
 from rayrdma.actors.objects.replica.idle_heartbeats import CalmOmega
 from rayrdma.actors.objects.replica.memory_connections import connect, connect_pulses
@@ -199,7 +200,7 @@ class Incarnation:
 
     def __init__(
         self,
-        folder: LogFolder,
+        folder: LogDirectory,
         spec: ObjectSpec,
         modules: Modules,
         own: Sequence[Region],
@@ -211,13 +212,13 @@ class Incarnation:
         self.error: Exception | None = None
         with contextlib.ExitStack() as self._resources:
             self._resources.callback(os.close, replica_id.lock)
-            self._resources.callback(folder.disappear, replica_id.process)
+            self._resources.callback(folder.membership.unregister, replica_id.process)
             self._start(folder, spec, modules, own, replica_id, elected, store)
             self._resources = self._resources.pop_all()
 
     def _start(
         self,
-        folder: LogFolder,
+        folder: LogDirectory,
         spec: ObjectSpec,
         modules: Modules,
         own: Sequence[Region],
@@ -226,10 +227,11 @@ class Incarnation:
         store: Callable[[LocalSocket], StoredLog] | None,
     ) -> None:
         on_end = self._resources.callback
-        id, n, shape = replica_id.process, folder.processes, folder.shape
+        segments = folder.segments
+        id, n, shape = replica_id.process, segments.max_processes, segments.shape
         regions = [*shape.regions(n), *own]
-        here = [folder.attach(memory, id) for memory in folder.here(folder.present.memories)]
-        near = here if folder.whole else []
+        here = [segments.attach(memory, id) for memory in segments.local(segments.active_set.memories)]
+        near = here if segments.single_node else []
         fans = {region.name: ShmFan(near, region, id, 0) for region in regions} if near else {}
         self._log = fans.get(LOG)
         log = next(region for region in regions if region.name == LOG)
@@ -238,7 +240,7 @@ class Incarnation:
         self._seen = 0  # how often the log had changed at the end of the last rest
         self._looked: int | None = 0  # how often the log had changed when this replica last had all of it
         self.replica_id = replica_id
-        socket: Any = LocalSocket(folder.socket_path(id), n)
+        socket: Any = LocalSocket(folder.membership.socket_path(id), n)
         self.socket = socket
         on_end(socket.close)
         self.stored = None if store is None else store(socket)
@@ -255,18 +257,18 @@ class Incarnation:
             id,
             n,
             MemoryBoard(id, self._pulses),
-            PERIOD if folder.whole else FAR_PERIOD,
-            folder.pid,
+            PERIOD if segments.single_node else FAR_PERIOD,
+            folder.membership.pid,
             steps=lambda: self.process.steps,
             life=replica_id.life,
             changed=self._changed,
-            patience=PATIENCE if folder.whole else FAR_PATIENCE,
-            mutex=folder.mutex,
+            patience=PATIENCE if segments.single_node else FAR_PATIENCE,
+            mutex=folder.membership.mutex,
             calms=bool(spec.replicas),
         )
         signer, notes = Signer(id), SharedNotes(folder.path) if spec.is_pool else None
         self.clock = log_clock(folder.path, spec.origin)
-        served = {"spec": spec, "modules": modules, "shape": shape, "memories": folder.present, "socket": socket}
+        served = {"spec": spec, "modules": modules, "shape": shape, "memories": segments.active_set, "socket": socket}
         served |= {"life": replica_id.life, "notes": notes, "clock": self.clock}
         self.process: ObjectProcess = ObjectProcess(
             id,
@@ -284,7 +286,7 @@ class Incarnation:
             clockwork=Clockwork(None, kill_this_process),
             identity=Identity(signer, Verifier({id: signer.public})),
             trace=False,
-            pause=LONGEST_NAP if folder.whole else LONG_NAP,
+            pause=LONGEST_NAP if segments.single_node else LONG_NAP,
         )
         if self.stored is not None:
             self.process.stored = self.stored
@@ -292,7 +294,8 @@ class Incarnation:
         self._served = cast(ObjectProtocol, self.process.protocol)
         if self.stored is not None:
             self.stored.start()
-        folder.appear(id)  # before its first heartbeat, or others would ask the kernel after an earlier life
+        # Register before the first heartbeat, or other replicas would check the pid of an earlier incarnation.
+        folder.membership.register(id)
         self.omega.start()
         on_end(self.omega.join)
         on_end(self.omega.stop)

@@ -7,7 +7,8 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
-from rayrdma.actors.objects.node.log_directory import LogFolder, ReplicaId
+from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.process.omega import heartbeat_region
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
@@ -41,7 +42,7 @@ class LazyConnection:
 
 
 def connect(
-    folder: LogFolder, replica_id: ReplicaId, regions: Sequence[Region], watch: Callable[[int], None]
+    folder: LogDirectory, replica_id: ReplicaId, regions: Sequence[Region], watch: Callable[[int], None]
 ) -> list[Any]:
     """A process's connections to all memories, also to those that the log may move to.
 
@@ -52,24 +53,24 @@ def connect(
     def reach(memory: int) -> Connection:
         if not os.fstat(replica_id.lock).st_nlink:  # another process may have its number on the new memories
             raise EnvironmentProblem(f"{folder.path} was removed, so this replica has lost its process number")
-        if folder.here([memory]):
-            return ShmConnection(folder.attach(memory, replica_id.process), regions, replica_id.process, 0)
-        end = TcpEnd(folder.share(memory).address, memory, replica_id.process, replica_id.life)
+        if folder.segments.local([memory]):
+            return ShmConnection(folder.segments.attach(memory, replica_id.process), regions, replica_id.process, 0)
+        end = TcpEnd(folder.locate_memory(memory).address, memory, replica_id.process, replica_id.life)
         watch(end.fileno())
         return FrameConnection(end, regions)
 
-    present = folder.present.memories
+    present = folder.segments.active_set.memories
     return [LazyConnection(partial(reach, memory)) for memory in range(present[-1] + 1 + len(present))]
 
 
-def connect_pulses(folder: LogFolder, replica_id: ReplicaId) -> list[Connection]:
+def connect_pulses(folder: LogDirectory, replica_id: ReplicaId) -> list[Connection]:
     """Its connections to what heartbeats are shown on: one of those memories that would only be lost together."""
-    beats = [heartbeat_region(folder.processes)]
+    beats = [heartbeat_region(folder.segments.max_processes)]
     return [
-        ShmConnection(folder.attach_pulse(memory), beats, replica_id.process, 0)
-        if folder.here([memory])
+        ShmConnection(folder.segments.attach_heartbeats(memory), beats, replica_id.process, 0)
+        if folder.segments.local([memory])
         else FrameConnection(
-            TcpEnd(folder.share(memory).address, -1 - memory, replica_id.process, replica_id.life), beats
+            TcpEnd(folder.locate_memory(memory).address, -1 - memory, replica_id.process, replica_id.life), beats
         )
-        for memory in folder.present.memories[: 1 if folder.whole else None]
+        for memory in folder.segments.active_set.memories[: 1 if folder.segments.single_node else None]
     ]

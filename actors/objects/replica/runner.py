@@ -2,7 +2,7 @@
 
 How it starts:
 1. `LocalReplica` sees to it that this process has the object's version of its class.
-2. It claims a number in the object's `LogFolder`, and an `Incarnation` begins under that number.
+2. It claims a number in the object's `LogDirectory`, and an `Incarnation` begins under that number.
 3. The incarnation attaches the memories, opens its socket, and runs `ObjectProtocol`, whose `Replica` reads the log.
 4. `LiveOmega` sends heartbeats from then on; the replica leads as soon as that names it.
 If anything goes wrong, the incarnation ends and says why, and the next one begins a second later. A restart that fails,
@@ -26,7 +26,9 @@ from rayrdma.actors.objects.code.ray_guard import refuse_effects
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.spin import BusyWait
-from rayrdma.actors.objects.node.log_directory import LogFolder, ReplicaId, explaining_no_room
+from rayrdma.actors.objects.node.errors import explain_full_shared_memory
+from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.persistence.ownership import stored_snapshot
 from rayrdma.actors.objects.replica.incarnation import LONGEST_NAP, NAP, Awaited, Incarnation, Interrupted
 from rayrdma.actors.objects.replica.status import (
@@ -96,7 +98,7 @@ class LocalReplica:
 
     def __init__(
         self,
-        folder: LogFolder,
+        folder: LogDirectory,
         spec: ObjectSpec,
         claim_id: Callable[[], ReplicaId],
         own: Sequence[Region] = (),
@@ -128,15 +130,20 @@ class LocalReplica:
         self._incarnation.forked()
 
     def _begin(self) -> Incarnation:
-        self._folder = folder = self._folder.anew()
-        with explaining_no_room():
+        self._folder = folder = self._folder.reload()
+        with explain_full_shared_memory():
             id, storage = self._claim_id(), self._spec.storage
             store = None if storage is None else partial(self._store, folder, id.process, storage)
             return Incarnation(folder, self._spec, self._modules, self._own, id, self._changed, store)
 
-    def _store(self, folder: LogFolder, process: int, storage: Storage, outbox: LocalSocket) -> StoredLog:
+    def _store(self, folder: LogDirectory, process: int, storage: Storage, outbox: LocalSocket) -> StoredLog:
         return StoredLog(
-            storage, outbox, self._snapshot, lambda: folder.nearest() == process, folder.leave, self._spec.origin
+            storage,
+            outbox,
+            self._snapshot,
+            lambda: folder.membership.highest_alive() == process,
+            folder.mark_taken_over,
+            self._spec.origin,
         )
 
     def _snapshot(self) -> tuple[int, bytes] | None:
@@ -204,7 +211,7 @@ class LocalReplica:
                 nap = NAP if incarnation.rest(min(rests, nap)) else min(2 * nap, LONGEST_NAP)
                 if calm and not incarnation.omega.calm:  # its next polls were planned for much later
                     incarnation.process.look_now()
-                if self._folder.whole:  # on several nodes a poll costs a message
+                if self._folder.segments.single_node:  # on several nodes a poll costs a message
                     self._serve(incarnation)
                     incarnation.process.look_now()
 
@@ -212,7 +219,7 @@ class LocalReplica:
         """Raise EnvironmentProblem if a thread that an incarnation needs has died."""
         for thread in incarnation.omega, incarnation.stored:
             # The storage thread ends on purpose when another cluster takes the actor over.
-            if thread is not None and not thread.is_alive() and not self._folder.left:
+            if thread is not None and not thread.is_alive() and not self._folder.taken_over:
                 raise EnvironmentProblem(f"thread {thread.name!r} has died; its traceback is in the process's log")
 
     def _report(self, error: Exception) -> None:
@@ -336,7 +343,7 @@ class LocalReplica:
             EnvironmentProblem: the actor was stopped, or this replica has left it.
         """
         if self._left.is_set():
-            self._folder.expect()
+            self._folder.check_available()
             raise EnvironmentProblem("this process has left the object; join it again")
         return self._incarnation if self._incarnation.running else None
 
@@ -365,7 +372,7 @@ class LocalReplica:
         if incarnation.process.ready:  # somebody may wait for what this has changed
             self._step()
         try:  # memories here answer at once; of others the thread hears that steps the process
-            answer = answers.get(timeout=0 if self._folder.whole else ASK_AGAIN)
+            answer = answers.get(timeout=0 if self._folder.segments.single_node else ASK_AGAIN)
         except Empty:
             return AskAgain()
         if incarnation.stored is None:
@@ -388,13 +395,13 @@ class LocalReplica:
                 if incarnation.fresh:
                     return incarnation.answer(request)
                 task = Task(incarnation.process, incarnation.refresh(request), 0)
-                if not self._folder.whole:
+                if not self._folder.segments.single_node:
                     task.waiter = answered = Awaited()
                 task.step()
             except BaseException as error:
                 incarnation.fail(error)
                 raise
-        if self._folder.whole:
+        if self._folder.segments.single_node:
             until = time.monotonic() + ASK_AFTER
             while not task.done and incarnation.running and time.monotonic() < until:
                 incarnation.process.look_now()
@@ -420,7 +427,7 @@ class LocalReplica:
                 raise EnvironmentProblem(f"the replica in this process is restarting: {self._restart_cause()}")
             time.sleep(NAP)
         # Shared memory answers at once, or never.
-        if not completion.done and (self._folder.whole or not answered.wait(ANSWERED)):
+        if not completion.done and (self._folder.segments.single_node or not answered.wait(ANSWERED)):
             raise EnvironmentProblem(f"memory {arguments[0]} has crashed: it does not answer")
         return completion.value
 

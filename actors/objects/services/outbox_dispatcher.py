@@ -18,7 +18,9 @@ from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import Callers
 from rayrdma.actors.objects.code.reference_check import expect_lasting
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.node.log_directory import LogFolder, ObjectStopped
+from rayrdma.actors.objects.node.dialing import LocalDialer
+from rayrdma.actors.objects.node.errors import ObjectStopped
+from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
 from rayrdma.actors.objects.refs.pooled_ref import remote_calls_of
 from rayrdma.actors.objects.refs.ray_calls import answer_of
@@ -97,12 +99,12 @@ class Courier(threading.Thread):
         self,
         find: Callable[[Receiver, ObjectSpec], ObjectInfo | None],
         replica: LocalReplica,
-        folder: LogFolder,
+        folder: LogDirectory,
         spec: ObjectSpec,
     ) -> None:
         super().__init__(name="courier", daemon=True)
         self._find, self._replica, self._spec = find, replica, spec
-        self._home = Callers(spec.kind, folder, replica)
+        self._home = Callers(spec.kind, LocalDialer(folder), replica)
         # Receivers as the senders of a namespace mean them, each with the time of its last probe.
         self._found: dict[tuple[Receiver, str | None], tuple[ObjectInfo, float]] = {}
         self._failing: dict[Route, str] = {}  # the background job that is reported for each

@@ -24,7 +24,7 @@ from ray.exceptions import RayError
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.subprocess_call import elsewhere
 from rayrdma.actors.objects.hosting.activity import News
-from rayrdma.actors.objects.node.log_directory import MajorityLost, ObjectStopped
+from rayrdma.actors.objects.node.errors import MajorityLost, ObjectStopped
 from rayrdma.actors.objects.persistence.pool_replay import exported, is_stored, read_export
 from rayrdma.actors.objects.persistence.records import Description, Snapshot
 from rayrdma.actors.objects.refs.actor_ref import ObjectInfo, make

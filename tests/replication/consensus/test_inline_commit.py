@@ -35,7 +35,7 @@ def test_who_is_answered_may_ask_at_once() -> None:
 def test_requests_that_have_come_together_are_decided_in_one_slot() -> None:
     with log_folder() as folder, closing(SteppedReplica(folder, 0)) as leader:
         leader.open()
-        clients = [LocalSocketClient(folder.socket_path(0)) for _ in range(10)]
+        clients = [LocalSocketClient(folder.membership.socket_path(0)) for _ in range(10)]
 
         def ask_all(requests: list[Any]) -> list[Any]:
             for client, request in zip(clients, requests, strict=True):
@@ -56,7 +56,7 @@ def test_requests_that_have_come_together_are_decided_in_one_slot() -> None:
 def test_who_waits_for_an_answer_gets_it_though_somebody_hands_in_the_same() -> None:
     """A caller through Ray hands its command to the leader, and Ray's actor asks for the answer."""
     with log_folder() as folder, closing(SteppedReplica(folder, 0)) as leader:
-        asks, hands_in = (LocalSocketClient(folder.socket_path(0)) for _ in range(2))
+        asks, hands_in = (LocalSocketClient(folder.membership.socket_path(0)) for _ in range(2))
         leader.step()  # it lets them in
         asks.send(ClientRequest(1, Open("caller")))
         hands_in.send(ClientRequest(0, Open("caller")))

@@ -37,7 +37,7 @@ class Waiter:
         self.session = self.ask(Open(str(id(self)))).session
 
     def connect(self) -> None:
-        self.client = LocalSocketClient(self.leader.folder.socket_path(0))
+        self.client = LocalSocketClient(self.leader.folder.membership.socket_path(0))
         self.leader.step()
 
     def ask(self, request: Any) -> Any:
@@ -90,7 +90,7 @@ sys.stdin.read()
 
 def test_nothing_is_done_for_who_has_just_been_killed(leader: Any) -> None:
     request = LAST + ENCODE(ClientRequest(1, Waiter(leader).call(0)))
-    program = [sys.executable, "-S", "-c", WAITS, leader.folder.socket_path(0), request.hex()]
+    program = [sys.executable, "-S", "-c", WAITS, leader.folder.membership.socket_path(0), request.hex()]
     with subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as other:
         assert other.stdout is not None
         other.stdout.readline()

@@ -25,7 +25,7 @@ from rayrdma.actors.objects.api.decorator import Handle
 from rayrdma.actors.objects.hosting import manager_actor
 from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.objects.refs import ray_calls
-from rayrdma.actors.objects.refs.endpoints import FarFolder
+from rayrdma.actors.objects.refs.endpoints import RemoteDialer
 from rayrdma.actors.objects.replica.status import ReplicaStatus, may_lose
 from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -133,7 +133,7 @@ async def calls_once(tally: Handle) -> None:
 @pytest.mark.live
 def test_it_is_called_from_where_it_has_no_part(tally: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tally._info, "_home", "nowhere")  # as it is on another machine, or in another container
-    assert isinstance(tally._info.callers._folder, FarFolder)
+    assert isinstance(tally._info.callers._dialer, RemoteDialer)
     assert [tally.add("a"), tally.add("a"), tally.count("a"), ray.get(tally.add.remote("a"))] == [1, 2, 2, 3]
     assert asyncio.run(calls_together(tally)) == list(range(4, 54))
     rayrdma.get_actor("tally").stop()

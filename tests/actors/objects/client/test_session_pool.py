@@ -32,10 +32,10 @@ class Folder:
     def __init__(self, path: Path, pid: int) -> None:
         self._path, self._pid = str(path), pid
 
-    def expect(self) -> None:
+    def check_available(self) -> None:
         """It is there."""
 
-    def next_after(self, process: int) -> int:
+    def next_candidate(self, process: int) -> int:
         return 0
 
     def pid(self, process: int) -> int:
@@ -207,7 +207,7 @@ def test_threads_tell_one_leader_after_the_other(tmp_path: Path) -> None:
 
 def test_a_leader_that_died_before_it_was_connected_to_is_left(tmp_path: Path) -> None:
     class Left(Folder):
-        def next_after(self, process: int) -> int:
+        def next_candidate(self, process: int) -> int:
             return process + 1
 
         def connect(self, process: int) -> LocalSocketClient:

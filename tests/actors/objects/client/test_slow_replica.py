@@ -14,15 +14,15 @@ from tests.actors.leftovers import PATIENCE
 from tests.actors.log_double import LogDouble, log  # noqa: F401
 
 
-class FarFolder:
+class RemoteDialer:
     """Reaches the log over TCP, and counts the connections. Each one costs a key exchange."""
 
-    moved = reads_near = whole = False
+    moved = prefers_local_reads = single_node = False
 
     def __init__(self, double: LogDouble) -> None:
         server = TcpServer("tcp://127.0.0.1:*", lambda process: "secret", lambda *_: None, lambda process: double.path)
         self._address, self.connections = f"{server.address}|secret", 0
-        self.expect, self.next_after = double.expect, double.next_after
+        self.check_available, self.next_candidate = double.check_available, double.next_candidate
 
     def pid(self, process: int) -> None:
         return None
@@ -36,7 +36,7 @@ class FarFolder:
 @pytest.mark.parametrize("in_loop", [False, True])
 def test_a_slow_replica_costs_no_further_key_exchange(log: LogDouble, in_loop: bool) -> None:  # noqa: F811
     """The last response takes longer than any one attempt, so a caller that reconnects would never get it."""
-    folder = FarFolder(log)
+    folder = RemoteDialer(log)
     callers = Callers("journal", folder)
 
     async def add(entry: str) -> Any:

@@ -18,6 +18,7 @@ from rayrdma.actors.objects.client import async_session, async_wait, blocking
 from rayrdma.actors.objects.client.async_wait import LoopClient
 from rayrdma.actors.objects.client.blocking import NOTHING, LogClient, result
 from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import pack
@@ -41,7 +42,7 @@ def short_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_call_returns_while_the_disk_is_slow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caller: str) -> None:
     with held(restored(tmp_path)) as (replica, _), monkeypatch.context() as disk:
         disk.setattr(os, "fdatasync", lambda descriptor: time.sleep(DELAY_S))
-        callers = Callers("shop", replica._folder, replica if caller == "joined" else None)
+        callers = Callers("shop", LocalDialer(replica._folder), replica if caller == "joined" else None)
 
         async def sell() -> Any:
             return await callers.in_loop().call("sell", pack([3]), False, False)
@@ -78,6 +79,9 @@ def test_the_storage_thread_survives_a_response_that_cannot_be_sent(tmp_path: Pa
 
         incarnation.socket.send = fail_once
         incarnation.stored._store_at_once = lambda: False  # as after a slow write
-        assert result(Callers("shop", replica._folder, replica).call("sell", pack([3]), False, TIMEOUT_S)) == 3
+        assert (
+            result(Callers("shop", LocalDialer(replica._folder), replica).call("sell", pack([3]), False, TIMEOUT_S))
+            == 3
+        )
         assert not errors
         assert replica._incarnation is incarnation

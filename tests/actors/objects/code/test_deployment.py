@@ -296,9 +296,10 @@ def test_callers_are_told_of_other_code_only_if_nobody_else_can_answer(monkeypat
     gateway._excluded = "another version"
     out = ReplicaStatus(NO_PART, 1, False, 0, 0.0, (), gateway._excluded)
     monkeypatch.setattr(gateway, "_ask_all", lambda: {"payments": [out]}, raising=False)
-    gateway._folder = SimpleNamespace(living=lambda: iter([0]))  # a process that has joined the object
+    # a process that has joined the object
+    gateway._folder = SimpleNamespace(membership=SimpleNamespace(alive=lambda: iter([0])))
     gateway.expect_replica()
-    gateway._folder = SimpleNamespace(living=lambda: iter([]))
+    gateway._folder = SimpleNamespace(membership=SimpleNamespace(alive=lambda: iter([])))
     with pytest.raises(OtherCode, match=r"^another version$"):
         gateway.expect_replica()
 

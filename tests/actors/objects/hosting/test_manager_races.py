@@ -46,6 +46,6 @@ def test_a_stop_during_a_placement_check_is_not_taken_for_lost_memories(monkeypa
     monkeypatch.setattr(manager_actor, "_is_orphaned", lambda: False)
     manager, steps = manager_of("stopped"), []
     manager._spec.memories, manager._spec.storage = 3, "a storage"
-    manager._folder.lose, manager._release = lambda: steps.append("mark"), lambda: steps.append("release")
+    manager._folder.mark_majority_lost, manager._release = lambda: steps.append("mark"), lambda: steps.append("release")
     manager._mend(SimpleNamespace(find_emptied=manager._stopped.set, left=lambda: 0, lose=lambda: steps.append("lose")))
     assert steps == []

@@ -113,7 +113,8 @@ def use_while_drained():
     tally, here = rayrdma.get_actor("tally"), ray.get_runtime_context().get_node_id()
     told = [tally.add(), ray.get(tally.add.remote())]
     ray._raylet.GcsClient(cluster_address).drain_node(here, PREEMPTION, "a test", 0)
-    while not (tally._info.callers._folder.vacated and sum(name.startswith("tally/memory") for name in named()) == 3):
+    directory = tally._info.callers._dialer.directory
+    while not (directory.vacated and sum(name.startswith("tally/memory") for name in named()) == 3):
         told += [tally.add(), ray.get(tally.add.remote())]
     return [*told, tally.add(), ray.get(tally.add.remote())]
 

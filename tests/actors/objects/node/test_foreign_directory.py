@@ -12,8 +12,10 @@ import msgspec
 import pytest
 
 from rayrdma.actors.objects.client.session_pool import Callers
-from rayrdma.actors.objects.node import log_directory, ray_user
-from rayrdma.actors.objects.node.log_directory import LogFolder, MachineShare
+from rayrdma.actors.objects.node import ray_user, segments
+from rayrdma.actors.objects.node.dialing import LocalDialer
+from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.node.segments import MachineShare
 from rayrdma.actors.objects.spec.limits import shape_for
 from rayrdma.actors.ray_support import ray_private
 from rayrdma.model.operations import READ, WRITE
@@ -30,55 +32,57 @@ from tests.transports.test_ownership import FOREIGN, become_another_user
 
 
 @pytest.fixture
-def folder(tmp_path: Path) -> LogFolder:
+def folder(tmp_path: Path) -> LogDirectory:
     """A complete directory, in which this process is the replica."""
-    folder, here = LogFolder(str(tmp_path)), MachineShare("here", 0, (0,), (0, 2), "")
+    folder, here = LogDirectory(str(tmp_path)), MachineShare("here", 0, (0,), (0, 2), "")
     (tmp_path / "shape").write_bytes(ENCODE((shape_for(1), 2)))
-    folder.take((here,), here)
-    folder.settle(MemorySet(0, (0,)))
-    folder.appear(0)
-    return LogFolder(str(tmp_path))
+    folder.add_memory_set((here,), here)
+    folder.segments.activate(MemorySet(0, (0,)))
+    folder.membership.register(0)
+    return LogDirectory(str(tmp_path))
 
 
 @pytest.fixture
-def replica(folder: LogFolder) -> Iterator[LocalSocket]:
-    with contextlib.closing(LocalSocket(folder.socket_path(0), first=2)) as socket:
+def replica(folder: LogDirectory) -> Iterator[LocalSocket]:
+    with contextlib.closing(LocalSocket(folder.membership.socket_path(0), first=2)) as socket:
         yield socket
 
 
-USES: dict[str, Callable[[LogFolder], object]] = {
-    "settled": lambda folder: folder.settled,
-    "shape": lambda folder: folder.shape,
-    "present": lambda folder: folder.present,
-    "shares": lambda folder: folder.shares_from(0),
-    "ids": lambda folder: folder.ids,
-    "expect": LogFolder.expect,
-    "make": lambda folder: folder.make(shape_for(1), 2, os.getpid()),
-    "settle": lambda folder: folder.settle(MemorySet(0, (0,))),
-    "claim_id": LogFolder.claim_id,
-    "attach": lambda folder: folder.attach(0),
+USES: dict[str, Callable[[LogDirectory], object]] = {
+    "has_active_set": lambda folder: folder.segments.has_active_set,
+    "shape": lambda folder: folder.segments.shape,
+    "active_set": lambda folder: folder.segments.active_set,
+    "shares": lambda folder: folder.segments.read_shares(0),
+    "ids": lambda folder: folder.membership.ids,
+    "check_available": LogDirectory.check_available,
+    "create": lambda folder: folder.create(shape_for(1), 2, os.getpid()),
+    "activate": lambda folder: folder.segments.activate(MemorySet(0, (0,))),
+    "claim_id": lambda folder: folder.membership.claim_id(),
+    "attach": lambda folder: folder.segments.attach(0),
 }
 
 
 @pytest.mark.parametrize("use", USES)
-def test_nothing_is_read_from_it(folder: LogFolder, monkeypatch: pytest.MonkeyPatch, use: str) -> None:
+def test_nothing_is_read_from_it(folder: LogDirectory, monkeypatch: pytest.MonkeyPatch, use: str) -> None:
     become_another_user(monkeypatch)
     with pytest.raises((UntrustedPath, BadSegment), match=FOREIGN):
         USES[use](folder)
 
 
-def test_a_replica_takes_it_for_removed_and_leaves_it_alone(folder: LogFolder, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert (folder.pid(0), folder.removed) == (os.getpid(), False)
+def test_a_replica_takes_it_for_removed_and_leaves_it_alone(
+    folder: LogDirectory, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert (folder.membership.pid(0), folder.removed) == (os.getpid(), False)
     become_another_user(monkeypatch)
-    assert (folder.pid(0), folder.mutex(0), folder.removed) == (0, None, True)
+    assert (folder.membership.pid(0), folder.membership.mutex(0), folder.removed) == (0, None, True)
     folder.remove()
     assert (folder.path / "memory-0").exists()
 
 
 def test_callers_that_knew_the_actor_refuse_it_and_send_nothing(
-    folder: LogFolder, replica: LocalSocket, monkeypatch: pytest.MonkeyPatch
+    folder: LogDirectory, replica: LocalSocket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    callers = Callers("tally", folder)
+    callers = Callers("tally", LocalDialer(folder))
 
     async def call_in_loop() -> None:
         in_loop = callers.in_loop()
@@ -107,11 +111,11 @@ def test_a_long_value_is_not_read_from_another_users_file(tmp_path: Path, monkey
 
 
 def test_a_process_with_another_format_does_not_find_the_actor_there(
-    folder: LogFolder, monkeypatch: pytest.MonkeyPatch
+    folder: LogDirectory, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert folder.settled
-    monkeypatch.setattr(log_directory, "PRESENT", "present")  # as in FORMAT 3
-    assert not folder.settled
+    assert folder.segments.has_active_set
+    monkeypatch.setattr(segments, "ACTIVE_SET_FILE", "present")  # as in FORMAT 3
+    assert not folder.segments.has_active_set
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,9 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.objects.node.log_directory import LogFolder, MachineShare
+from rayrdma.actors.objects.node.dialing import LocalDialer
+from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.node.segments import MachineShare
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
 from rayrdma.actors.objects.spec.limits import shape_for
 from rayrdma.actors.process.omega import goes_on
@@ -26,9 +28,9 @@ from tests.actors.leftovers import wait_for, wait_until_gone
 def test_a_folder_made_after_ray_has_ended_is_removed() -> None:
     ended = subprocess.Popen([sys.executable, "-S", "-c", ""])
     ended.wait()
-    folder = LogFolder(f"rayrdma-{secrets.token_hex(8)}")
+    folder = LogDirectory(f"rayrdma-{secrets.token_hex(8)}")
     with contextlib.suppress(FileNotFoundError):  # it may be gone while it is being made
-        folder.make(shape_for(1), processes=1, until=ended.pid)
+        folder.create(shape_for(1), max_processes=1, owner_pid=ended.pid)
     wait_until_gone(lambda: [folder.path] if folder.path.exists() else [])
 
 
@@ -42,38 +44,38 @@ def test_the_next_object_of_a_name_does_not_find_the_memories_of_the_last_one() 
 
 
 def test_nobody_connects_to_a_process_that_stands_still(tmp_path: Path) -> None:
-    folder = LogFolder(str(tmp_path))
-    folder.ids = range(1)
-    socket = LocalSocket(folder.socket_path(0), first=1)
+    folder = LogDirectory(str(tmp_path))
+    folder.membership.ids = range(1)
+    socket = LocalSocket(folder.membership.socket_path(0), first=1)
     with subprocess.Popen(["sleep", "60"]) as process:
         (tmp_path / "0.pid").write_text(str(process.pid))
-        folder.connect(0).close()
+        LocalDialer(folder).connect(0).close()
         os.kill(process.pid, signal.SIGSTOP)
         wait_for(lambda: not goes_on(process.pid), "it to stop")
         with pytest.raises(ProcessLookupError, match="process 0 has ended, or stands still"):
-            folder.connect(0)
+            LocalDialer(folder).connect(0)
         process.kill()
     socket.close()
 
 
 def test_no_process_of_a_machine_that_is_left_reaches_the_new_memories(monkeypatch: pytest.MonkeyPatch) -> None:
     """Another machine has its number by then. It tries as soon as the folder names those memories."""
-    folder = LogFolder(f"rayrdma-{secrets.token_hex(8)}")
-    folder.make(shape_for(1), processes=2, until=os.getpid())
+    folder = LogDirectory(f"rayrdma-{secrets.token_hex(8)}")
+    folder.create(shape_for(1), max_processes=2, owner_pid=os.getpid())
     here, there = MachineShare("here", 0, (0,), (0, 2), ""), MachineShare("there", 1, (1,), (0, 2), "")
-    folder.take((here,), here)
-    folder.settle(MemorySet(0, (0,)))
-    take, tried = folder.take, []
+    folder.add_memory_set((here,), here)
+    folder.segments.activate(MemorySet(0, (0,)))
+    take, tried = folder.add_memory_set, []
 
     def take_and_try(*told: Any) -> None:
         take(*told)
         with pytest.raises(EnvironmentProblem, match="has gone on without this machine"):
-            folder.anew().share(1)
-        tried.append(folder.anew().ids)
+            folder.reload().locate_memory(1)
+        tried.append(folder.reload().membership.ids)
 
-    monkeypatch.setattr(folder, "take", take_and_try)
+    monkeypatch.setattr(folder, "add_memory_set", take_and_try)
     try:
         folder.vacate((there,), MemorySet(5, (1,)))
-        assert (tried, folder.anew().shares, folder.here([0])) == ([range(0)], (there,), [])
+        assert (tried, folder.reload().segments.shares, folder.segments.local([0])) == ([range(0)], (there,), [])
     finally:
         folder.remove()

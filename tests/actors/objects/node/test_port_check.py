@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from rayrdma.actors.objects.node import port_check
-from rayrdma.actors.objects.node.log_directory import MachineShare
+from rayrdma.actors.objects.node.segments import MachineShare
 from rayrdma.model.errors import EnvironmentProblem
 from tests.actors.heads import free_port
 

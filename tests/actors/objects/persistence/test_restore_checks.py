@@ -24,6 +24,7 @@ from rayrdma.actors.objects.code.bundle import NO_CODE, code_of
 from rayrdma.actors.objects.code.importer import USERS, ObjectModules
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.subprocess_call import begin_step, elsewhere
+from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.persistence.backups import stored_objects
 from rayrdma.actors.objects.persistence.ownership import begin_epoch
 from rayrdma.actors.objects.persistence.pool_replay import POOL, PREFIX, USUAL, read_last
@@ -81,9 +82,9 @@ class Cluster:
         self.spec = spec = begin_epoch(spec, storage)
         with log_of(spec) as folder:
             modules = ImportedModules() if self.pooled else USERS
-            self.replica = LocalReplica(folder, spec, partial(folder.claim_id, process=0), modules=modules)
+            self.replica = LocalReplica(folder, spec, partial(folder.membership.claim_id, process=0), modules=modules)
             try:
-                self._client, self._numbers = LogClient(folder), count(1)
+                self._client, self._numbers = LogClient(LocalDialer(folder)), count(1)
                 self._session = self._client.open(uuid4().hex)
                 if self.pooled:
                     self._make_members()

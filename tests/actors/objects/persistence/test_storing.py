@@ -31,7 +31,9 @@ import rayrdma
 from rayrdma.actors.objects.client.blocking import LogClient, result
 from rayrdma.actors.objects.code.bundle import code_of
 from rayrdma.actors.objects.hosting.placement import end
-from rayrdma.actors.objects.node.log_directory import LogFolder, MachineShare
+from rayrdma.actors.objects.node.dialing import LocalDialer
+from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.node.segments import MachineShare
 from rayrdma.actors.objects.persistence import storage_config
 from rayrdma.actors.objects.persistence.ownership import begin_epoch, end_epoch, expect_stored_here, show_life
 from rayrdma.actors.objects.persistence.records import Settings, last_sign, read_snapshot, similar_names
@@ -120,15 +122,15 @@ def test_states_are_kept_until_somebody_says_another_time(tmp_path: Path) -> Non
 
 
 @contextmanager
-def log_of(spec: ObjectSpec) -> Iterator[LogFolder]:
+def log_of(spec: ObjectSpec) -> Iterator[LogDirectory]:
     """The log of an object, on three memories of this machine; it needs no Ray."""
-    folder = LogFolder(f"rayrdma-{secrets.token_hex(8)}")
-    folder.make(spec.shape, spec.processes, until=os.getpid())
+    folder = LogDirectory(f"rayrdma-{secrets.token_hex(8)}")
+    folder.create(spec.shape, spec.processes, owner_pid=os.getpid())
     try:
         memories = MemorySet(0, (0, 1, 2))
         whole = MachineShare("here", 0, memories.memories, (0, spec.processes), "")
-        folder.take((whole,), whole)
-        folder.settle(memories)
+        folder.add_memory_set((whole,), whole)
+        folder.segments.activate(memories)
         yield folder
     finally:
         folder.remove()
@@ -138,8 +140,8 @@ def test_a_process_that_leads_as_soon_as_it_is_back_stores_what_the_log_holds(tm
     first, _ = begin(spec_of(tmp_path))
     with log_of(first) as folder:
         for number in (1, 2):
-            replica = LocalReplica(folder, first, partial(folder.claim_id, process=0))
-            client = LogClient(folder)
+            replica = LocalReplica(folder, first, partial(folder.membership.claim_id, process=0))
+            client = LogClient(LocalDialer(folder))
             command = Command(client.open("a"), number, number, "sell", pack((3,)))
             assert result(client.ask(command)) == 3 * number
             replica.leave()
@@ -150,8 +152,8 @@ def test_who_asks_in_the_leaders_process_hears_only_what_is_stored(tmp_path: Pat
     """With memories on other machines a slot is decided while its caller waits, and not as it is asked for."""
     first, _ = begin(spec_of(tmp_path))
     with log_of(first) as folder:
-        local = LocalReplica(folder, first, partial(folder.claim_id, process=0))
-        session, replica = LogClient(folder).open("a"), local._incarnation.replica
+        local = LocalReplica(folder, first, partial(folder.membership.claim_id, process=0))
+        session, replica = LogClient(LocalDialer(folder)).open("a"), local._incarnation.replica
 
         class DecidedLater(SimpleQueue):
             def get(self, timeout: float) -> Any:
@@ -214,8 +216,8 @@ def test_who_would_rather_lose_something_does_not_wait(tmp_path: Path, flush_sec
     first = spec_of(tmp_path)
     first, _ = begin(replace(first, storage=replace(first.storage, flush_seconds=flush_seconds)))
     with log_of(first) as folder:
-        replica = LocalReplica(folder, first, partial(folder.claim_id, process=0))
-        client = LogClient(folder)
+        replica = LocalReplica(folder, first, partial(folder.membership.claim_id, process=0))
+        client = LogClient(LocalDialer(folder))
         assert result(client.ask(Command(client.open("a"), 1, 1, "sell", pack((3,))))) == 3
         if stored:
             wait_for(lambda: not replica.status().unstored, "the storage")
@@ -230,8 +232,8 @@ def test_who_does_not_wait_for_the_storage_is_told_nothing_by_a_cluster_that_was
     first = spec_of(tmp_path)
     first, _ = begin(replace(first, storage=replace(first.storage, flush_seconds=1_000.0)))
     with log_of(first) as folder:
-        replica = LocalReplica(folder, first, partial(folder.claim_id, process=0))
-        client = LogClient(folder)
+        replica = LocalReplica(folder, first, partial(folder.membership.claim_id, process=0))
+        client = LogClient(LocalDialer(folder))
         session = client.open("a")
         run(files_in(first.storage.place), claim("another cluster"))
         wait_for((folder.path / "elsewhere").exists, "the first cluster to look")

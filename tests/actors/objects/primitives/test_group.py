@@ -13,7 +13,7 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.node.log_directory import PRESENT
+from rayrdma.actors.objects.node.segments import ACTIVE_SET_FILE
 from rayrdma.actors.objects.primitives.group_registers import StoredGroup, in_log
 from rayrdma.model.errors import EnvironmentProblem, NoSuchRegister, UsageError
 from rayrdma.protocols import FastAndRobust, PaxosTwoPhase, ProtectedMemoryPaxos
@@ -138,4 +138,4 @@ def test_a_group_that_has_no_room_leaves_nothing_behind(on_ray: str) -> None:
 
 def half_made() -> list[Path]:
     """Folders of objects that never began."""
-    return [folder for folder in SHARED_MEMORY.glob("rayrdma-*/") if not (folder / PRESENT).exists()]
+    return [folder for folder in SHARED_MEMORY.glob("rayrdma-*/") if not (folder / ACTIVE_SET_FILE).exists()]

@@ -13,7 +13,7 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.node.log_directory import ObjectStopped
+from rayrdma.actors.objects.node.errors import ObjectStopped
 from rayrdma.actors.objects.primitives import lease_renewer as renewals_module
 from rayrdma.actors.objects.primitives.barriers import PRESENCE, Gate
 from rayrdma.actors.objects.primitives.lease_renewer import JOB, Renewal, Renewals

@@ -21,6 +21,7 @@ from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.actors.objects.code.bundle import code_of
 from rayrdma.actors.objects.common.background_failures import failures
 from rayrdma.actors.objects.hosting.ttl import end_after_ttl
+from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.replica import clock as node_clock
 from rayrdma.actors.objects.replica.clock import elapsed_ns, synchronize
 from rayrdma.actors.objects.replica.runner import LocalReplica
@@ -52,9 +53,9 @@ def lease_spec():
 @contextmanager
 def serving(folder, spec):
     """Run a replica, and yield a function that calls it."""
-    replica = LocalReplica(folder, spec, partial(folder.claim_id, process=0))
+    replica = LocalReplica(folder, spec, partial(folder.membership.claim_id, process=0))
     try:
-        with closing(LogClient(folder)) as client:
+        with closing(LogClient(LocalDialer(folder))) as client:
             session, numbers = client.open(os.urandom(8).hex()), iter(range(1, 1 << 30))
 
             def call(method, *args, timeout=PATIENCE):
@@ -107,7 +108,7 @@ def test_the_wait_for_the_leaders_mutex_ignores_the_wall_clock(tmp_path, set_clo
 
 def test_an_actor_is_deleted_only_after_the_log_has_decided_its_expiry():
     stopped = threading.Event()
-    with log_of(spec := lease_spec()) as folder, closing(LogClient(folder)) as client:
+    with log_of(spec := lease_spec()) as folder, closing(LogClient(LocalDialer(folder))) as client:
         arguments = replace(spec, ttl=0.2), lambda: client, stopped, stopped.set
         manager = threading.Thread(target=end_after_ttl, args=arguments)
         try:

@@ -13,6 +13,7 @@ import rayrdma
 from rayrdma.actors.objects.client import blocking
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.persistence.ownership import begin_epoch
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.replication.serde.calls import pack
@@ -31,7 +32,10 @@ def restored(place):
 def held(spec):
     """A replica, and a function that calls it."""
     with log_of(spec) as folder:
-        replica, callers = LocalReplica(folder, spec, partial(folder.claim_id, process=0)), Callers("shop", folder)
+        replica, callers = (
+            LocalReplica(folder, spec, partial(folder.membership.claim_id, process=0)),
+            Callers("shop", LocalDialer(folder)),
+        )
         try:
             yield replica, lambda method, arguments=blocking.NOTHING: result(callers.call(method, arguments, False))
         finally:
@@ -89,7 +93,7 @@ def test_a_thread_may_hurry_a_replica_while_another_one_steps_it(tmp_path):
     spec = restored(tmp_path)
     with held(spec) as (leader, call):
         call("sell", pack([1]))
-        follower = LocalReplica(leader._folder, spec, partial(leader._folder.claim_id, process=1))
+        follower = LocalReplica(leader._folder, spec, partial(leader._folder.membership.claim_id, process=1))
         process = follower._incarnation.process
         try:
             wait_for(lambda: follower.leader == 0 and process._lookers, "it to follow")

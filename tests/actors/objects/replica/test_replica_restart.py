@@ -20,7 +20,9 @@ import pytest
 from rayrdma.actors.objects.client.blocking import NOTHING, result
 from rayrdma.actors.objects.client.session_pool import Callers
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.node.log_directory import LogFolder
+from rayrdma.actors.objects.node.dialing import LocalDialer
+from rayrdma.actors.objects.node.membership import Membership
+from rayrdma.actors.objects.node.segments import Segments
 from rayrdma.actors.objects.persistence.ownership import begin_epoch
 from rayrdma.actors.objects.replica import incarnation, runner
 from rayrdma.actors.objects.replica.runner import RESTART_JOB, RUN_JOB, LocalReplica
@@ -40,11 +42,14 @@ class Cluster:
 
     def __init__(self, stack: ExitStack, spec: ObjectSpec) -> None:
         self.spec, self.folder = spec, stack.enter_context(log_of(spec))
-        self.leader = LocalReplica(self.folder, spec, partial(self.folder.claim_id, process=0))
+        self.leader = LocalReplica(self.folder, spec, partial(self.folder.membership.claim_id, process=0))
         stack.callback(self.leader.leave)
-        self.follower = LocalReplica(self.folder, spec, partial(self.folder.claim_id, process=1))
+        self.follower = LocalReplica(self.folder, spec, partial(self.folder.membership.claim_id, process=1))
         stack.callback(self.follower.leave)
-        self.remote, self.joined = Callers("shop", self.folder), Callers("shop", self.folder, self.leader)
+        self.remote, self.joined = (
+            Callers("shop", LocalDialer(self.folder)),
+            Callers("shop", LocalDialer(self.folder), self.leader),
+        )
         assert self.sell(1) == 1
         wait_for(lambda: self.leader.leads, "a leader")
 
@@ -95,7 +100,7 @@ def test_an_interrupt_in_a_method_of_a_joined_leader_blocks_no_caller(
 
 
 def test_an_interrupt_while_a_follower_catches_up_leaves_no_half_applied_call(cluster: Cluster) -> None:
-    joined, follower = Callers("shop", cluster.folder, cluster.follower), cluster.follower
+    joined, follower = Callers("shop", LocalDialer(cluster.folder), cluster.follower), cluster.follower
     parked, resume = threading.Event(), threading.Event()
     follower._incarnation.rest = lambda seconds: parked.set() or resume.wait()  # only the caller steps it now
     try:
@@ -116,11 +121,11 @@ def test_an_interrupt_while_a_follower_catches_up_leaves_no_half_applied_call(cl
 @pytest.mark.parametrize(
     ("owner", "step"),
     [
-        (LogFolder, "_lock"),
-        (LogFolder, "attach"),
+        (Membership, "_try_lock"),
+        (Segments, "attach"),
         (incarnation, "LocalSocket"),
         (incarnation, "connect_pulses"),
-        (LogFolder, "appear"),
+        (Membership, "register"),
     ],
 )
 def test_a_restart_that_fails_is_shown_and_retried(
@@ -179,6 +184,7 @@ from functools import partial
 from pathlib import Path
 from unittest.mock import Mock
 
+from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.actors.objects.replica.watchdog import SharedNotes
@@ -188,10 +194,10 @@ from tests.actors.objects.persistence.test_storing import log_of, spec_of
 spec = spec_of(Path("/unused"))
 spec = replace(spec, storage=None, present=spec.code)
 with log_of(spec) as folder:
-    replica = LocalReplica(folder, spec, partial(folder.claim_id, process=0))
-    session = LogClient(folder).open("first")
+    replica = LocalReplica(folder, spec, partial(folder.membership.claim_id, process=0))
+    session = LogClient(LocalDialer(folder)).open("first")
     replica._incarnation.process.step = Mock(side_effect=RuntimeError)
-    wait_for(lambda: not folder.pid(0), "the incarnation to end")
+    wait_for(lambda: not folder.membership.pid(0), "the incarnation to end")
     with contextlib.suppress(OSError), open("/dev/shm/filler", "wb", buffering=0) as filler:
         while True:
             filler.write(bytes(1 << 20))
@@ -201,7 +207,7 @@ with log_of(spec) as folder:
         print(error.strerror)
     wait_for(lambda: replica.status().trouble.startswith("/dev/shm is full"), "the failed restart")
     os.unlink("/dev/shm/filler")
-    print(LogClient(folder).open("first") == session)
+    print(LogClient(LocalDialer(folder)).open("first") == session)
     replica.leave()
 """
 

@@ -1,0 +1,126 @@
+"""How a client chooses a replica of a log and connects to it.
+
+Replicas are identified by their process id in the log. The live replica with the lowest id is the leader.
+"""
+
+from __future__ import annotations
+
+from typing import Protocol
+
+from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.node.segments import MachineShares
+from rayrdma.actors.process.omega import goes_on
+from rayrdma.model.cached import cached_property
+from rayrdma.transports.local_socket import LocalSocketClient
+from rayrdma.transports.tcp import TcpCaller
+
+
+class Dialer(Protocol):
+    """The interface through which clients find and connect to an actor's replicas, on this node or on others."""
+
+    @property
+    def prefers_local_reads(self) -> bool:
+        """Whether to send reads to a replica on this node, because the leader may be on another node."""
+
+    @property
+    def single_node(self) -> bool:
+        """Whether the entire log is on this node, and therefore the leader too."""
+
+    @property
+    def moved(self) -> bool:
+        """Whether the log has moved since this dialer read its placement. If so, switch to the result of `reload`."""
+
+    def reload(self) -> Dialer:
+        """Return a dialer for the log's current placement."""
+
+    def pid(self, process: int) -> int | None:
+        """Return a replica's operating-system pid: 0 if it has none registered, None if it is not on this node."""
+
+    def next_candidate(self, process: int) -> int:
+        """Return the replica to try next if ``process`` neither responds nor names the leader. Pass -1 to start."""
+
+    def nearest(self) -> int:
+        """Return a replica that is cheap to reach, preferably a follower."""
+
+    def connect(self, process: int) -> LocalSocketClient | TcpCaller:
+        """Open a connection to a replica. Raise OSError if the replica is known to be unreachable."""
+
+    def check_available(self) -> None:
+        """Raise EnvironmentProblem if no replica will ever respond again, for example because the actor was stopped."""
+
+
+class LocalDialer:
+    """A `Dialer` for a log that has a directory on this node. It reaches local replicas by Unix socket, others by TCP.
+
+    Args:
+        directory: the log's shared-memory directory. The dialer shares this view's cached placement.
+    """
+
+    def __init__(self, directory: LogDirectory) -> None:
+        self.directory = directory
+        self._segments, self._membership = directory.segments, directory.membership
+
+    @cached_property
+    def single_node(self) -> bool:
+        """Whether the entire log is on this node and has never moved."""
+        return self._segments.single_node
+
+    @cached_property
+    def prefers_local_reads(self) -> bool:
+        """Whether the leader may be remote. A read through a remote leader costs one more round trip."""
+        return not self.single_node
+
+    @property
+    def moved(self) -> bool:
+        """Whether the log has moved since this dialer read its placement."""
+        return self.directory.moved
+
+    def reload(self) -> Dialer:
+        """Return a dialer for the log's current placement."""
+        return LocalDialer(self.directory.reload())
+
+    def pid(self, process: int) -> int | None:
+        """Return a replica's operating-system pid: 0 if it has none registered, None if it is not on this node."""
+        return self._membership.pid(process)
+
+    def next_candidate(self, process: int) -> int:
+        """Return the replica to try after ``process``, in round-robin order, because any of them may be dead or paused.
+
+        The candidates are the live replicas on this node, and the first id of each other node. One id per remote node
+        is enough, because that node hands the connection to any of its live replicas.
+        """
+        remote = [share.ids[0] for share in self._segments.shares if share.ids[0] not in self._membership.ids]
+        candidates = sorted([*self._membership.alive(), *remote])
+        return next((other for other in candidates if other > process), candidates[0] if candidates else process)
+
+    def nearest(self) -> int:
+        """Return a replica on this node: a follower if there is one, or 0 if no replica is alive."""
+        return self._membership.highest_alive()
+
+    def connect(self, process: int) -> LocalSocketClient | TcpCaller:
+        """Open a connection to a replica.
+
+        Raises:
+            OSError: the replica would not respond, because it has exited, is paused, or was on a lost node.
+        """
+        if process in self._membership.ids:
+            if not goes_on(self._membership.pid(process) or 0):
+                raise ProcessLookupError(f"process {process} has ended, or stands still")
+            return LocalSocketClient(self._membership.socket_path(process))
+        return connect_over_tcp(self._segments.shares, process)
+
+    def check_available(self) -> None:
+        """Raise EnvironmentProblem if the actor was stopped, lost, or taken over by another cluster."""
+        self.directory.check_available()
+
+
+def connect_over_tcp(shares: MachineShares, process: int) -> TcpCaller:
+    """Open a TCP connection to a replica, through the node whose entry in ``shares`` contains its process id.
+
+    Raises:
+        ProcessLookupError: no share contains the id, because the replica's node was lost.
+    """
+    for share in shares:
+        if process in range(*share.ids):
+            return TcpCaller(share.address, process)
+    raise ProcessLookupError(f"process {process} was on a machine that is lost")

@@ -1,0 +1,47 @@
+"""Errors that report why a replicated actor cannot be reached or cannot start on a node."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import os
+from collections.abc import Iterator
+
+from ray.exceptions import ActorDiedError
+
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.transports import SHARED_MEMORY
+from rayrdma.transports.shm import NoRoom
+
+
+class MajorityLost(EnvironmentProblem):
+    """A majority of an actor's memories (the copies of its log) is lost, so no command can commit any more.
+
+    The actor's in-memory state is gone.
+    """
+
+
+class ObjectStopped(EnvironmentProblem, ActorDiedError):  # type: ignore[misc]
+    """The actor was stopped, or Ray has shut down on this node. Code that catches Ray's `ActorDiedError` catches it."""
+
+    def __init__(self, why: str = "the object was stopped, or Ray has ended on this machine") -> None:
+        ActorDiedError.__init__(self)
+        self.error_msg = f"{why}; if there is another one by now, get that by its name"
+
+
+class SharedMemoryFull(EnvironmentProblem):
+    """/dev/shm has too little free space for a process to start."""
+
+
+@contextlib.contextmanager
+def explain_full_shared_memory() -> Iterator[None]:
+    """Convert an out-of-space error in the block into `SharedMemoryFull`, whose message names the fix."""
+    try:
+        yield
+    except (NoRoom, OSError) as error:
+        if isinstance(error, OSError) and error.errno != errno.ENOSPC:
+            raise
+        raise SharedMemoryFull(
+            f"{SHARED_MEMORY} is full on {os.uname().nodename}; free some space, or make it larger "
+            "(docker run --shm-size=..., mount -o remount,size=... /dev/shm)"
+        ) from error
