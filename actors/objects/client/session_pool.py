@@ -3,7 +3,7 @@
 What happens in a call `inventory.add("apple", 3)`:
 1. `Callers` gives the thread a `Caller` that nobody else uses now.
 2. That makes a `Command` of it, with the next number of its session.
-3. If a replica in this process leads, it decides the command at once (`LocalReplica.ask`).
+3. If a replica in this process leads, it decides the command at once (`InProcessReplica.ask`).
 4. Else `LogClient` asks the leader through its socket, and whoever comes after it, until there is an answer.
 """
 
@@ -14,7 +14,7 @@ import contextlib
 import time
 import uuid
 from collections.abc import Callable, Iterable, Iterator
-from typing import Any
+from typing import Any, Protocol
 from weakref import WeakKeyDictionary
 
 import msgspec
@@ -27,7 +27,6 @@ from rayrdma.actors.objects.client.async_wait import LoopClient, LoopWaiter
 from rayrdma.actors.objects.client.blocking import LogClient, Teller, nothing
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.node.dialing import Dialer
-from rayrdma.actors.objects.replica.runner import ASK_AFTER, LocalReplica
 from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.ray_support.nodes import NAMESPACE
 from rayrdma.model.cached import cached_property
@@ -41,6 +40,24 @@ PATIENCE = 1.0
 """Seconds that Ray's actor has to say why nobody answers."""
 SETTLE_ATTEMPT_S = 0.5
 """Timeout of one attempt to settle abandoned commands for an event loop. The process's exit waits for that thread."""
+FOLLOWER_READ_TIMEOUT_S = 0.02
+"""How long a read waits for a replica on this node to catch up, before the read is sent to the leader instead."""
+
+
+class InProcessReplica(Protocol):
+    """A replica that runs in the caller's own process, and can serve requests without a socket."""
+
+    @property
+    def leader(self) -> int:
+        """The process id of the leader, as far as this replica knows."""
+
+    def ask(self, request: Command | ReadCall) -> Any:
+        """Execute a request in this process, if that is possible right away.
+
+        Returns:
+            The response. None if the request was not executed and must be sent to the leader. `AskAgain` if it must
+            be sent to the leader but may already have been applied.
+        """
 
 
 class Caller:
@@ -55,7 +72,7 @@ class Caller:
     def __init__(
         self,
         dialer: Dialer,
-        replica: LocalReplica | None,
+        replica: InProcessReplica | None,
         expect_replica: Callable[[], None],
         abandoned: AbandonedCommands,
     ) -> None:
@@ -155,7 +172,7 @@ class Caller:
             timeout = self._abandoned.settle(self.client, timeout)
         if self._dialer.prefers_local_reads and self._replica is None:
             with contextlib.suppress(GetTimeoutError):  # it may wait for a slot that is never decided
-                return self._near.ask(ReadCall(method, arguments), ASK_AFTER)
+                return self._near.ask(ReadCall(method, arguments), FOLLOWER_READ_TIMEOUT_S)
         return self._ask(ReadCall(method, arguments), timeout)[0]
 
     @cached_property
@@ -187,13 +204,13 @@ class Callers:
         birth: identifies the log. All `Callers` of one log settle each other's abandoned commands.
     """
 
-    def __init__(self, name: str, dialer: Dialer, replica: LocalReplica | None = None, birth: str = "") -> None:
+    def __init__(self, name: str, dialer: Dialer, replica: InProcessReplica | None = None, birth: str = "") -> None:
         self._name, self._dialer = name, dialer
         self._abandoned = abandoned_commands(birth)
         self._begin(replica)
         forks.tell(self)
 
-    def _begin(self, replica: LocalReplica | None) -> None:
+    def _begin(self, replica: InProcessReplica | None) -> None:
         self.replica = replica
         self._free: list[Caller] = []
         self._waiters: list[LoopWaiter] = []
