@@ -1,4 +1,4 @@
-"""`functools.cached_property` as it is from Python 3.12 on."""
+"""A `functools.cached_property` that takes no lock, as in Python 3.12 and later."""
 
 from __future__ import annotations
 
@@ -15,7 +15,10 @@ if sys.version_info >= (3, 12):
 else:
 
     class cached_property(functools.cached_property[T]):
-        """Without the lock that all objects of a class share: a process that is forked meanwhile waits for ever."""
+        """A cached property without the lock that Python 3.11 shares among all instances of a class.
+
+        A child process that is forked while another thread holds that lock would wait for it forever.
+        """
 
         def __init__(self, func: Callable[[Any], T]) -> None:
             super().__init__(func)

@@ -1,4 +1,4 @@
-"""Errors, by whose fault it is: the user's words, the protocol's code, or the place it runs in."""
+"""The library's exceptions, grouped by cause: the user's input, a protocol's code, or the environment."""
 
 from __future__ import annotations
 
@@ -7,17 +7,18 @@ from typing import Any, SupportsIndex
 
 
 class RayrdmaError(Exception):
-    """Base of every error that this library raises on purpose. Its text is one line for a person.
+    """Base class of every error that this library raises on purpose. The message is one human-readable line.
 
     Attributes:
-        exit_code: with which a command ends for it, in the manner of sysexits(3). It is never 1 (a check
-            did not hold) or 2 (a run blocked, or nobody can know).
+        exit_code: the exit code of a CLI command that fails with this error, following sysexits(3). It is never 1 (a
+            check failed) or 2 (a run blocked, or the verdict is unknown).
     """
 
     exit_code = 70
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # Between actors an error travels by its text, whatever its constructor takes.
+        # Pickle the message and attributes without calling __init__, so that a subclass with any constructor signature
+        # can be sent between actors.
         return _remake, (type(self), str(self)), self.__dict__
 
 
@@ -26,51 +27,59 @@ def _remake(kind: type[RayrdmaError], text: str) -> RayrdmaError:
 
 
 class UsageError(RayrdmaError, ValueError):
-    """What was asked for makes no sense: an unknown name, a wrong count. Exit code 64."""
+    """An invalid argument or request, such as an unknown name or a wrong count. Exit code 64."""
 
     exit_code = 64
 
 
 def whole(number: Any, what: str, least: int | None = None) -> int:
-    """A whole number that somebody gave, which may be one of numpy's; UsageError if it is none, or too small."""
+    """Validate an integer argument and return it as an `int`. NumPy integers are accepted.
+
+    Args:
+        number: the value that the user passed.
+        what: how the error message refers to the argument.
+        least: the smallest allowed value, or None for no lower bound.
+    Raises:
+        UsageError: ``number`` is not an integer, or is below ``least``.
+    """
     if isinstance(number, SupportsIndex) and (least is None or index(number) >= least):
         return index(number)
     raise UsageError(f"{what} is a whole number{'' if least is None else f' from {least} on'}, not {number!r}")
 
 
 class EnvironmentProblem(RayrdmaError, RuntimeError):
-    """The place lacks something, or it broke: Ray, room in /dev/shm, a device. Exit code 69."""
+    """Something that the library needs is missing or broken: Ray, space in /dev/shm, a device. Exit code 69."""
 
     exit_code = 69
 
 
 class NotWritten(EnvironmentProblem):
-    """What came of a command can not be written: standard output is closed, or a disk is full. Exit code 74."""
+    """A CLI command cannot write its output: standard output is closed, or a disk is full. Exit code 74."""
 
     exit_code = 74
 
 
 class NoSuchRegister(UsageError):
-    """A protocol names a region or a register that it did not declare."""
+    """A protocol accessed a region or register that it did not declare."""
 
 
 class ProtocolError(RayrdmaError, RuntimeError):
-    """The protocol's code did what no protocol may do (decide twice, name a region that is not there). Exit code 65."""
+    """A protocol's code raised an exception or broke a rule of the model, such as deciding twice. Exit code 65."""
 
     exit_code = 65
 
 
 class NotGivingWay(RayrdmaError, RuntimeError):
-    """A step of the protocol's code took so long that it was ended: it would have stopped the whole simulation.
+    """One step of a protocol ran too long without yielding, and was interrupted. Exit code 65.
 
-    Exit code 65.
+    The simulator has a single thread, so such a step would hang the whole simulation.
     """
 
     exit_code = 65
 
 
 class ValueTooLarge(UsageError):
-    """A value does not fit its register."""
+    """An encoded value is larger than the register that it is written to."""
 
     def __init__(self, region: str, size: int, limit: int) -> None:
         super().__init__(

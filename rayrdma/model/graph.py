@@ -1,7 +1,7 @@
-"""The shared-memory graph of the uniform m&m model (P18): who may reach whose memory.
+"""The shared-memory graph of the uniform m&m model (P18), which says which process may access which memory.
 
-Process p owns memory p. Exactly p and its neighbours may operate on it; everybody may send everybody messages. A
-memory outlives its owner: when p crashes, its neighbours go on using memory p.
+Process p owns memory p. Only p and its neighbours may operate on that memory, but any process may send messages to any
+other. A memory outlives its owner: after p crashes, its neighbours continue to use memory p.
 """
 
 from __future__ import annotations
@@ -17,16 +17,16 @@ from .regions import Region
 
 @dataclass(frozen=True)
 class Graph:
-    """An undirected graph over processes.
+    """An undirected graph whose vertices are processes.
 
     Args:
-        neighbours: of each process, in ascending order, itself not among them.
-        name: for results.
-        resilience: the most crashes that can not partition the system (P18's SM-cut), for protocols that wait for
-            n - f answers; None: nobody has found out.
-        names: of the processes, if they have others than p0, p1, ...; protocols do not see them.
+        neighbours: for each process, its neighbours in ascending order, excluding the process itself.
+        name: the graph's name in results and error messages.
+        resilience: the largest number of crashes f that cannot partition the system (P18's SM-cut), or None if it has
+            not been computed. Protocols that wait for n - f responses need it.
+        names: display names of the processes; empty means p0, p1, and so on. Protocols do not use them.
     Raises:
-        UsageError: it is no undirected graph without self-loops.
+        UsageError: the neighbour lists are unsorted, asymmetric or contain a self-loop.
     """
 
     neighbours: tuple[tuple[int, ...], ...]
@@ -35,31 +35,34 @@ class Graph:
     names: tuple[str, ...] = ()
 
     def __post_init__(self) -> None:
-        sets = [set(those) for those in self.neighbours]
-        for process, those in enumerate(self.neighbours):
+        sets = [set(members) for members in self.neighbours]
+        for process, members in enumerate(self.neighbours):
             if process in sets[process]:
-                raise UsageError(f"process {process} can not be its own neighbour in {self.name}")
-            if sorted(sets[process]) != list(those):
+                raise UsageError(f"process {process} cannot be its own neighbour in {self.name}")
+            if sorted(sets[process]) != list(members):
                 raise UsageError(f"the neighbours of process {process} in {self.name} are not in ascending order")
-            for other in those:
+            for other in members:
                 if not 0 <= other < self.n or process not in sets[other]:
                     raise UsageError(f"{self.name} joins process {process} to {other}, but not {other} to {process}")
 
     @property
     def n(self) -> int:
-        """How many processes."""
+        """The number of processes."""
         return len(self.neighbours)
 
     def closed(self, process: int) -> tuple[int, ...]:
-        """S_p = {p} and its neighbours: who may reach memory p, and which memories p may reach."""
+        """Return the closed neighbourhood S_p: ``process`` and its neighbours, in ascending order.
+
+        These are both the processes that may access memory p and the memories that process p may access.
+        """
         return tuple(sorted((process, *self.neighbours[process])))
 
     def represented(self, processes: Iterable[int]) -> frozenset[int]:
-        """N[C]: the processes on whose behalf ``processes`` can speak."""
+        """Return N[C], the given processes together with their neighbours: everyone that they can represent."""
         return frozenset(other for process in processes for other in self.closed(process))
 
     def regions(self, memory: int, regions: Iterable[Region]) -> list[Region]:
-        """``regions`` as the memory of this number has them: out of reach of all but its owner's neighbourhood."""
+        """Return copies of ``regions`` for one memory, with access limited to its owner and the owner's neighbours."""
         reach = frozenset(self.closed(memory))
         return [
             dataclasses.replace(
@@ -70,35 +73,39 @@ class Graph:
 
 
 def complete(n: int) -> Graph:
-    """Everybody may reach every memory: RDMA Full."""
+    """Return the complete graph on ``n`` processes ("RDMA Full"): every process may access every memory."""
     return Graph(tuple(tuple(q for q in range(n) if q != p) for p in range(n)), "complete", n - 1)
 
 
 def joined(n: int, edges: Iterable[tuple[int, int]]) -> Graph:
-    """``n`` processes, joined by these edges. That a minority may crash is so on every graph.
+    """Return the graph on ``n`` processes with the given edges.
+
+    Its resilience is set to a minority of the processes, a lower bound that holds on every graph.
 
     Raises:
-        UsageError: an edge joins a process to itself, or to none.
+        UsageError: an edge is a self-loop, or names a process that does not exist.
     """
     neighbours: list[set[int]] = [set() for _ in range(n)]
     for one, other in edges:
         if not (0 <= one < n and 0 <= other < n and one != other):
-            raise UsageError(f"an edge joins two of the processes 0 to {n - 1}, not {one} and {other}")
+            raise UsageError(f"an edge must join two different processes in 0 to {n - 1}, not {one} and {other}")
         neighbours[one].add(other)
         neighbours[other].add(one)
-    return Graph(tuple(tuple(sorted(those)) for those in neighbours), "drawn", (n - 1) // 2)
+    return Graph(tuple(tuple(sorted(members)) for members in neighbours), "drawn", (n - 1) // 2)
 
 
 @dataclass(frozen=True)
 class Within:
-    """A legal-change policy that gives nothing to processes out of reach."""
+    """A wrapper for a legal-change policy that rejects changes requested by, or granting access to, processes outside
+    ``reach``.
+    """
 
     policy: LegalChange
     reach: frozenset[int]
 
     @property
     def one_writer(self) -> bool:
-        """As `permissions.one_writer`."""
+        """Whether the wrapped policy is marked with `permissions.one_writer` (it never allows a second writer)."""
         return getattr(self.policy, "one_writer", False)
 
     def __call__(self, process: int, region: str, old: Permission, new: Permission) -> bool:
@@ -107,9 +114,9 @@ class Within:
 
 
 def _within(permission: Permission, reach: frozenset[int]) -> Permission:
-    return Permission(*(those & reach for those in (permission.read, permission.write, permission.readwrite)))
+    return Permission(*(members & reach for members in (permission.read, permission.write, permission.readwrite)))
 
 
 def reach_of(graph: Graph | None, process: int, memories: int) -> Sequence[int]:
-    """The memories that ``process`` may reach: all of them, where there is no graph."""
+    """Return the memories that ``process`` may access. Without a graph, it may access all of them."""
     return range(memories) if graph is None else graph.closed(process)

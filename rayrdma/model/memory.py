@@ -1,7 +1,7 @@
-"""A memory: registers, permissions, and the instant at which an operation takes effect.
+"""The reference model of a memory: its registers, their permissions, and the effect of each operation.
 
-This is the semantics. The simulator applies operations to it directly; the transports are held to it by the parity
-tests.
+The simulator applies operations to this model directly. The parity tests check that every transport behaves the same
+way.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from .regions import Region
 
 
 class RegionState:
-    """One region of one memory: its registers (None: never written) and its present permission."""
+    """The state of one region in one memory: its current permission and its registers (None if never written)."""
 
     __slots__ = ("covers", "permission", "region", "registers")
 
@@ -28,7 +28,7 @@ class RegionState:
 
 
 class Memory:
-    """The regions of one memory. Never Byzantine; whoever holds it decides when it has crashed."""
+    """The regions of one memory. A memory is never Byzantine, and crashes are modelled by the caller, not here."""
 
     __slots__ = ("regions",)
 
@@ -36,10 +36,10 @@ class Memory:
         self.regions = {region.name: RegionState(region) for region in regions}
 
     def apply(self, process: int, kind: Kind, region: str, register: int, argument: Any) -> Any:
-        """Let an operation of ``process`` take effect now, atomically, and return the response.
+        """Apply an operation of ``process`` atomically and return the response.
 
-        Permission is checked here, where and when the operation takes effect, not where it was issued.
-        A change of permission that is not legal is a no-op; its issuer learns nothing (P19, section 3).
+        The permission is checked here, when the operation takes effect, and not when it was issued. An illegal
+        permission change is ignored, and the response does not reveal that (P19, section 3).
         """
         state = self.regions[region]
         if state.covers:
@@ -76,7 +76,11 @@ class Memory:
         return old
 
     def _read_view(self, process: int, kind: Kind, covers: tuple[str, ...]) -> Any:
-        """A region that lies over others can be read, by who may read all of them, and nothing else."""
+        """Apply an operation to a view, a region that spans the regions named in ``covers``.
+
+        A view supports only a whole-region read, by a process that may read every covered region. A permission change
+        is ignored, and anything else returns NAK.
+        """
         if kind is CHANGE_PERMISSION:
             return None
         if kind is not READ_REGION:

@@ -9,7 +9,7 @@ from .tasks import Completion, Scheduler, Task
 
 
 class Kind(enum.IntEnum):
-    """What an operation does."""
+    """The type of a memory operation."""
 
     READ = 0
     WRITE = 1
@@ -31,25 +31,28 @@ NAMES = {
     READ_RANGE: "read",
     WRITE_RANGE: "write",
 }
-"""The words for operations in fault plans and traces, whatever the number of registers."""
+"""The name of each operation type in fault plans and traces. Single-register and multi-register forms share a name."""
 
 READS = frozenset((READ, READ_REGION, READ_RANGE))
-"""Operations that change nothing."""
+"""The operation types that do not modify a memory."""
 
 LOCAL = READS | {WRITE, WRITE_RANGE}
-"""Operations that can be local steps, without any delay, for a process on its own memory of a shared-memory graph.
-Others go through its network card there, too: the card's atomics and the processor's are not atomic with each other, in
-general (IBV_ATOMIC_HCA)."""
+"""The operation types that a process may run on its own memory in a shared-memory graph as local steps, with no delay.
+
+The other types go through the NIC even for the process's own memory, because NIC atomics and CPU atomics are generally
+not atomic with respect to each other (IBV_ATOMIC_HCA).
+"""
 
 OPERATION_DELAYS = 2
 
 
 class Operation(Completion[Any]):
-    """One operation, from its posting to its response.
+    """One memory operation in flight. Awaiting it returns the memory's response.
 
-    ``argument`` is the value to write, the new permission, or the pair (expected, new); of a range, which begins at
-    ``register``, it is how many registers to read, or the values to write.
-    ``number`` counts the operations of its process from 1, in the order of posting.
+    Attributes:
+        argument: the value to write, the new permission, or the pair (expected, new) of a compare-and-swap. For a range
+            operation, which starts at ``register``, it is the number of registers to read or the values to write.
+        number: the operation's sequence number within its process, assigned from 1 in the order of issue.
     """
 
     __slots__ = ("argument", "kind", "memory", "number", "region", "register", "task")

@@ -1,4 +1,4 @@
-"""What a memory answers: a value, ``ACK`` or ``NAK`` (P19, section 3)."""
+"""``ACK`` and ``NAK``, the two responses of a memory that are not values (P19, section 3)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from typing import Final, Literal
 
 
 class Outcome(enum.Enum):
-    """The answer of a memory to a write, or its refusal of any operation."""
+    """A memory's response: ``ACK`` for a successful write, ``NAK`` for any operation that it rejected."""
 
     ACK = "ack"
     NAK = "nak"

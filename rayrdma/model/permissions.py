@@ -1,8 +1,7 @@
-"""Who may read and write a region, and who may change that (P19, section 3).
+"""Permissions, which say who may read and write a region, and policies for changing them (P19, section 3).
 
-A permission is three disjoint sets of processes: readers, writers, and those who may do both. A region's
-*legal-change policy* is fixed when the region is created and is evaluated on the memory's side, so that a
-Byzantine process can not bypass it.
+A permission is three disjoint sets of processes: readers, writers, and those that may do both. A region's *legal-change
+policy* is fixed when the region is created. The memory evaluates it, so a Byzantine process cannot bypass it.
 """
 
 from __future__ import annotations
@@ -15,14 +14,14 @@ from .errors import UsageError
 
 
 class Permission:
-    """The triple (R, W, RW) of a region. Immutable; the three sets are disjoint.
+    """The permission of a region: an immutable triple (R, W, RW) of disjoint sets of process ids.
 
     Args:
         read: processes that may only read.
         write: processes that may only write.
         readwrite: processes that may do both.
     Raises:
-        UsageError: the sets overlap, or a process has a number below 0.
+        UsageError: the sets overlap, or a process id is negative.
     """
 
     __slots__ = ("highest", "read", "readers", "readwrite", "write", "writers")
@@ -38,7 +37,7 @@ class Permission:
         named = self.readers | self.write
         self.highest = max(named, default=-1)
         if min(named, default=0) < 0:
-            raise UsageError(f"processes count from 0, {self!r} names another one")
+            raise UsageError(f"processes count from 0, but {self!r} has a negative process id")
 
     def __eq__(self, other: object) -> bool:
         if not isinstance(other, Permission):
@@ -55,27 +54,28 @@ class Permission:
 
 @lru_cache(maxsize=4096)
 def exclusive_writer(process: int, n: int) -> Permission:
-    """R = all but ``process``, RW = {``process``}: a single-writer multi-reader region."""
+    """Return a single-writer multi-reader permission: ``process`` may read and write, all others may only read."""
     return Permission(read=(q for q in range(n) if q != process), readwrite=(process,))
 
 
 @lru_cache(maxsize=256)
 def everyone(n: int) -> Permission:
-    """RW = all processes: the disk model."""
+    """Return the permission of the disk model: all ``n`` processes may read and write."""
     return Permission(readwrite=range(n))
 
 
 LegalChange = Callable[[int, str, Permission, Permission], bool]
-"""``legal_change(process, region, old, new)``: may ``process`` change this region's permission so?"""
+"""A policy ``legal_change(process, region, old, new)``. It returns True if ``process`` may replace ``old`` by ``new``.
+"""
 
 
 Policy = TypeVar("Policy", bound=Callable[..., bool])
 
 
 def one_writer(policy: Policy) -> Policy:
-    """Mark a policy that never lets more than one process write where at most one did.
+    """Mark a legal-change policy as one that never turns a region with at most one writer into one with several.
 
-    Transports then need not reckon with writes to one register that overtake each other.
+    Transports then do not have to handle concurrent writes to a register of that region overtaking each other.
     """
     policy.one_writer = True  # type: ignore[attr-defined]
     return policy
@@ -83,11 +83,11 @@ def one_writer(policy: Policy) -> Policy:
 
 @one_writer
 def static(process: int, region: str, old: Permission, new: Permission) -> bool:
-    """No change is legal: *static permissions*."""
+    """Reject every permission change. This is the legal-change policy of *static permissions*."""
     return False
 
 
 @one_writer
 def exclusive_write_to_caller(process: int, region: str, old: Permission, new: Permission) -> bool:
-    """Whoever asks may take the exclusive write permission for itself (Protected Memory Paxos)."""
+    """Allow any process to make itself the only writer, and no other change (Protected Memory Paxos's policy)."""
     return new == exclusive_writer(process, len(old.readers | old.write))

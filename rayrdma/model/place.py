@@ -1,4 +1,4 @@
-"""Where in somebody's protocol something happened: not in the library that it calls, nor in one of Python's."""
+"""Find the line of protocol code in a stack trace, skipping frames of this library, Python and installed packages."""
 
 from __future__ import annotations
 
@@ -8,14 +8,17 @@ from collections.abc import Iterable
 from types import FrameType
 
 _PACKAGE = __file__.rpartition("/model/")[0]
-_PROTOCOLS = tuple(f"{_PACKAGE}/{room}/" for room in ("protocols", "replication", "faults"))
+_PROTOCOLS = tuple(f"{_PACKAGE}/{package}/" for package in ("protocols", "replication", "faults"))
 _LIBRARIES = (f"{_PACKAGE}/", "<", *(f"{sysconfig.get_path(name)}/" for name in ("stdlib", "purelib", "platlib")))
 
 Line = tuple[FrameType, int]
 
 
 def place(lines: Iterable[Line]) -> str:
-    """The protocol's own line among these of a stack, the outermost first; if there is none, the innermost one."""
+    """Return the file, line, function and source text of the innermost frame that is protocol code.
+
+    ``lines`` lists the stack, outermost frame first. If no frame is protocol code, the innermost frame is described.
+    """
     lines = list(lines)
     frame, number = next((line for line in reversed(lines) if is_protocols(line)), lines[-1])
     file = frame.f_code.co_filename
@@ -25,6 +28,6 @@ def place(lines: Iterable[Line]) -> str:
 
 
 def is_protocols(line: Line) -> bool:
-    """Whether this is no line of the library, nor of one of Python's."""
+    """Return whether a frame is protocol code: a user's file, or this library's protocols, replication or faults."""
     file = line[0].f_code.co_filename
     return file.startswith(_PROTOCOLS) or not file.startswith(_LIBRARIES)

@@ -1,8 +1,8 @@
-"""What a protocol may do, and nothing else: the Process interface (design: the M&M model of P19, section 3).
+"""The `Process` interface: everything that a protocol may do in the message-and-memory model (P19, section 3).
 
-Both engines subclass `Process`: they say how an operation is issued, how a message is sent, what time it is.
-The model's own rules live here and are the same everywhere: at most one outstanding operation per (process,
-memory) with later ones queued first-in first-out, delays counted by causal depth, one decision.
+Both engines, the simulator and Ray, subclass `Process` to define how operations are issued, how messages are sent and
+how time passes. This module enforces the rules that they share: a process has at most one outstanding operation per
+memory and later ones wait in a FIFO queue, delays are counted by causal depth, and a process decides once.
 """
 
 from __future__ import annotations
@@ -38,25 +38,29 @@ from .tasks import Completion, Event, First, Nursery, Signal, Task, Winner
 from .waits import Deposition, Leadership, Quorum, Receive, Sleep, Waiting, Watch
 
 LIFE = 1 << 40
-"""Whoever comes back without its state counts on from its new life times this: higher than anything it ever used."""
+"""The range of counter values reserved for each incarnation of a process.
+
+A process that restarts without its state counts from its incarnation number times this value, which is higher than any
+number that it used before.
+"""
 
 
 class Process(Waiting):
-    """One process, as its protocol sees it.
+    """One process, as seen by the protocol that runs on it.
 
     Attributes:
-        id: 0 to n - 1. Process 0 is the paper's p1.
-        n: how many processes there are.
-        memories: the numbers of the memories.
-        graph: the shared-memory graph, if the run has one: memory p is process p's own.
-        reach: the memories that it may operate on: all, or those of its closed neighbourhood in the graph.
-        decision: what it decided last, or None.
-        slot: in which slot; 0: it decides only once.
-        decision_depth: the causal depth of its decision, in delays.
-        sends: the types of messages that its protocol declares, and no others are sent over a wire; None: any.
+        id: the process id, from 0 to n - 1. Process 0 is the paper's p1.
+        n: the number of processes.
+        memories: the ids of all memories.
+        graph: the shared-memory graph, in which process p owns memory p; None if the run has no graph.
+        reach: the memories that this process may access: its own and its neighbours' in a graph, otherwise all.
+        decision: the value that this process decided last, or None.
+        slot: the log slot of the last decision; 0 for a protocol that decides only once.
+        decision_depth: the causal depth of the last decision, in delays.
+        sends: the message types that the protocol declares, which `send` enforces; None allows any type.
     """
 
-    # Of an object that has more than 30 attributes in its __dict__ CPython finds each attribute and method slowly.
+    # CPython looks up attributes and methods slowly on an object with more than 30 entries in its __dict__.
     __slots__ = (
         "__dict__", "_depositions", "_elections", "_inbox", "_leading", "_outstanding", "_posted", "_queued",
         "_receivers", "_seed", "decided", "decision", "decision_depth", "graph", "memories", "observed", "reach",
@@ -76,9 +80,9 @@ class Process(Waiting):
         self.decided = False
         self.slot = 0
         self.restarts = 0
-        self.steps_locally = False  # on its own memory
+        self.steps_locally = False  # whether reads and writes of its own memory take no delay
         self.sends: Collection[type[Record]] | None = None
-        self.observed = True  # somebody wants to know what is decided in each slot
+        self.observed = True  # whether an observer needs the decision of every slot
         self.decision: Value = None
         self.decision_depth = 0
         self.ready = deque()
@@ -88,42 +92,45 @@ class Process(Waiting):
         self._receivers: list[Receive] = []
         self._elections: list[Leadership] = []
         self._depositions: list[Deposition] = []
-        self._leading = Leadership(self)  # what `elected` gives to the present leader
+        self._leading = Leadership(self)  # reused by `elected` whenever this process is already the leader
         self._leading.done, self._leading.value = True, None
         self._posted = 0
 
     @cached_property
     def rng(self) -> random.Random:
-        """This process's own random numbers, the same for the same seed of the run."""
+        """This process's private random number generator, seeded from the run's seed and the process id."""
         return random.Random(f"{self._seed}/p{self.id}")
 
     @cached_property
     def stable(self) -> Stable:
-        """What this process finds again if it starts anew; whatever else it knows is lost then. A local step."""
+        """This process's stable storage, the only state that survives a restart. Accessing it takes no delay."""
         return Stable()
 
     @cached_property
     def signatures(self) -> Signatures:
-        """What this process signs with, and what it knows of others' signatures; made when first needed."""
+        """The object with which this process signs values and verifies signatures, created on first use."""
         return self._make_signatures()
 
     def common_coin(self, number: int) -> int:
-        """0 or 1, the same at every process of the run: it was shared beforehand. No model of the papers has it."""
+        """Return toss ``number`` of a pre-shared coin: 0 or 1, and the same at every process of the run.
+
+        This is an extension. The models of P18 and P19 have no common coin.
+        """
         return random.Random(f"{self._seed}/coin/{number}").randrange(2)
 
-    # What an engine provides
+    # Methods that an engine implements
 
     @abstractmethod
     def leader(self) -> int:
-        """The output of the failure detector Omega at this process, now."""
+        """Return the process that the failure detector Omega currently reports as the leader to this process."""
 
     @abstractmethod
     def _issue(self, operation: Operation) -> None:
-        """Send an operation on its way; `_respond` is called when its response is there."""
+        """Send an operation to its memory. The engine must call `_respond` when the response arrives."""
 
     @abstractmethod
     def _send(self, to: int, message: Record, depth: int) -> None:
-        """Send a message of this causal depth on its way."""
+        """Send a message to process ``to``, tagged with its causal depth."""
 
     @abstractmethod
     def _start_timer(self, sleep: Sleep, duration: float) -> None:
@@ -131,95 +138,102 @@ class Process(Waiting):
 
     @abstractmethod
     def _make_signatures(self) -> Signatures:
-        """This process's own key and everybody's public ones, for this instance."""
+        """Create the signer and verifier for this protocol instance, from the private key and all public keys."""
 
     @abstractmethod
     def note(self, what: str, value: Any) -> None:
-        """Put something into the trace, for the checks; it changes nothing. A search cuts views off at a ``lock``."""
+        """Record a labelled value in the trace, for the checks. The protocol's state is not affected.
+
+        A view-based protocol should note ``"lock"`` when it locks a value: the explorer forces view changes there.
+        """
 
     @abstractmethod
     def refuse(self, liar: int, why: str) -> None:
-        """Say that something of ``liar``'s was not believed, for the trace; it changes nothing."""
+        """Record in the trace that this process rejected data from process ``liar``, and why. Nothing else changes."""
 
     @abstractmethod
     def _on_decide(self) -> None:
-        """The decision has just been set."""
+        """Notify the engine that `decide` has just recorded a decision."""
 
     @abstractmethod
     def memory_answers(self, memory: int) -> bool:
-        """Whether this memory is known to be alive; for the reason of a blocked run, never for a protocol."""
+        """Return whether a memory is known to be alive. It explains blocked runs; protocols must not call it."""
 
     # Memory operations
 
     def read(self, memory: int, region: str, register: int) -> Completion[Any]:
-        """Read one register: its value, None if never written, or NAK. 2 delays."""
+        """Read one register, in 2 delays. The result is its value, None if it was never written, or NAK."""
         self._check(region, register)
         return self._post(Operation(self, READ, memory, region, register, None, self.current))
 
     def read_region(self, memory: int, region: str) -> Completion[Any]:
-        """Read a whole region as one block: the tuple of its registers' values, or NAK. 2 delays."""
+        """Read a whole region in one operation, in 2 delays. The result is a tuple of its registers' values, or NAK."""
         self._check(region, 0)
         return self._post(Operation(self, READ_REGION, memory, region, 0, None, self.current))
 
     def read_range(self, memory: int, region: str, first: int, count: int) -> Completion[Any]:
-        """Read ``count`` registers from ``first`` on: the tuple of their values, or NAK. 2 delays.
+        """Read ``count`` registers starting at ``first``, in 2 delays. The result is a tuple of values, or NAK.
 
-        Each of them is read whole, in this order, but not all at one instant.
+        The registers are read in order. Each is read atomically, but the range as a whole is not.
         """
         self._check_range(region, first, count)
         return self._post(Operation(self, READ_RANGE, memory, region, first, count, self.current))
 
     def write(self, memory: int, region: str, register: int, value: Any) -> Completion[Outcome]:
-        """Write one register: ACK or NAK. 2 delays."""
+        """Write one register, in 2 delays. The result is ACK, or NAK if this process may not write the region."""
         self._check(region, register)
         return self._post(Operation(self, WRITE, memory, region, register, value, self.current))
 
     def write_range(self, memory: int, region: str, first: int, values: Sequence[Any]) -> Completion[Outcome]:
-        """Write ``values`` into the registers from ``first`` on: ACK, or NAK. 2 delays.
+        """Write ``values`` to consecutive registers starting at ``first``, in 2 delays. The result is ACK or NAK.
 
-        They are written one after the other, in this order. A nak says that the last of them was not written; those
-        before it may have been.
+        The registers are written one at a time, in order. NAK means that the last one was not written; earlier ones may
+        have been.
         """
         self._check_range(region, first, len(values))
         return self._post(Operation(self, WRITE_RANGE, memory, region, first, tuple(values), self.current))
 
     def write_all(self, memories: Collection[int], region: str, register: int, value: Any) -> list[Completion[Outcome]]:
-        """Write the same on several memories in parallel: the outcomes, in their order.
+        """Write one value to several memories in parallel, and return one completion per memory, in order.
 
-        If there are none, all have acked by now, 2 delays later.
+        An engine may return an empty list instead, which means that all memories have already acknowledged and the 2
+        delays have been counted.
         """
         self._check(region, register)
         task = self.current
         return [self._post(Operation(self, WRITE, memory, region, register, value, task)) for memory in memories]
 
     def write_each(self, region: str, register: int, value: Any, need: int) -> Completion[Outcome]:
-        """Write the same on every memory in parallel; the common outcome of the first ``need`` responses."""
+        """Write one value to all memories. The result is ACK if the first ``need`` responses are all ACK, else NAK."""
         self._check(region, register)
         return Quorum(self, need, [self.write(memory, region, register, value) for memory in self.memories])
 
     def change_permission(self, memory: int, region: str, permission: Permission) -> Completion[None]:
-        """Ask for a new permission. Completes in 2 delays and tells nothing: read back to know.
+        """Request a new permission for a region, in 2 delays.
+
+        The result is always None: it does not reveal whether the memory accepted the change. Access the region to find
+        out.
 
         Raises:
-            ProtocolError: it names a process that there is not.
+            ProtocolError: the permission names a process that does not exist.
         """
         self._check(region, 0)
         if permission.highest >= self.n:
-            raise ProtocolError(f"p{self.id} asks for {permission!r}, but there are p0 to p{self.n - 1}")
+            raise ProtocolError(f"p{self.id} requests {permission!r}, but the processes are p0 to p{self.n - 1}")
         return self._post(Operation(self, CHANGE_PERMISSION, memory, region, 0, permission, self.current))
 
     def compare_and_swap(self, memory: int, region: str, register: int, expected: Any, new: Any) -> Completion[Any]:
-        """Atomically write ``new`` if the register holds ``expected``; the old value, or NAK. 2 delays."""
+        """Atomically write ``new`` if the register holds ``expected``, in 2 delays. Return the old value or NAK."""
         self._check(region, register)
         return self._post(Operation(self, COMPARE_AND_SWAP, memory, region, register, (expected, new), self.current))
 
     def release(self, memory: int) -> None:
-        """Say that nobody needs a memory any more. It may end at any time from now on, or never."""
+        """Declare that no process needs ``memory`` any more. The engine may stop it at any later time, or never."""
 
     # Messages and time
 
     def send(self, to: int, message: Record) -> None:
-        """Send a message; links neither lose nor duplicate. 1 delay. Never blocks.
+        """Send a message without blocking. Delivery takes 1 delay, and links neither lose nor duplicate messages.
 
         Raises:
             ProtocolError: the protocol does not declare messages of this type.
@@ -227,8 +241,8 @@ class Process(Waiting):
         if self.sends is not None and type(message) not in self.sends:
             kind = type(message).__name__
             raise ProtocolError(
-                f"p{self.id} sends a {kind}, which its protocol does not name in 'messages'; between real processes "
-                f"only those travel: messages = ({kind}, ...)"
+                f"p{self.id} sends a {kind}, which its protocol does not declare; real processes can exchange "
+                f"only declared types, so add it: messages = ({kind}, ...)"
             )
         self._send(to, message, self.current.depth + 1)
 
@@ -244,10 +258,15 @@ class Process(Waiting):
         quorum: int = 0,
         lacking: Callable[[], str] | None = None,
     ) -> Completion[tuple[int, Any]]:
-        """The oldest message of one of ``types`` not yet received, of ``sender`` if it is given: (sender, message).
+        """Wait for the oldest unreceived message of one of ``types``. The result is (sender, message).
 
-        Await it at once. The rest changes nothing but the reason of a blocked run: ``quorum`` processes have to answer
-        in all, or what ``lacking`` says, as in "represented 4 of 8, needs > 4".
+        Await the returned completion immediately. ``quorum`` and ``lacking`` affect only how a blocked run is
+        explained.
+
+        Args:
+            sender: if given, accept messages only from this process.
+            quorum: how many processes the caller needs to hear from in total.
+            lacking: a function that describes what is missing, such as "represented 4 of 8, needs > 4".
         """
         receive = Receive(self, types, sender, quorum, lacking)
         for position, (origin, message, depth) in enumerate(self._inbox):
@@ -259,21 +278,24 @@ class Process(Waiting):
         return receive
 
     def has_message(self, kind: type[Record]) -> bool:
-        """Whether a message of this type is there that nobody has received yet."""
+        """Return whether a message of this type has arrived and has not been received yet."""
         return any(isinstance(message, kind) for _, message, _ in self._inbox)
 
     def sleep(self, duration: float) -> Completion[None]:
-        """Wait for ``duration`` delays of the simulator, or as many milliseconds of a live run."""
+        """Wait for ``duration``, measured in delays in the simulator and in milliseconds in a live run."""
         sleep = Sleep(self)
         self._start_timer(sleep, duration)
         return sleep
 
     def watch(self, memory: int | None = None) -> Watch:
-        """For a loop that polls memories, or one: look, then wait for ``watch.changed()``, then look again."""
+        """Return a `Watch` for a loop that polls one memory, or all memories if ``memory`` is None.
+
+        The loop reads, awaits ``watch.changed()``, and reads again.
+        """
         return Watch(self, memory)
 
     def elected(self) -> Completion[None]:
-        """Wait until Omega outputs this process."""
+        """Wait until Omega reports this process as the leader."""
         if self.leader() == self.id:
             return self._leading
         election = Leadership(self)
@@ -281,7 +303,7 @@ class Process(Waiting):
         return election
 
     def deposed(self, leader: int) -> Completion[None]:
-        """Wait until Omega outputs another process than ``leader``."""
+        """Wait until Omega reports a process other than ``leader`` as the leader."""
         deposition = Deposition(self, leader)
         if self.leader() != leader:
             deposition.complete(None, self.current.depth)
@@ -293,35 +315,35 @@ class Process(Waiting):
     # Signatures
 
     def sign(self, role: str, value: T) -> Signed[T]:
-        """Sign ``value`` for one ``role`` in this instance. No delay: a local step."""
+        """Sign ``value`` for one ``role`` in this protocol instance. Signing is a local step and takes no delay."""
         return self.signatures.sign(role, value)
 
     def valid(self, role: str, signed: Signed[Any]) -> bool:
-        """Whether ``signed.signer`` signed this value for this role in this instance."""
+        """Return whether ``signed.signer`` signed this value for this role in this protocol instance."""
         return self.signatures.valid(role, signed)
 
     # Structured concurrency
 
     def nursery(self) -> Nursery:
-        """A block that tasks do not outlive: ``with process.nursery() as nursery: ...``."""
+        """Return a scope that stops its tasks on exit: ``with process.nursery() as nursery: ...``."""
         return Nursery(self)
 
     def event(self) -> Event[Any]:
-        """Something that tasks of this process tell each other once."""
+        """Return a one-time event that tasks of this process can set and await."""
         return Event(self)
 
     def signal(self) -> Signal:
-        """Something that tasks of this process tell each other again and again."""
+        """Return a repeatable notification that tasks of this process can trigger and await."""
         return Signal(self)
 
     def first(self, need: int, completions: Iterable[Completion[Any]]) -> First:
-        """The values of the first ``need`` of ``completions``, in the order in which they come."""
+        """Wait for the first ``need`` of ``completions``. The result lists their values in order of completion."""
         return First(self, need, completions)
 
     async def race(self, *contestants: Coroutine[Any, None, Any]) -> Any:
-        """Run all; return the result of the first to finish and fence the others.
+        """Run coroutines concurrently, return the result of the first to finish, and fence (stop) the others.
 
-        They are started in order, and if one finishes at once those after it never start.
+        The coroutines start in order. If one finishes without waiting, those after it never start.
         """
         tasks: list[Task[Any]] = []
         try:
@@ -335,18 +357,20 @@ class Process(Waiting):
         finally:
             for task in tasks:
                 task.fence()
-            for late in contestants[len(tasks) :]:  # one that never started would warn that nobody awaited it
+            for late in contestants[len(tasks) :]:  # avoid Python's "coroutine was never awaited" warning
                 late.close()
 
     # Decision
 
     def decide(self, value: Value, slot: int = 0, depth: int | None = None) -> None:
-        """Decide, once; or, where agreement goes on, once for each slot: 1, 2, ... A snapshot may skip some of them.
+        """Decide ``value``. A process decides once or, in a replicated log, once per slot.
 
-        ``depth`` is how many delays that took; None: as many as this task has behind it.
-
+        Args:
+            slot: the log slot, counted from 1 and increasing; installing a snapshot may skip slots. Leave it at 0 in a
+                protocol that decides once.
+            depth: how many delays the decision took; None uses the causal depth of the current task.
         Raises:
-            ProtocolError: it has decided before, or in this slot or a later one.
+            ProtocolError: the process has already decided (in a log: in this slot or a later one).
         """
         if self.decided and slot <= self.slot:
             raise ProtocolError(
@@ -359,7 +383,7 @@ class Process(Waiting):
         self.decision_depth = self.current.depth if depth is None else depth
         self._on_decide()
 
-    # What engines call
+    # Methods that an engine calls
 
     def start(self, coroutine: Coroutine[Any, None, Any]) -> Task[Any]:
         """Start the protocol's main task at depth 0."""
@@ -368,7 +392,10 @@ class Process(Waiting):
         return task
 
     def restart(self, writes: int | None) -> None:
-        """Lose all but the first so many writes to stable storage. Operations that were issued go their way."""
+        """Discard the volatile state after a crash, and keep the first ``writes`` writes to stable storage.
+
+        None keeps all writes. Operations that were already issued may still take effect; queued ones are dropped.
+        """
         self.restarts += 1
         self.stable = self.stable.first(writes)
         self.decided, self.decision, self.slot = False, None, 0
@@ -378,22 +405,24 @@ class Process(Waiting):
 
     def _check(self, region: str, register: int) -> None:
         try:
-            there = 0 <= register < self.regions[region].registers
+            exists = 0 <= register < self.regions[region].registers
         except KeyError:
             raise NoSuchRegister(
                 f"there is no region {region!r}; the protocol declares {', '.join(self.regions) or 'none'}"
             ) from None
-        if not there:
+        if not exists:
             self.regions[region].check_register(register)
 
     def _check_range(self, region: str, first: int, count: int) -> None:
         self._check(region, first)
         if count < 1:
-            raise ProtocolError(f"a range of {count} registers of region {region!r} makes no sense; take at least one")
+            raise ProtocolError(
+                f"a range of {count} registers of region {region!r} is empty; use at least one register"
+            )
         self._check(region, first + count - 1)
 
     def _post(self, operation: Operation) -> Operation:
-        """Issue now, or after the one that is outstanding on the same memory."""
+        """Issue an operation now, or queue it if another operation is outstanding on the same memory."""
         memory = operation.memory
         if self._outstanding[memory] is None:
             self._outstanding[memory] = operation
@@ -408,31 +437,31 @@ class Process(Waiting):
         return operation
 
     def delays_of(self, operation: Operation) -> int:
-        """How many it takes: none if it is a local step, else two."""
+        """Return how many delays an operation takes: 0 if it is a local step, otherwise 2."""
         local = self.steps_locally and operation.memory == self.id and operation.kind in LOCAL
         return 0 if local else OPERATION_DELAYS
 
     def _respond(self, operation: Operation, response: Any) -> None:
-        """The response to an outstanding operation is there."""
+        """Complete an outstanding operation with its response, and issue the next one queued for that memory."""
         memory = operation.memory
         self._outstanding[memory] = None
         depth = operation.depth + self.delays_of(operation)
         queue = self._queued[memory]
         while queue:
             following = queue.popleft()
-            if not following.task.fenced:  # what an abandoned attempt had queued is never issued
+            if not following.task.fenced:  # drop operations that were queued by a task that is now fenced
                 if depth > following.depth:
                     following.depth = depth
                 try:
                     self._post(following)
-                except ValueTooLarge as error:  # outside the task that wrote the value
+                except ValueTooLarge as error:  # the writing task is not running, so report the error here
                     self._on_error(error)
                     raise
                 break
         operation.complete(response, depth)
 
     def _deliver(self, sender: int, message: Record, depth: int) -> None:
-        """A message has arrived."""
+        """Hand an incoming message to the first waiting `receive` that matches it, or store it in the inbox."""
         receivers = self._receivers = [receive for receive in self._receivers if receive.waiter is not None]
         for position, receive in enumerate(receivers):
             if receive.takes(sender, message):
@@ -442,7 +471,7 @@ class Process(Waiting):
         self._inbox.append((sender, message, depth))
 
     def _omega_changed(self) -> None:
-        """Omega's output at this process is another one than before."""
+        """Wake the tasks that wait in `elected` or `deposed`, after Omega's output at this process has changed."""
         if not (self._elections or self._depositions):
             return
         leader = self.leader()
@@ -457,14 +486,15 @@ class Process(Waiting):
     def describe_wait(self, need: int, members: Sequence[Completion[Any]]) -> str:
         missing = [member for member in members if not member.done]
         memories = [memory for member in missing if (memory := member.awaited_memory()) is not None]
-        if memories and (need > 1 or len(memories) == len(missing)):  # else a race of one with something else
+        # Report a memory quorum, unless this is a race between a memory and some other kind of wait.
+        if memories and (need > 1 or len(memories) == len(missing)):
             dead = sum(not self.memory_answers(memory) for memory in memories)
             return f"needs {need} of {len(members)} memories, {len(members) - dead} alive"
         waits = dict.fromkeys(member.waiting_for() for member in missing)
-        lacking = [wait for wait in waits if says_what_lacks(wait)]  # what can never come says the most
+        lacking = [wait for wait in waits if says_what_lacks(wait)]  # an unreachable quorum is the most useful reason
         return " or ".join(lacking or waits) or "nothing"
 
 
 def says_what_lacks(wait: str) -> bool:
-    """Whether the reason of a wait is a number that can not be reached, and not just what is waited for."""
+    """Return whether a wait's description reports an unmet quorum ("needs 2 of 3"), not just the awaited event."""
     return "needs " in wait

@@ -1,4 +1,4 @@
-"""What a protocol is: regions, message types, and one coroutine over a `Process`."""
+"""The `Protocol` base class. A protocol is its regions, its message types and one coroutine over a `Process`."""
 
 from __future__ import annotations
 
@@ -16,11 +16,11 @@ from .tasks import describe
 
 
 class Failures(NamedTuple):
-    """How many parties may fail in one run, all of them together.
+    """The numbers of processes and memories that may fail together in one run.
 
     Attributes:
-        processes: that crash; or, if the protocol is for Byzantine ones, that do whatever they like.
-        memories: that crash.
+        processes: how many processes may crash or, for a Byzantine-tolerant protocol, behave arbitrarily.
+        memories: how many memories may crash.
     """
 
     processes: int = 0
@@ -28,32 +28,35 @@ class Failures(NamedTuple):
 
 
 class Protocol(ABC):
-    """One process's side of an agreement protocol. Subclass it; the library needs no change.
+    """The code that one process runs in an agreement protocol. To add a protocol, subclass this class.
 
-    An engine makes one object per process and instance and awaits `propose` once.
+    An engine (the simulator or Ray) creates one object per process and protocol instance, and awaits `propose` once.
 
     Attributes:
-        name: what the command line calls it.
-        messages: the types of the messages that it sends; nothing else is decoded from a peer.
-        needs_processes: the fewest with which it makes sense.
-        needs_memories: whether it makes no sense without a memory.
-        needs_graph: whether each process has a memory of its own, which only its neighbours in a shared-memory graph
-            reach; without a graph everybody is everybody's neighbour.
-        steps_locally: whether, on such a graph, a process reads and writes its own memory by local steps, without a
-            delay; else by operations like those on others' memories, as P18 counts.
-        needs_resilience: whether it has to know how many crashes the graph tolerates, for it waits for n - f answers.
-        binary: whether it decides 0 or 1, and nothing else can be proposed.
-        elects: whether it asks the failure detector Omega for a leader.
-        byzantine: whether it promises anything if processes are Byzantine.
-        decides: whether its processes agree on something. Those of a register do not; they are ``settled`` when done.
-        recovers: whether its processes may start anew, with no more than what they have in ``process.stable``.
-        clients: how many of its processes, the last ones, only ask the others, and never lead.
-        goes_on: whether its processes go on after their decision, for the others: then a round is over when all that
-            are correct have decided or are ``settled``.
-        settled: whether this process will never decide, and knows it.
-        rounds_taken: how many rounds of a randomised protocol this process has begun; 0: it counts none.
-        sets: how many sets of memories there are: the first so many, the next so many, and so on.
-        usual_processes: how many processes a run has if nobody says: the fewest that tolerate one failure.
+        name: the protocol's name on the command line.
+        messages: the message types that the protocol sends. No other type is decoded from a peer.
+        needs_processes: the minimum number of processes.
+        needs_memories: whether the protocol requires at least one memory.
+        needs_graph: whether each process owns a memory that only it and its neighbours in a shared-memory graph can
+            access. If the run specifies no graph, all processes are neighbours.
+        steps_locally: whether a process in a shared-memory graph reads and writes its own memory with no delay. If
+            False, those operations cost the same as remote ones, which is how P18 counts.
+        needs_resilience: whether the protocol waits for n - f responses, and so must know the number of crashes f that
+            the graph tolerates.
+        binary: whether only 0 and 1 can be proposed and decided.
+        elects: whether the protocol uses the failure detector Omega to choose a leader.
+        byzantine: whether the protocol's guarantees hold with Byzantine processes.
+        decides: whether the processes decide a value. Those of a register protocol do not; they set ``settled`` when
+            they finish.
+        recovers: whether a crashed process may restart, keeping only what it wrote to ``process.stable``.
+        clients: how many of the processes (those with the highest ids) only send requests and never lead.
+        goes_on: whether a process keeps running after it decides, to help the others. A round then ends when every
+            correct process has decided or is ``settled``.
+        settled: whether this process knows that it will never decide.
+        rounds_taken: how many rounds of a randomised protocol this process has started; 0 if the protocol does not
+            count rounds.
+        sets: the number of equally sized sets into which the memories are divided, each with consecutive ids.
+        usual_processes: the default number of processes in a run: the fewest that tolerate one failure.
     """
 
     name: ClassVar[str]
@@ -80,15 +83,15 @@ class Protocol(ABC):
 
     @classmethod
     def regions(cls, n: int) -> list[Region]:
-        """The regions of every memory, for ``n`` processes."""
+        """Return the regions that every memory has in a run with ``n`` processes."""
         return []
 
     @classmethod
     def tolerates(cls, n: int, m: int) -> Failures:
-        """The most failures among ``n`` processes and ``m`` memories with which all correct processes decide.
+        """Return the most failures among ``n`` processes and ``m`` memories with which all correct processes decide.
 
-        By default a minority of the memories, and of the processes f where n > (``usual_processes`` - 1) f: a minority
-        of them, too, if nothing else is said.
+        The default is a minority of the memories (none in a shared-memory graph), and the largest number of processes f
+        with n > (``usual_processes`` - 1) f. With the default ``usual_processes``, that is a minority too.
         """
         return Failures((n - 1) // max(1, cls.usual_processes - 1), 0 if cls.needs_graph else max(0, m - 1) // 2)
 
@@ -98,59 +101,60 @@ class Protocol(ABC):
 
 
 def make(protocol: type[Protocol], process: Process) -> Protocol:
-    """One process's side of a protocol.
+    """Instantiate ``protocol`` for one process.
 
     Raises:
-        RayrdmaError: it says that it can not be run so.
-        ProtocolError: its code raised something else.
+        RayrdmaError: the constructor raised it to reject this configuration.
+        ProtocolError: the constructor raised any other exception.
     """
     try:
         return protocol(process)
     except RayrdmaError:
         raise
     except Exception as error:
-        raise ProtocolError(f"{protocol.name} can not be made: {describe(error)}") from error
+        raise ProtocolError(f"{protocol.name} cannot be created: {describe(error)}") from error
 
 
 def regions_of(protocol: type[Protocol], n: int) -> list[Region]:
-    """The regions of every memory, for ``n`` processes.
+    """Call ``protocol.regions(n)`` and return the validated list of regions.
 
     Raises:
-        ProtocolError: it says something else.
+        ProtocolError: the method failed, or did not return a list or tuple of `Region`.
     """
-    said: object = _ask(protocol, "regions", n)
-    if not isinstance(said, list | tuple) or not all(isinstance(region, Region) for region in said):
-        raise ProtocolError(f"{protocol.name} has {said!r} as its regions; give a list of rayrdma.Region")
-    return list(said)
+    result: object = _ask(protocol, "regions", n)
+    if not isinstance(result, list | tuple) or not all(isinstance(region, Region) for region in result):
+        raise ProtocolError(f"{protocol.name}.regions() returned {result!r}; return a list of rayrdma.Region")
+    return list(result)
 
 
 def _ask(protocol: type[Protocol], what: str, *arguments: int) -> object:
     try:
-        said: object = getattr(protocol, what)(*arguments)
+        result: object = getattr(protocol, what)(*arguments)
     except RayrdmaError:
         raise
     except Exception as error:
-        raise ProtocolError(f"{what} of {protocol.name} fails: {describe(error)}") from error
-    return said
+        raise ProtocolError(f"{protocol.name}.{what}() raised {describe(error)}") from error
+    return result
 
 
 def tolerated(protocol: type[Protocol], n: int, m: int) -> Failures:
-    """What a protocol says that it tolerates, and no more than there are.
+    """Return ``protocol.tolerates(n, m)``, validated and capped at ``n`` processes and ``m`` memories.
 
     Raises:
-        ProtocolError: it says something else.
+        ProtocolError: the method failed, or did not return `Failures` with non-negative integers.
     """
-    said: object = _ask(protocol, "tolerates", n, m)
-    least = min(0, n - 1)  # of no processes nobody need think
-    if not isinstance(said, Failures) or not all(isinstance(count, int) and count >= least for count in said):
+    result: object = _ask(protocol, "tolerates", n, m)
+    minimum = min(0, n - 1)  # allow -1 if n is 0, so that `tolerates` need not handle that case
+    if not isinstance(result, Failures) or not all(isinstance(count, int) and count >= minimum for count in result):
         raise ProtocolError(
-            f"{protocol.name} tolerates {said!r}; say rayrdma.Failures(processes=..., memories=...) with whole numbers"
+            f"{protocol.name}.tolerates() returned {result!r}; "
+            "return rayrdma.Failures(processes=..., memories=...) with non-negative integers"
         )
-    return Failures(min(said.processes, n), min(said.memories, m))
+    return Failures(min(result.processes, n), min(result.memories, m))
 
 
 def read_message(protocol: type[Protocol], data: bytes | msgspec.Raw) -> Record | None:
-    """The message of ``protocol`` that these bytes are; None if they are none. Nothing else is ever decoded."""
+    """Decode ``data`` as one of the protocol's declared message types. Return None if it is not one of them."""
     decode = _decoder(protocol)
     if decode is None:
         return None

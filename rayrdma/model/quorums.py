@@ -1,8 +1,8 @@
-"""Quorums: two majorities of one set share a member."""
+"""Quorum sizes. Any two majorities of the same set have a member in common."""
 
 from __future__ import annotations
 
 
 def majority(count: int) -> int:
-    """The least number of members so that two such sets intersect: ``floor(count / 2) + 1``."""
+    """Return the size of the smallest majority of ``count`` members, ``floor(count / 2) + 1``."""
     return count // 2 + 1

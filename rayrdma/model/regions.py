@@ -1,4 +1,4 @@
-"""Regions: named arrays of registers that share one permission, and how their values go over a wire."""
+"""Regions, which are named arrays of registers that share one permission, and the encoding of their values."""
 
 from __future__ import annotations
 
@@ -14,42 +14,43 @@ from .permissions import LegalChange, Permission, static
 
 T = TypeVar("T")
 Value = Any
-"""What processes propose and decide: text, bytes or a number. (msgspec has no name for just these.)"""
+"""The type of a proposed or decided value: text, bytes or a number. It is `Any` because msgspec lacks that union."""
 
 DEFAULT_REGISTER_BYTES = 256
 ANY_SIZE = 1 << 62
-"""As the size of registers: there is no limit but the memory's own."""
+"""A value for ``register_bytes`` that sets no limit other than the memory's own capacity."""
 
 UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
-"""What decoding bytes of no sense raises."""
+"""The exceptions that decoding malformed bytes can raise."""
 HEADROOM = 100
-"""Levels of the stack that must be left over when a value is decoded."""
+"""How many stack levels must remain free when a value is decoded, so that it can be re-encoded or compared later."""
 _skip = msgspec.msgpack.Decoder(msgspec.Raw).decode
-_LEVELS = b"\x91" * HEADROOM  # lists of one element, one in another
+_LEVELS = b"\x91" * HEADROOM  # MessagePack headers of that many nested one-element lists
 
 
 class Record(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
-    """Base of the values of registers and of messages: immutable, and decoded by declared type only.
+    """Base class of register values and messages. A record is immutable and is decoded only as a declared type.
 
-    What can be encoded is in no cycle: there is nothing in it for the garbage collector, which does not look at it.
+    An encodable value contains no reference cycles, so the garbage collector does not track records.
     """
 
 
 @dataclass(frozen=True)
 class Region:
-    """A region of every memory of a run.
+    """The declaration of a region. Every memory of a run has its own instance of the region.
 
     Args:
-        name: its name within the memory.
-        registers: how many registers it has.
-        permission: who may do what at the start.
-        of: the type of a register's value: anything msgspec can decode.
-        legal_change: the policy for changing the permission, evaluated on the memory's side.
-        register_bytes: the most bytes that an encoded value may take.
-        short_bytes: what most values take at most, if some take much more: over shm these lie in files. 0: none does.
-        covers: of a region that lies over others (`view`), their names; it has no registers of its own.
+        name: the region's name within a memory.
+        registers: the number of registers.
+        permission: the initial permission.
+        of: the type of a register's value, which can be anything that msgspec decodes.
+        legal_change: the policy for changing the permission, which the memory evaluates.
+        register_bytes: the maximum size of an encoded value.
+        short_bytes: the size that most values stay within, if a few are much larger. The shm transport stores the
+            larger ones in files. 0 means that no value is stored that way.
+        covers: for a `view`, the names of the regions that it spans. A view has no registers of its own.
     Raises:
-        UsageError: no register, or no room in one.
+        UsageError: ``registers`` or ``register_bytes`` is less than 1.
     """
 
     name: str
@@ -69,14 +70,14 @@ class Region:
 
     @property
     def one_writer(self) -> bool:
-        """Whether its permission lets at most one process write, whatever changes of it are made."""
+        """Whether the region has at most one writer, both initially and after any legal permission change."""
         return len(self.permission.writers) < 2 and getattr(self.legal_change, "one_writer", False)
 
     def encode(self, value: Any) -> bytes:
-        """``value`` as the bytes of a register.
+        """Encode ``value`` for storage in one of this region's registers.
 
         Raises:
-            ValueTooLarge: it takes more than ``register_bytes``.
+            ValueTooLarge: the encoding is longer than ``register_bytes``.
         """
         data = ENCODE(value)
         if len(data) > self.register_bytes:
@@ -84,14 +85,18 @@ class Region:
         return data
 
     def encode_pieces(self, value: Any) -> Sequence[bytes]:
-        """`encode`, without putting `Pieces` together."""
+        """Encode ``value`` as a sequence of byte strings, without joining a trailing `Pieces` field into one copy."""
         name = value.__struct_fields__[-1] if isinstance(value, Record) else ""
         if not isinstance(pieces := getattr(value, name, None), Pieces):
             return (self.encode(value),)
         return ENCODE(msgspec.structs.replace(value, **{name: None}))[:-1], *pieces.encoded
 
     def value_of(self, answer: Any) -> Any:
-        """The value that was read. What no correct process can have written there counts as never written."""
+        """Decode the response to a read. A response that is not bytes (None or NAK) is returned unchanged.
+
+        Undecodable bytes cannot come from a correct process, so they read as None, like a register that was never
+        written.
+        """
         if not isinstance(answer, bytes):
             return answer
         try:
@@ -100,14 +105,14 @@ class Region:
             return None
 
     def check_register(self, register: int) -> None:
-        """Raise NoSuchRegister unless ``register`` is one of this region's."""
+        """Raise NoSuchRegister if ``register`` is not a valid index into this region."""
         if not 0 <= register < self.registers:
             raise NoSuchRegister(
                 f"region {self.name!r} has registers 0 to {self.registers - 1}, there is no register {register}"
             )
 
     def __reduce__(self) -> tuple[Any, ...]:
-        # The decoder is rebuilt where the region arrives; it does not travel.
+        # Leave the decoder out of the pickle: the constructor rebuilds it.
         return Region, (
             self.name,
             self.registers,
@@ -121,10 +126,10 @@ class Region:
 
 
 def view(name: str, regions: Sequence[Region]) -> Region:
-    """A region that lies over others, so that one operation reads all of them (P19, section 3: regions overlap).
+    """Return a region that spans ``regions``, so that one operation can read them all (P19, section 3).
 
-    Reading it as a block gives the registers of all ``regions``, in their order, if the reader may read each of
-    them. Nothing else can be done with it. Like any block read it is one operation, and atomic register by register.
+    A view supports only `read_region`, which returns the registers of all ``regions`` in order if the reader may read
+    each of them. Like any block read, it is atomic per register and not as a whole.
     """
     return Region(
         name,
@@ -136,7 +141,10 @@ def view(name: str, regions: Sequence[Region]) -> Region:
 
 
 class Pieces:
-    """Bytes that are too many to put them together, as the last field of a record. Whoever reads it gets bytes."""
+    """A large byte string that is kept in chunks to avoid copying. Use it only as the last field of a record.
+
+    A reader decodes the field as plain bytes.
+    """
 
     __slots__ = ("pieces", "size")
 
@@ -146,7 +154,7 @@ class Pieces:
 
     @property
     def encoded(self) -> tuple[bytes, ...]:
-        """As MessagePack has them."""
+        """The MessagePack encoding, in chunks: a bin32 header followed by the pieces."""
         return struct.pack(">BI", 0xC6, self.size), *self.pieces
 
 
@@ -160,11 +168,11 @@ ENCODE = msgspec.msgpack.Encoder(enc_hook=_join).encode
 
 
 def read(decode: Callable[[bytes], T], data: bytes) -> T:
-    """What ``decode`` makes of these bytes.
+    """Return ``decode(data)``, after checking that the data is not nested too deeply.
 
     Raises:
-        UNREADABLE: they make no sense, or are nested so deep that what could just be decoded here could not be encoded
-            or compared where the stack is a little deeper.
+        UNREADABLE: the bytes are malformed, or they are nested so deeply that the decoded value could overflow the
+            stack when it is later encoded or compared from a slightly deeper call.
     """
     if len(data) > HEADROOM:
         _skip(_LEVELS + data)

@@ -1,6 +1,6 @@
-"""Ed25519 signatures over (instance, role, value): a process can lie, but not forge (P19, section 3).
+"""Ed25519 signatures over (instance, role, value), which a Byzantine process cannot forge (P19, section 3).
 
-Every process makes its own key, which never leaves it. A signature that was checked is not checked again.
+Each process generates its own private key and never shares it. Verification results are cached.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from .regions import ENCODE, Record
 T = TypeVar("T")
 SIGNATURE_BYTES = 64
 REMEMBERED = 4096
-"""Checked signatures that a process remembers; a flood of others makes it forget, and check again."""
+"""The size limit of a process's cache of verification results. A full cache is cleared, so a flood cannot grow it."""
 
 
 class Signed(Record, Generic[T], frozen=True):
-    """A value with its signer's signature; as a register's or message's value it can be passed on."""
+    """A value with its signer's signature. Any process can forward it in a register or a message."""
 
     signer: int
     role: str
@@ -29,7 +29,7 @@ class Signed(Record, Generic[T], frozen=True):
 
 
 class Signer:
-    """A process's own key. It never leaves the process; `public` does."""
+    """A process's private key. Only the public key, in `public`, is shared with other processes."""
 
     def __init__(self, process: int, seed: bytes | None = None) -> None:
         self.process = process
@@ -37,18 +37,18 @@ class Signer:
         self.public: bytes = bytes(self._key.verify_key)
 
     def sign(self, statement: bytes) -> bytes:
-        """The signature of some bytes."""
+        """Return the signature of ``statement``."""
         return self._key.sign(statement).signature
 
 
 class Verifier:
-    """Every process's public key."""
+    """The public keys of all processes."""
 
     def __init__(self, public: dict[int, bytes]) -> None:
         self._keys = {process: VerifyKey(key) for process, key in public.items()}
 
     def valid(self, signer: int, statement: bytes, signature: bytes) -> bool:
-        """Whether ``signer`` signed these bytes."""
+        """Return whether ``signature`` is process ``signer``'s signature of ``statement``."""
         key = self._keys.get(signer)
         if key is None:
             return False
@@ -60,23 +60,23 @@ class Verifier:
 
 
 class Identity:
-    """A process's own key, and the keys that the others made public."""
+    """A process's private key together with all public keys. One identity serves many protocol instances."""
 
     def __init__(self, signer: Signer, verifier: Verifier) -> None:
         self._signer = signer
         self._verifier = verifier
 
     def signatures(self, instance: int) -> Signatures:
-        """What the process signs and checks in one instance."""
+        """Return the object that signs and verifies for this process in protocol instance ``instance``."""
         return Signatures(self._signer, self._verifier, instance)
 
 
 class Signatures:
-    """What one process signs and checks in one instance.
+    """The signer and verifier of one process in one protocol instance.
 
     Attributes:
-        made: how many signatures it made.
-        verified: how many it checked; one that it remembers is not counted again.
+        made: the number of signatures created.
+        verified: the number of signatures verified, not counting cache hits.
     """
 
     def __init__(self, signer: Signer, verifier: Verifier, instance: int) -> None:
@@ -88,13 +88,13 @@ class Signatures:
         self.verified = 0
 
     def sign(self, role: str, value: T) -> Signed[T]:
-        """Sign ``value`` for this instance and one role in it, so that it serves nowhere else."""
+        """Sign ``value``, bound to this instance and ``role`` so that the signature cannot be reused elsewhere."""
         self.made += 1
         process = self._signer.process
         return Signed(process, role, value, self._signer.sign(self._statement(process, role, value)))
 
     def valid(self, role: str, signed: Signed[Any]) -> bool:
-        """Whether ``signed.signer`` signed this value for this instance and role."""
+        """Return whether ``signed.signer`` signed this value for this instance and role."""
         if signed.role != role or len(signed.signature) != SIGNATURE_BYTES:
             return False
         statement = self._statement(signed.signer, role, signed.value)
@@ -109,5 +109,5 @@ class Signatures:
         return known
 
     def _statement(self, signer: int, role: str, value: Any) -> bytes:
-        # Not through `msgspec.to_builtins`: it turns bytes into text, and a signature would serve for both.
+        # Do not use `msgspec.to_builtins`: it converts bytes to text, so two different values would share a signature.
         return ENCODE(("rayrdma", self._instance, signer, role, value))

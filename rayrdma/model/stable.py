@@ -1,4 +1,4 @@
-"""Stable storage: what of a process survives it (crash and recovery; Aguilera, Chen, Toueg, DISC'98)."""
+"""Stable storage: the state that survives a crash in the crash-recovery model (Aguilera, Chen, Toueg, DISC'98)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from typing import Any
 
 
 class _Gone(Enum):
-    """Instead of a value that was deleted; a copy of it is itself."""
+    """The marker for a deletion in the list of writes. It is an enum so that `deepcopy` preserves its identity."""
 
     GONE = "gone"
 
@@ -18,12 +18,13 @@ _GONE = _Gone.GONE
 
 
 class Stable(MutableMapping[str, Any]):
-    """A process's own dictionary, whose writes take effect at once and in their order.
+    """A process's private durable dictionary. Writes become durable immediately and in order.
 
-    What is written is kept as it was then: to change a list in it changes nothing before that is written again.
+    Each write stores a deep copy. Mutating a stored list in place is therefore not durable until the list is assigned
+    again.
 
     Attributes:
-        written: every write so far.
+        written: all writes so far, as (key, value) pairs in order.
     """
 
     def __init__(self, written: Iterable[tuple[str, Any]] = ()) -> None:
@@ -56,5 +57,5 @@ class Stable(MutableMapping[str, Any]):
         return len(self._content)
 
     def first(self, writes: int | None) -> Stable:
-        """The same as it was after its first so many writes; None: after all of them."""
+        """Return a copy of the storage as it was after its first ``writes`` writes, or after all of them if None."""
         return Stable(self.written[:writes])

@@ -1,16 +1,17 @@
 """Structured concurrency for protocol code: completions, tasks and nurseries, without an event loop.
 
-Theory of operation. A protocol is a coroutine. What it awaits is always a `Completion`: a memory operation,
-a message, a quorum of them, another task. A completion that is already there costs no suspension; else the
-task is parked on it, and `Completion.complete` puts the task on its process's ready queue. The *engine* (the
-simulator's kernel, or the live loop of an actor) completes completions and then drains the ready queue.
+A protocol is a coroutine that awaits only `Completion` objects: a memory operation, a message, a quorum of them, or
+another task. Awaiting a completion that is already done does not suspend the task. Otherwise the task is parked on it
+until `Completion.complete` puts the task on its process's ready queue. The *engine* (the simulator's kernel, or the
+live loop of an actor) completes completions and then drains the ready queue.
 
-A `Nursery` owns the tasks started in it. Leaving its ``with`` block **fences** them: whatever they were
-waiting for may still happen, but they never act on it, and what they had queued but not issued is never
-issued. An abandoned attempt that acts late is the classical way to break Protected Memory Paxos.
+A `Nursery` owns the tasks started in it, and leaving its ``with`` block **fences** them. The event that a fenced task
+awaited may still happen, but the task never resumes, and operations that it had queued are never issued. This matters
+because an abandoned attempt that acts late is the classic way to break Protected Memory Paxos.
 
-Every task carries its causal **depth** in delays (P19's metric: a message 1, a memory operation 2, a local
-step 0). A completion has the depth of what caused it; who awaits it is at least that deep.
+Every task tracks its causal **depth** in delays (P19's metric: a message costs 1, a memory operation 2 and a local step
+0). A completion has the depth of the event that caused it, and awaiting it raises the task's depth to at least that
+value.
 """
 
 from __future__ import annotations
@@ -30,11 +31,11 @@ T = TypeVar("T")
 
 
 class Scheduler(ABC):
-    """A process as its tasks know it.
+    """The part of a process that runs its tasks.
 
     Attributes:
-        id: the process's number.
-        ready: the tasks that can go on, in the order in which that came.
+        id: the process id.
+        ready: the tasks that can resume, in the order in which they became ready.
         current: the task that is running.
     """
 
@@ -45,21 +46,21 @@ class Scheduler(ABC):
     current: Task[Any]
 
     def run_ready(self) -> None:
-        """Let tasks go on until all of them wait."""
+        """Run ready tasks until every task is waiting or finished."""
         ready = self.ready
         while ready:
             ready.popleft().step()
 
     def _on_error(self, error: BaseException) -> None:  # noqa: B027
-        """See an error of this process before it is blamed on the protocol. A behaviour may raise another instead."""
+        """Inspect an exception before it is reported as a protocol error. A Byzantine behaviour may raise another."""
 
     @abstractmethod
     def describe_wait(self, need: int, members: Sequence[Completion[Any]]) -> str:
-        """What a wait for ``need`` of ``members`` still lacks, for the reason of a blocked run."""
+        """Describe what a wait for ``need`` of ``members`` is still missing, to explain a blocked run."""
 
 
 class Completion(Generic[T]):
-    """Something that happens once, with a value and a causal depth. Awaitable by one task."""
+    """A one-time result with a value and a causal depth, like a future. Only one task may await it."""
 
     __slots__ = ("depth", "done", "process", "value", "waiter")
 
@@ -72,7 +73,7 @@ class Completion(Generic[T]):
         self.waiter: Any = None
 
     def complete(self, value: T, depth: int) -> None:
-        """It happened: wake whoever waits."""
+        """Store the result and wake the waiter, if there is one."""
         self.value = value
         self.depth = depth
         self.done = True
@@ -89,24 +90,24 @@ class Completion(Generic[T]):
         return self.value
 
     def park(self, task: Task[Any]) -> None:
-        """``task`` waits for this."""
+        """Register ``task`` to be woken on completion."""
         self.waiter = task
 
     def leave(self, task: Task[Any]) -> None:
-        """``task`` does not wait for this any more."""
+        """Unregister ``task``, which no longer waits for this completion."""
         self.waiter = None
 
     def waiting_for(self) -> str:
-        """What somebody who awaits this is waiting for, for the reason of a blocked run."""
+        """Describe the awaited event, to explain a blocked run."""
         return "an event"
 
     def awaited_memory(self) -> int | None:
-        """The memory whose answer this comes down to, if it is one."""
+        """Return the memory whose response would complete this wait, or None if it does not wait for one memory."""
         return None
 
 
 class Event(Completion[T]):
-    """A completion that protocol code sets by itself, once; later settings change nothing. Many tasks may wait."""
+    """A completion that protocol code sets, and that many tasks may await. Only the first `set` has an effect."""
 
     __slots__ = ("waiters",)
 
@@ -121,7 +122,7 @@ class Event(Completion[T]):
         self.waiters.remove(task)
 
     def set(self, value: T) -> None:
-        """Complete with ``value`` at the depth of the task that says so."""
+        """Complete the event with ``value`` at the calling task's causal depth, and wake all waiters."""
         if not self.done:
             self.complete(value, self.process.current.depth)
             for task in self.waiters:
@@ -132,7 +133,7 @@ class Event(Completion[T]):
 
 
 class Signal:
-    """Something that happens again and again. Who waits for ``next()`` is woken when it happens next."""
+    """A repeatable notification. A task that awaits ``next()`` wakes at the next call of ``happens()``."""
 
     __slots__ = ("_next", "_process")
 
@@ -141,20 +142,20 @@ class Signal:
         self._next: Event[None] | None = None
 
     def next(self) -> Event[None]:
-        """The next time."""
+        """Return an event that is set by the next call of `happens`."""
         if self._next is None:
             self._next = Event(self._process)
         return self._next
 
     def happens(self) -> None:
-        """Wake all who wait."""
+        """Wake all tasks that are currently waiting."""
         event, self._next = self._next, None
         if event is not None:
             event.set(None)
 
 
 class Task(Completion[T]):
-    """A coroutine under way. Its completion is the coroutine's return."""
+    """A running coroutine. The task completes with the coroutine's return value."""
 
     __slots__ = ("awaiting", "coroutine", "fenced")
 
@@ -171,7 +172,7 @@ class Task(Completion[T]):
         self.process.ready.append(self)
 
     def step(self) -> None:
-        """Run to the next completion that is not there yet, unless fenced meanwhile."""
+        """Run the coroutine until it awaits a pending completion or returns. Do nothing if the task is fenced."""
         if self.fenced:
             return
         process = self.process
@@ -189,33 +190,36 @@ class Task(Completion[T]):
                 raise
             raise ProtocolError(f"p{process.id}'s protocol raised {describe(error)}") from error
         else:
-            if self.fenced:  # by a task that it started itself
+            if self.fenced:  # it was fenced during this step, for example by a task that it started
                 self._close()
             elif isinstance(awaiting, Completion):
                 self.awaiting = awaiting
                 awaiting.park(self)
             else:
-                raise ProtocolError(f"p{process.id}'s protocol awaits what no Process gave it; await its methods only")
+                raise ProtocolError(
+                    f"p{process.id}'s protocol awaits something that did not come from its Process; "
+                    "await only the results of Process methods"
+                )
         finally:
             process.current = outer
 
     def fence(self) -> None:
-        """Never act again."""
+        """Stop the task permanently: it never resumes, and its queued operations are never issued."""
         if self.done or self.fenced:
             return
         self.fenced = True
         if self.awaiting is not None:
             self.awaiting.leave(self)
             self._close()
-        elif inspect.getcoroutinestate(self.coroutine) == inspect.CORO_CREATED:  # its first step was broken off
-            self._close()  # a running one is closed where it parks next (see `step`)
+        elif inspect.getcoroutinestate(self.coroutine) == inspect.CORO_CREATED:  # interrupted before it could start
+            self._close()  # a coroutine that is running now is closed by `step` at its next wait
 
     def _close(self) -> None:
         try:
             self.coroutine.close()
-        except (Exception, SystemExit) as error:  # it caught even that it was ended, or something went wrong then
+        except (Exception, SystemExit) as error:  # the coroutine ignored GeneratorExit, or its cleanup failed
             raise ProtocolError(
-                f"p{self.process.id}'s protocol, as a task was ended, raised {describe(error)}"
+                f"p{self.process.id}'s protocol, while a task was being stopped, raised {describe(error)}"
             ) from error
 
     def waiting_for(self) -> str:
@@ -226,7 +230,7 @@ class Task(Completion[T]):
 
 
 class First(Completion[Any]):
-    """The values of the first ``need`` of several completions, in the order in which they came."""
+    """A wait for the first ``need`` of several completions. Its result lists their values in order of completion."""
 
     __slots__ = ("lacking", "members", "need", "values")
 
@@ -257,7 +261,7 @@ class First(Completion[Any]):
         if completion.depth > self.depth:
             self.depth = completion.depth
         if len(self.values) == self.need:
-            for member in self.members:  # nobody waits for the others any more
+            for member in self.members:  # detach from the members that are still pending
                 member.waiter = None
             self.complete(self.values, self.depth)
 
@@ -266,7 +270,10 @@ class First(Completion[Any]):
 
 
 class Winner(First):
-    """The first of several tasks. The others are fenced as it finishes: two that are ready at once do not both act."""
+    """A wait for the first of several tasks to finish.
+
+    The others are fenced at that instant, so that two tasks that are ready at the same time cannot both act.
+    """
 
     __slots__ = ("tasks",)
 
@@ -281,7 +288,7 @@ class Winner(First):
 
 
 class Nursery:
-    """Tasks that live no longer than the ``with`` block in which they were started."""
+    """A scope for tasks. Tasks that are still running when its ``with`` block ends are fenced."""
 
     __slots__ = ("awaited", "cancelled", "children", "process")
 
@@ -292,7 +299,7 @@ class Nursery:
         self.awaited: First | None = None
 
     def start(self, coroutine: Coroutine[Completion[Any], None, T]) -> Task[T]:
-        """Start a task. It runs at once, up to its first wait. In a cancelled block nothing starts any more."""
+        """Start a task and run it up to its first wait. In a cancelled nursery, the task is fenced without running."""
         process = self.process
         task = Task(process, coroutine, process.current.depth)
         if self.cancelled:
@@ -304,9 +311,9 @@ class Nursery:
         return task
 
     def first(self, need: int, lacking: Callable[[], str] | None = None) -> First:
-        """The results of the first ``need`` tasks, in the order in which they finish; None if one cancelled.
+        """Wait for the first ``need`` tasks. The result lists their results in order, or is None after `cancel`.
 
-        What ``lacking`` says is the reason of a blocked run, where not all of the tasks wait for memories.
+        ``lacking`` describes what is missing if the run blocks. Pass it if some of the tasks do not wait for memories.
         """
         first = self.awaited = First(self.process, need, self.children, lacking)
         if self.cancelled:
@@ -314,11 +321,14 @@ class Nursery:
         return first
 
     def tidy(self) -> None:
-        """Forget the tasks that are over, where they go on to be started and nobody waits for the `first`."""
+        """Drop finished tasks, so that a long-lived nursery does not grow. Do not combine this with `first`."""
         self.children = [child for child in self.children if not child.done]
 
     def cancel(self) -> None:
-        """End the block: no task of it acts any more (the caller: after its next wait), and `first` gives None."""
+        """Fence all tasks of the nursery, and make `first` return None.
+
+        If the caller is one of those tasks, it keeps running until its next wait.
+        """
         if not self.cancelled:
             self.cancelled = True
             self._fence()
@@ -339,6 +349,6 @@ class Nursery:
 
 
 def describe(error: BaseException) -> str:
-    """What was raised, and the line of the protocol that it came from."""
+    """Return an exception's type and message, with the line of protocol code that raised it."""
     what = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
     return f"{what} ({place(traceback.walk_tb(error.__traceback__))})"

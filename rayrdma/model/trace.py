@@ -1,4 +1,4 @@
-"""What happened in a run, as a list of events; checks and diagrams read it, and it replays byte for byte."""
+"""The events in the trace of a run. Checks and diagrams read the trace, and a replay reproduces it byte for byte."""
 
 from __future__ import annotations
 
@@ -12,16 +12,16 @@ from .permissions import Permission
 
 
 class Event(msgspec.Struct, frozen=True, tag=True, gc=False):
-    """Something that happened at ``time`` (delays in the simulator, seconds in a live run).
+    """Base class of trace events. ``time`` is in delays in the simulator and in seconds in a live run.
 
-    Like a `Record` it holds values only, and the garbage collector does not look at it.
+    An event holds only plain values, so the garbage collector does not track it.
     """
 
     time: float
 
 
 class Issued(Event, frozen=True):
-    """A process issued an operation; ``number`` is its own count of operations."""
+    """A process issued a memory operation. ``number`` is the operation's sequence number within that process."""
 
     process: int
     memory: int
@@ -46,7 +46,7 @@ class TookEffect(Event, frozen=True):
 
 
 class Responded(Event, frozen=True):
-    """The response reached the process, ``depth`` delays deep."""
+    """An operation's response reached the process, at a causal depth of ``depth`` delays."""
 
     process: int
     memory: int
@@ -72,7 +72,7 @@ class Delivered(Event, frozen=True):
 
 
 class Refused(Event, frozen=True):
-    """A process did not believe what another one said, or found that it had said two things."""
+    """A process rejected data from process ``liar`` as invalid, or detected that ``liar`` had equivocated."""
 
     process: int
     liar: int
@@ -80,7 +80,7 @@ class Refused(Event, frozen=True):
 
 
 class Noted(Event, frozen=True):
-    """A process came to something that a check or a reader should know, such as an abort with its value."""
+    """A process recorded a labelled value for the checks or a reader, such as an abort and its value."""
 
     process: int
     what: str
@@ -95,33 +95,33 @@ class LeaderChanged(Event, frozen=True):
 
 
 class Crashed(Event, frozen=True):
-    """A process (``what`` = "process") or a memory stopped for ever."""
+    """A process or a memory crashed permanently. ``what`` says which of the two, and ``number`` is its id."""
 
     what: str
     number: int
 
 
 class Restarted(Event, frozen=True):
-    """A process crashed and started anew, with the first so many ``writes`` of its stable storage."""
+    """A process crashed and restarted, keeping the first ``writes`` writes to its stable storage."""
 
     process: int
     writes: int
 
 
 class Paused(Event, frozen=True):
-    """A process stopped for a while."""
+    """A process was suspended temporarily."""
 
     process: int
 
 
 class Resumed(Event, frozen=True):
-    """A paused process goes on."""
+    """A paused process resumed."""
 
     process: int
 
 
 class Decided(Event, frozen=True, omit_defaults=True):
-    """A process decided, ``depth`` delays deep; where agreement goes on, the value of a ``slot``."""
+    """A process decided ``value`` at a causal depth of ``depth`` delays. ``slot`` is 0 unless it runs a log."""
 
     process: int
     value: Any
@@ -132,19 +132,21 @@ class Decided(Event, frozen=True, omit_defaults=True):
 def _plain(value: Any) -> Any:
     if isinstance(value, Permission):
         return {name: sorted(getattr(value, name)) for name in ("read", "write", "readwrite")}
-    raise TypeError(f"a trace can not hold {value!r}")
+    raise TypeError(f"a trace cannot hold {value!r}")
 
 
 _encode = msgspec.json.Encoder(enc_hook=_plain).encode
 
 
 def encode_trace(events: list[Any]) -> bytes:
-    """The trace as JSON lines, the same bytes for the same run.
+    """Encode a trace as JSON lines. The same run always produces the same bytes.
 
     Raises:
-        ProtocolError: a protocol noted what can not be written.
+        ProtocolError: a protocol passed a value to `Process.note` that cannot be encoded as JSON.
     """
     try:
         return b"".join(_encode(event) + b"\n" for event in events)
     except (TypeError, ValueError, RecursionError) as error:
-        raise ProtocolError(f"a note can not be written ({error}); note texts, numbers, and tuples of them") from error
+        raise ProtocolError(
+            f"a note cannot be written to the trace ({error}); pass only strings, numbers and tuples of them to note()"
+        ) from error

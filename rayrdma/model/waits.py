@@ -1,4 +1,4 @@
-"""What a process waits for: messages, answers of memories, the failure detector, a change, time."""
+"""The completions that a process awaits: messages, write quorums, leader changes, memory changes and timers."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ _NOTHING: Any = iter(())
 
 
 class Waiting(Scheduler):
-    """A process as what it waits for knows it.
+    """The part of the `Process` interface that the completions in this module depend on.
 
     Attributes:
-        n: how many processes there are.
+        n: the number of processes.
     """
 
     __slots__ = ("n",)
@@ -26,18 +26,18 @@ class Waiting(Scheduler):
 
     @abstractmethod
     def processes_alive(self) -> int:
-        """How many processes seem to be alive; for the reason of a blocked run, never for a protocol."""
+        """Return how many processes appear alive. Used only to explain a blocked run; protocols must not call it."""
 
     @abstractmethod
     def _await_change(self, watch: Watch, change: Change) -> None:
-        """Complete ``change`` once something may have changed since ``watch`` completed one before."""
+        """Complete ``change`` as soon as the watched memory may have changed since ``watch`` last woke up."""
 
 
 class Quorum(Completion[Outcome]):
-    """The common outcome of the first ``need`` responses to one write on several memories.
+    """The combined outcome of the first ``need`` responses to one write that was sent to several memories.
 
-    ACK if all of them are acks, else NAK. A nak means *unknown*, never *not written*: the value may stand
-    at any number of memories (P19, section 4; algorithms of replicated memory).
+    The result is ACK if all of those responses are ACK, otherwise NAK. NAK means *unknown*, never *not written*: any
+    number of memories may hold the value (P19, section 4, on replicated memory).
     """
 
     __slots__ = ("nak", "need", "operations", "responses")
@@ -55,7 +55,7 @@ class Quorum(Completion[Outcome]):
                 operation.waiter = self
 
     def wake(self, operation: Completion[Any]) -> None:
-        """Count one response; those beyond the first ``need`` change nothing."""
+        """Count one response. Responses after the first ``need`` are ignored."""
         if self.done:
             return
         self.responses += 1
@@ -71,7 +71,7 @@ class Quorum(Completion[Outcome]):
 
 
 class Receive(Completion[tuple[int, Any]]):
-    """The next message of some types, from anybody or from one sender."""
+    """A wait for the next message of the given types, from any process or from one sender."""
 
     __slots__ = ("lacking", "quorum", "sender", "types")
 
@@ -92,7 +92,7 @@ class Receive(Completion[tuple[int, Any]]):
         self.lacking = lacking
 
     def takes(self, sender: int, message: Record) -> bool:
-        """Whether this is what it waits for."""
+        """Return whether a message matches the awaited types and sender."""
         return isinstance(message, self.types) and (self.sender is None or self.sender == sender)
 
     def waiting_for(self) -> str:
@@ -104,12 +104,12 @@ class Receive(Completion[tuple[int, Any]]):
 
 
 class Leadership(Completion[None]):
-    """Omega outputs this process."""
+    """A wait until the failure detector Omega reports this process as the leader."""
 
     __slots__ = ()
 
     def __await__(self) -> Generator[Completion[Any], None, None]:
-        # For the present leader there is nothing to wait for, and its depth does not change.
+        # Fast path for the current leader: it has nothing to wait for, and its causal depth does not change.
         return _NOTHING if self.done else super().__await__()
 
     def waiting_for(self) -> str:
@@ -117,7 +117,7 @@ class Leadership(Completion[None]):
 
 
 class Deposition(Completion[None]):
-    """Omega outputs another process than this one."""
+    """A wait until the failure detector Omega reports a leader other than ``leader``."""
 
     __slots__ = ("leader",)
 
@@ -130,7 +130,7 @@ class Deposition(Completion[None]):
 
 
 class Watch:
-    """What a process that polls one memory, or all (None), waits with between two looks."""
+    """The state of a loop that polls one memory, or all memories if ``memory`` is None."""
 
     __slots__ = ("looks", "memory", "process", "seen")
 
@@ -141,10 +141,11 @@ class Watch:
         self.looks = 0
 
     def changed(self) -> Completion[None]:
-        """Wait until a look may see more than the one before did: polling, without the polls that see nothing.
+        """Wait until another read may return something new. This models polling without the polls that find nothing.
 
-        The simulator knows when that is. It lets the next reads be under way already when a change takes
-        effect, as those of a process that polls all the time are; and a run in which all wait so has blocked.
+        The simulator knows exactly when memory changes. It lets the next reads already be in flight when the change
+        takes effect, as they would be for a process that polls continuously. If all processes wait here, the run is
+        blocked.
         """
         change = Change(self.process)
         self.process._await_change(self, change)
@@ -152,13 +153,13 @@ class Watch:
 
 
 class Change(Completion[None]):
-    """Some register or permission of some memory is another one than before."""
+    """A wait until a register or a permission in a watched memory changes."""
 
     __slots__ = ()
 
     @property
     def abandoned(self) -> bool:
-        """Nobody waits for it any more."""
+        """Whether no task waits for this change any more."""
         return self.waiter is None or getattr(self.waiter, "fenced", False)
 
     def waiting_for(self) -> str:
@@ -166,7 +167,7 @@ class Change(Completion[None]):
 
 
 class Sleep(Completion[None]):
-    """A timer."""
+    """A wait for a timer to expire."""
 
     __slots__ = ()
 

@@ -1,4 +1,10 @@
-"""The protocols, one file an algorithm, by the names that the command line uses."""
+"""The protocols, one algorithm per file, and their registry by command-line name.
+
+Notation used throughout: n processes, of which at most f_P (or f) fail, and m memories, of which at most f_M crash. A
+message takes one delay and a memory operation takes two. Omega is the failure detector that eventually reports the same
+correct leader to all processes. P19 is "The Impact of RDMA on Agreement" (PODC 2019), and P18 is "Passing Messages
+while Sharing Memory" (PODC 2018).
+"""
 
 from __future__ import annotations
 
@@ -52,4 +58,4 @@ PROTOCOLS: dict[str, type[Protocol]] = {
 
 
 NAMED = PROTOCOLS | {protocol.name: protocol for protocol in NAIVE}
-"""Every protocol that the command line knows, also those that are wrong on purpose."""
+"""Every protocol that the command line accepts, including the deliberately incorrect ones in `naive`."""

@@ -1,23 +1,26 @@
 """Aligned Paxos (P19, section 5.2): processes and memories are equivalent *agents* of one Paxos.
 
-Assumes: crash faults; n + m >= 2 f + 1 for f crashes counted over processes and memories together, and a process that
-lives; reliable links; Omega for termination; dynamic permissions as in Protected Memory Paxos.
+Assumes: crash faults; n + m >= 2 f + 1, where f counts the crashes of processes and memories together; at least one
+correct process; reliable links; Omega for termination; dynamic permissions as in Protected Memory Paxos.
 
-Claims: agreement with any minority of the n + m agents crashed, and a first decision after 2 delays (one round trip) in
-the common case; 8 after a take-over that needs a memory to answer. Protected Memory Paxos needs a majority of the
-memories and no other process, this a majority of all: neither tolerates all that the other does.
+Claims: agreement with any minority of the n + m agents crashed. The first decision takes 2 delays (one round trip) in
+the common case, and 8 after a leader change whose majority includes a memory. Protected Memory Paxos needs a majority
+of the memories and no other process, while Aligned Paxos needs a majority of all agents, so each tolerates some
+failures that the other does not.
 
-Each step has a version for a process, that of Paxos, and one for a memory, that of Protected Memory Paxos; numbers, the
-value to adopt, and the majority are common to both.
+Each step has two versions: that of Paxos for a process, and that of Protected Memory Paxos for a memory. Both share the
+proposal numbers, the value to adopt and the majority.
 
 Invariants:
-    M1, M2, M6 of Protected Memory Paxos at each memory, A3 of Paxos at each process, and over agents of both kinds:
-    L1  a number is one process's own, and carries one value, whatever the kind of agent.
-    L2  an agent accepts nothing below what it has promised, a memory by an announcement.
-    L3  any two sets of agents, of whom somebody heard before it proposed or decided, meet in an agent.
-    L4  once a majority of the agents accepted (b, v), whatever is proposed with a number above b is v.
-    L5  decided values are equal, somebody proposed them, and a majority of the agents accepted them in one number.
-    L6  common case: decision at 2 delays, one write a memory, no read, no change of permission.
+    Each memory keeps M1 (one writer), M2 (the minimum proposal never decreases) and M6 (an acknowledged
+    write means an unchanged permission) of Protected Memory Paxos. Each process keeps A3 of Paxos (the
+    minimum ballot never decreases). Across both kinds of agent:
+    L1  a proposal number belongs to one process and carries one value.
+    L2  an agent accepts no number below its promise. A memory's promise is an announcement written to it.
+    L3  any two sets of agents that a leader heard from before it proposed or decided have an agent in common.
+    L4  once a majority of the agents has accepted (b, v), every proposal with a number above b carries v.
+    L5  all decisions are the same proposed value, which a majority of the agents accepted under one number.
+    L6  common case: a decision after 2 delays, with one write per memory, no read and no permission change.
 """
 
 from __future__ import annotations
@@ -39,7 +42,7 @@ Answer = TypeVar("Answer", Promise, Accepted)
 
 
 class AlignedAttempt:
-    """One attempt of a leader: a proposal number, and the value that it comes to carry."""
+    """The state of one attempt by a leader: its proposal number, and the value that it will propose."""
 
     __slots__ = ("accepted", "announcement", "majority", "number", "nursery", "promises", "proposal", "value")
 
@@ -49,16 +52,17 @@ class AlignedAttempt:
         self.number = announcement.minimum_proposal
         self.majority = majority
         self.value = value
-        self.accepted = 0  # the accepted proposal that the value came with
+        self.accepted = 0  # the proposal number under which `value` was accepted; 0 for the leader's input
         self.promises = 0
         self.proposal: Event[Value] = process.event()
-        if self.number == FIRST_PROPOSAL:  # the least number: nothing can have been accepted below it
+        if self.number == FIRST_PROPOSAL:  # nothing can have been accepted below the lowest number
             self.proposal.set(value)
 
     def promised(self, accepted: int, value: Value) -> None:
-        """analyze1: an agent has promised; of what a majority has accepted the highest number counts.
+        """Record one agent's promise (the paper's analyze1), adopting the value accepted with the highest number.
 
-        Whoever promises later changes nothing: what has been chosen, if anything, the majority has told.
+        The proposal is fixed once a majority has promised. Later promises do not affect it, because any majority
+        reveals a value that was already chosen.
         """
         if accepted > self.accepted:
             self.accepted, self.value = accepted, value
@@ -68,7 +72,7 @@ class AlignedAttempt:
 
 
 class AlignedPaxos(PaxosTwoPhase):
-    """One process of Aligned Paxos: a proposer, and the agent that it is itself, which is an acceptor of Paxos."""
+    """One process of Aligned Paxos. It is a proposer, and also an agent that acts as a Paxos acceptor."""
 
     name = "aligned-paxos"
     needs_memories = True
@@ -77,26 +81,28 @@ class AlignedPaxos(PaxosTwoPhase):
         super().__init__(process)
         self.agents = process.n + len(process.memories)
         self.majority = majority(self.agents)
-        # The pair of its last phase 2 as a proposer is kept by an announcement: only the minimum rises.
+        # The number and value of this proposer's last phase 2. A new announcement repeats them, and raises only the
+        # minimum proposal.
         self.proposed = 0
         self.proposed_value: Value = None
 
     @classmethod
     def regions(cls, n: int) -> list[Region]:
-        """Those of Protected Memory Paxos: one slot a process, and an exclusive writer, at first process 0."""
+        """Return Protected Memory Paxos's region: one slot per process, with process 0 as the first writer."""
         return ProtectedMemoryPaxos.regions(n)
 
     async def lead(self, value: Value) -> None:
-        """Attempt whenever Omega names this process, until one attempt decides."""
+        """Make attempts whenever Omega reports this process as the leader, until one of them decides."""
         process = self.process
         while not process.decided:
             await process.elected()
             await self.attempt(value)
 
     async def attempt(self, value: Value) -> None:
-        """Both phases, at every agent in parallel, until a majority has accepted or one of them refuses."""
+        """Run both phases at all agents in parallel, until a majority has accepted or one agent rejects the attempt."""
         process = self.process
-        # The same announcement on every memory: see Protected Memory Paxos, step b.
+        # Build the announcement once for all memories. If a slow memory got a newer one, this attempt's own phase 2
+        # would look like another leader's there.
         announcement = Slot(self.next_ballot(), self.proposed, self.proposed_value)
         with process.nursery() as nursery:
             attempt = AlignedAttempt(process, nursery, announcement, self.majority, value)
@@ -105,26 +111,26 @@ class AlignedPaxos(PaxosTwoPhase):
             for agent in range(process.n):
                 nursery.start(self.at_process(agent, attempt))
             accepted = await nursery.first(self.majority, self.lacking)
-        # Here every task of this attempt is fenced: nothing of it acts late, whatever comes next.
+        # Leaving the nursery fenced all tasks of this attempt, so none of them can act late.
         if accepted is not None:
             decide_and_tell(process, attempt.proposal.value)
 
     def next_ballot(self) -> int:
-        """A number as in Paxos; but for process 0, at first, the least."""
+        """Return the next ballot as in Paxos, except that process 0's first attempt uses the lowest number."""
         if self.process.id != FIRST_LEADER or self.highest_seen > 0:
             return super().next_ballot()
         self.highest_seen = FIRST_PROPOSAL
         return FIRST_PROPOSAL
 
     async def at_memory(self, memory: int, attempt: AlignedAttempt) -> None:
-        """Both phases at a memory, as in Protected Memory Paxos. Phase 2 comes after the *same* memory's phase 1."""
+        """Run both phases at one memory, as in Protected Memory Paxos. Phase 2 must follow *this* memory's phase 1."""
         process = self.process
         if attempt.number != FIRST_PROPOSAL:
-            # communicate1: take the permission and announce. Refused, it must not go on: see step b there.
+            # communicate1: take the permission and announce. Stop on NAK: lower numbers could not see this one.
             await process.change_permission(memory, SLOTS, exclusive_writer(process.id, process.n))
             if await process.write(memory, SLOTS, process.id, attempt.announcement) is NAK:
                 return attempt.nursery.cancel()
-            # hearBack1: a write that was acked came before the permission was taken, so it is seen here.
+            # hearBack1: an older leader's acknowledged write preceded the permission change, so this read sees it.
             slots = await process.read_region(memory, SLOTS)
             if slots is NAK:
                 return attempt.nursery.cancel()
@@ -134,13 +140,13 @@ class AlignedPaxos(PaxosTwoPhase):
                 return attempt.nursery.cancel()
             best = max(found, key=lambda slot: slot.accepted_proposal, default=attempt.announcement)
             attempt.promised(best.accepted_proposal, best.value)
-        # communicate2: the ack says that nobody has taken the memory over since phase 1.
+        # communicate2: an ACK proves that no other process has taken over this memory since phase 1.
         slot = Slot(attempt.number, attempt.number, await self.proposal(attempt))
         if await process.write(memory, SLOTS, process.id, slot) is NAK:
             return attempt.nursery.cancel()
 
     async def at_process(self, agent: int, attempt: AlignedAttempt) -> None:
-        """Both phases at a process, as in Paxos; this process is one of them."""
+        """Run both phases at the process ``agent``, as in Paxos. The leader also runs them at itself."""
         process = self.process
         if attempt.number != FIRST_PROPOSAL:
             process.send(agent, Prepare(attempt.number))
@@ -153,17 +159,17 @@ class AlignedPaxos(PaxosTwoPhase):
             return attempt.nursery.cancel()
 
     async def proposal(self, attempt: AlignedAttempt) -> Value:
-        """What phase 2 carries, once a majority has promised."""
+        """Wait until a majority has promised, then remember and return the value for phase 2."""
         value = await attempt.proposal
         self.proposed, self.proposed_value = attempt.number, value
         return value
 
     async def hear_back(self, agent: int, attempt: AlignedAttempt, answer: type[Answer]) -> Answer | None:
-        """A process's answer to *this attempt*; None if it refused."""
+        """Wait for the response of process ``agent`` to *this attempt*. Return None if it rejected the attempt."""
         while True:
             _, reply = await self.process.receive(answer, Refused, sender=agent)
             if reply.ballot != attempt.number:
-                continue  # an answer to an earlier attempt
+                continue  # ignore a late response to an earlier attempt
             if isinstance(reply, Refused):
                 self.highest_seen = max(self.highest_seen, reply.minimum_ballot)
                 return None
@@ -171,7 +177,7 @@ class AlignedPaxos(PaxosTwoPhase):
             return reply
 
     def lacking(self) -> str:
-        """Why it may block: the agents that there are of the majority that is needed."""
+        """Describe how many agents are needed and how many are alive, to explain a blocked run."""
         process = self.process
         alive = process.processes_alive() + sum(map(process.memory_answers, process.memories))
         return f"needs {self.majority} of {self.agents} agents, {alive} alive"

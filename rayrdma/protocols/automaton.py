@@ -1,7 +1,7 @@
-"""A message-passing protocol as a deterministic automaton: told what happens to it, it says what it sends.
+"""A message-passing protocol run as a deterministic automaton: events go in, and messages come out.
 
-Whoever knows everything that happened to a process knows what a correct one sends next. A process runs its own
-protocol so, and everybody else's too, to hold what they send against it.
+The events that a process has seen determine what it must send next if it is correct. Each process runs its own protocol
+this way. It also runs one automaton for every other process, to verify the messages that they send.
 """
 
 from __future__ import annotations
@@ -19,46 +19,54 @@ from rayrdma.model.waits import Change, Sleep, Watch
 
 I = TypeVar("I")  # noqa: E741 - the type of an input
 EVERYBODY = -1
-"""The receiver of a broadcast."""
+"""The destination that marks a message as a broadcast."""
 
 
 class Input(Record, Generic[I], frozen=True):
-    """The process starts, and proposes this."""
+    """The event that starts a process, with the value that it proposes."""
 
     value: I
 
 
 class Received(Record, frozen=True):
-    """It receives the ``number``-th message of ``sender``."""
+    """The event that a process receives the ``number``-th message of ``sender``."""
 
     sender: int
     number: int
 
 
 class Led(Record, frozen=True):
-    """Its failure detector names another leader. (Only liveness depends on that, so it is believed.)"""
+    """The event that a process's failure detector reports a new leader.
+
+    Other processes accept this claim unverified, because only liveness depends on it.
+    """
 
     leader: int
 
 
 class Elapsed(Record, frozen=True):
-    """Its ``timer``-th timer has run out, counted from 0; likewise."""
+    """The event that a process's timer number ``timer`` (counted from 0) expires.
+
+    Other processes accept this claim unverified, because only liveness depends on it.
+    """
 
     timer: int
 
 
 class Automaton(Process):
-    """What a process ``id`` does that runs ``protocol``.
+    """A deterministic simulation of process ``id`` running ``protocol``.
 
     Args:
-        real: the process on which it is run; of it nothing is used but its knowledge of signatures.
+        real: the process that hosts the simulation. The automaton uses it only to verify signatures and for
+            diagnostics.
     Raises:
-        ProtocolError: from any of the methods by which events come, if the protocol's code fails, or does what
-            nobody else could follow: uses memory, draws random numbers, or signs.
+        ProtocolError: from any method that feeds an event, if the protocol's code fails or does something that other
+            processes could not replay: accessing memory, drawing random numbers or signing.
 
     Attributes:
-        outbox: what it has sent and nobody has taken yet: (receiver or `EVERYBODY`, message).
-        timers: what it has set; their durations are in ``set_timers`` until somebody takes them.
+        outbox: the sent messages that the caller has not collected yet, as (receiver or `EVERYBODY`, message).
+        timers: all timers that the protocol has started, in order.
+        set_timers: (index, duration) of each started timer that the caller has not collected yet.
     """
 
     def __init__(self, real: Process, id: int, protocol: type[Protocol]) -> None:
@@ -71,7 +79,7 @@ class Automaton(Process):
         self._leader = 0
         self.started = False
 
-    # Events
+    # Feeding events
 
     def propose(self, value: Any) -> None:
         self.started = True
@@ -91,7 +99,7 @@ class Automaton(Process):
         self.timers[timer].complete(None, 0)
         self.run_ready()
 
-    # What its protocol may do
+    # Actions that the protocol may take
 
     def broadcast(self, message: Record) -> None:
         self.outbox.append((EVERYBODY, message))
@@ -115,7 +123,7 @@ class Automaton(Process):
             self.real.refuse(liar, why)
 
     def _on_decide(self) -> None:
-        """Who runs it will see."""
+        """Do nothing: the automaton's owner checks ``decided`` after each event."""
 
     def memory_answers(self, memory: int) -> bool:
         return self.real.memory_answers(memory)
@@ -126,7 +134,7 @@ class Automaton(Process):
     def _make_signatures(self) -> Signatures:
         return self.real.signatures
 
-    # What it may not, for nobody else could follow
+    # Actions that are forbidden, because other processes could not replay them
 
     @property
     def rng(self) -> Any:
@@ -146,4 +154,4 @@ class Automaton(Process):
 
 
 def _unfollowable(what: str) -> ProtocolError:
-    return ProtocolError(f"a protocol that {what} can not be checked by others; only messages, timers and Omega can")
+    return ProtocolError(f"other processes cannot replay a protocol that {what}; use only messages, timers and Omega")

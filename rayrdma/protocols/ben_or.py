@@ -1,19 +1,19 @@
-"""Ben-Or's randomised consensus over messages (PODC 1983), binary: what HBO starts from.
+"""Ben-Or's randomised binary consensus over messages (PODC 1983), the basis of Hybrid Ben-Or (HBO).
 
-Assumes: crash faults; n > 2f; reliable links; no failure detector, no memory, no bound on anything's speed.
+Assumes: crash faults; n > 2f; reliable links; full asynchrony; no failure detector and no memory.
 
-Claims: terminates with probability 1, and against an adversary only so: with a coin of each process's own the number
-of rounds can be exponential in n. 2 delays if all inputs agree.
+Claims: termination with probability 1, which is all that holds against an adversary. Each process tosses its own coin,
+so the number of rounds can be exponential in n. If all inputs agree, it decides in 2 delays.
 
-It is written as P18 writes HBO, of which it is the case without shared memory: a process speaks for itself alone, and
-waits until more than half of the processes are *represented* in what it has received.
+The code follows P18's presentation of HBO, of which this is the special case without shared memory. A process votes
+only for itself, and waits until more than half of the processes are *represented* in the messages that it has received.
 
 Invariants:
-    H1  whatever is said on behalf of a process in a phase is one value.
-    H2  all values but '?' of a round's second phase are equal.
-    H3  decisions are equal, and some process's input.
-    H4  what a process has received never has two values for one process.
-    H5  once v is decided in a round, everybody starts the next one with v.
+    H1  all votes sent on behalf of one process in one phase are equal.
+    H2  all votes other than '?' in the second phase of a round are equal.
+    H3  all decisions are equal, and are some process's input.
+    H4  a process never receives two different votes for the same process and phase.
+    H5  once v is decided in a round, every process starts the next round with v.
 """
 
 from __future__ import annotations
@@ -28,24 +28,24 @@ from rayrdma.model.regions import Record, Value
 from .dissemination import Decision, decide_and_tell, learn
 
 UNSURE = 2
-"""The paper's '?': no value had a majority."""
+"""The paper's '?': the vote of a process that saw no majority for either value."""
 Vote = int
 """0, 1 or `UNSURE`."""
 Votes = tuple[tuple[int, Vote], ...]
-"""(process, vote) for each process on whose behalf somebody speaks."""
+"""The votes in one message: (process, vote) for each process that the sender represents."""
 DECIDED_IN = "decided in round"
-"""What a process notes when it decides by itself, and not because somebody told it."""
+"""The trace label under which a process records the round in which it decided on its own, not from a `Decision`."""
 
 
 class Report(Record, frozen=True):
-    """<R, k, ...>: in phase R of this round, this is the estimate of each of these processes."""
+    """The paper's <R, k, ...>: the estimates of the represented processes in the first phase of a round."""
 
     round: int
     votes: Votes
 
 
 class Proposal(Record, frozen=True):
-    """<P, k, ...>: in phase P of this round, this is what each of these processes proposes, or `UNSURE`."""
+    """The paper's <P, k, ...>: the proposals of the represented processes (0, 1 or `UNSURE`) in the second phase."""
 
     round: int
     votes: Votes
@@ -65,13 +65,13 @@ class BenOr(Protocol):
 
     def __init__(self, process: Process) -> None:
         super().__init__(process)
-        self.early: dict[tuple[Phase, int], dict[int, Vote]] = {}  # what others said of phases to come
+        self.early: dict[tuple[Phase, int], dict[int, Vote]] = {}  # votes received for later rounds
 
     async def propose(self, value: Value) -> None:
         await self.process.race(self.rounds(value), learn(self.process))
 
     async def rounds(self, estimate: Vote) -> None:
-        """Two phases a round, until a value is proposed by more than half."""
+        """Run rounds of two phases each, until more than half of the processes propose the same value."""
         for round in itertools.count(1):
             self.rounds_taken = round
             reported = await self.exchange(Report, round, estimate)
@@ -81,22 +81,22 @@ class BenOr(Protocol):
                 self.process.note(DECIDED_IN, round)
                 decide_and_tell(self.process, decision)
                 return
-            # At most one value but '?' is among them: it had a majority in phase R (H2).
+            # At most one value other than '?' was proposed, because it needed a majority in the first phase (H2).
             estimate = next((vote for vote in proposed.values() if vote != UNSURE), UNSURE)
             if estimate == UNSURE:
                 estimate = self.coin(round)
 
     async def exchange(self, phase: Phase, round: int, vote: Vote) -> dict[int, Vote]:
-        """Say ``vote`` on behalf of whom one speaks for, and hear from others until a majority is represented."""
+        """Broadcast the votes of the processes that this one represents, and return the votes of a majority."""
         self.process.broadcast(phase(round, await self.speak(phase, round, vote)))
         return await self.hear(phase, round)
 
     async def speak(self, phase: Phase, round: int, vote: Vote) -> Votes:
-        """What this process says in a phase: its own vote."""
+        """Return the votes that this process broadcasts in a phase. In plain Ben-Or, that is only its own."""
         return ((self.process.id, vote),)
 
     async def hear(self, phase: Phase, round: int) -> dict[int, Vote]:
-        """The votes of strictly more than n/2 *processes*, however many messages they came in."""
+        """Collect and return the votes of more than n/2 *processes*. One message may carry several votes."""
         process = self.process
         represented = self.early.pop((phase, round), {})
         while not self.enough(len(represented)):
@@ -110,13 +110,13 @@ class BenOr(Protocol):
         return represented
 
     def enough(self, count: int) -> bool:
-        """Whether so many processes are more than half: any two such sets meet."""
+        """Return whether ``count`` is more than half of the processes, so that any two such sets intersect."""
         return 2 * count > self.process.n
 
     def majority_of(self, votes: dict[int, Vote], otherwise: Vote) -> Vote:
-        """The value but '?' of more than half of *all* processes, if there is one."""
+        """Return 0 or 1 if more than half of *all* processes voted for it; return ``otherwise`` if neither has that."""
         return next((v for v in (0, 1) if self.enough(list(votes.values()).count(v))), otherwise)
 
     def coin(self, round: int) -> Vote:
-        """A fair coin of this process's own."""
+        """Toss a fair coin that is private to this process."""
         return self.process.rng.randrange(2)

@@ -1,27 +1,31 @@
-"""Broadcast without equivocation, from registers that one process each may write (P19, section 4.1).
+"""Non-equivocating broadcast, built from single-writer registers (P19, section 4.1).
 
-Every process has a *book* of n pages, one for each origin: what it has seen that origin say, with the origin's
-signature. (A book is one register: a step with the messages of many origins is one write.) What one correct process
-has delivered as the k-th message of some origin, no other delivers differently; for each writes its copy before it
-looks for others, so that of two with different copies at least one sees the other's.
+Every process publishes a *book* of n *pages*, one per *origin* (the sender of a broadcast). A page holds the signed
+messages that the process has seen from that origin. A book is a single register, so one write can cover messages of
+many origins.
 
-Two variants share pages and polling:
-    `CopyThenScan` (A) delivers after copy and scan: 6 delays. What it delivered it can not prove to anybody.
-    `Certified` (C) collects f+1 attestations that a scan found nothing else, and publishes them before it
-    delivers: whoever sees such a certificate can deliver too, and must. 12 delays; 8 with three processes.
-(A receiver that has something to publish itself when the message appears is 2 delays later.)
+No two correct processes deliver different values as the k-th message of an origin. Each writes its own copy before it
+scans the other books, so if two processes hold different copies, at least one of them sees the conflict.
 
-Assumes: Byzantine processes, n >= 2 f_P + 1 (C; A needs no quorum); memories crash, m >= 2 f_M + 1; signatures.
+Two variants share the books and the polling loop:
+    `CopyThenScan` (A) delivers after the copy and the scan, in 6 delays. It cannot prove a delivery to others.
+    `Certified` (C) collects f+1 attestations that a scan found no conflict, and publishes them as a certificate
+    before it delivers. Every process that sees the certificate delivers too. It takes 12 delays, or 8 with
+    three processes.
+A receiver that is publishing something else when the message appears needs 2 more delays.
+
+Assumes: Byzantine processes, with n >= 2 f_P + 1 for C (A needs no quorum); memories that only crash, with m >= 2 f_M +
+1; signatures.
 
 Invariants, among correct processes:
-    I1  for each origin and number at most one message is delivered.
-    I2  the numbers that a process delivers from an origin are 1, 2, 3, ... without a gap.
-    I3  what is delivered from a correct origin, it broadcast under that number.
-    I4  (C) at most one message for each origin and number has a valid certificate, anywhere.
-    I5  (C) when nothing can happen any more, all have delivered the same.
+    I1  at most one message is delivered for each origin and number.
+    I2  a process delivers an origin's messages in the order 1, 2, 3, ... without gaps.
+    I3  a message delivered from a correct origin was broadcast by that origin under that number.
+    I4  (C) at most one message for each origin and number has a valid certificate anywhere.
+    I5  (C) once the system is quiescent, all processes have delivered the same messages.
 
-Bounds: of an origin nobody takes more than `MESSAGES` messages in an instance, nor more than `room` bytes of them;
-what goes beyond is as if it had never been said.
+Limits: in one protocol instance, a process accepts at most `MESSAGES` messages and `room` bytes from each origin. It
+ignores anything beyond that.
 """
 
 from __future__ import annotations
@@ -43,21 +47,21 @@ from .sizes import VALUE_BYTES
 T = TypeVar("T")
 EVERYTHING = "all-books"
 SENT, ATTEST = "SENT", "ATTEST"
-"""The roles of signatures."""
+"""Signature roles: an origin signs its message as SENT, and a process signs its attestation as ATTEST."""
 MESSAGES = 64
-"""The most messages of one origin in an instance."""
-_SIGNED = SIGNATURE_BYTES + 80  # an attestation, encoded
+"""The maximum number of messages that one origin may broadcast in a protocol instance."""
+_SIGNED = SIGNATURE_BYTES + 80  # upper bound on the size of an encoded, signed attestation
 
 
 class Sent(Record, Generic[T], frozen=True):
-    """What an origin says as its ``number``-th message, counted from 1."""
+    """An origin's ``number``-th message, counted from 1."""
 
     number: int
     content: T
 
 
 class Attestation(Record, frozen=True):
-    """I hold a copy of this message, and have seen no other of this origin and number since I had written it."""
+    """A process's statement that it copied the message with this digest, and then scanned and found no conflict."""
 
     origin: int
     number: int
@@ -65,14 +69,14 @@ class Attestation(Record, frozen=True):
 
 
 class Certificate(Record, Generic[T], frozen=True):
-    """A message with the attestations of f+1 processes: at least one of them is correct."""
+    """A message with the attestations of f+1 processes, at least one of which is correct."""
 
     message: Signed[Sent[T]]
     attestations: tuple[Signed[Attestation], ...]
 
 
 class Slot(Record, Generic[T], frozen=True):
-    """What a process has of one message: at first a copy, then its attestation too, and then the certificate alone."""
+    """A process's entry for one message: first a copy, then the copy and an attestation, finally only a certificate."""
 
     message: Signed[Sent[T]] | None
     attestation: Signed[Attestation] | None = None
@@ -82,29 +86,29 @@ class Slot(Record, Generic[T], frozen=True):
 Page = tuple[Slot[Any], ...]
 Book = tuple[Page, ...]
 Shown = Sequence[tuple[int, Slot[Any]]]
-"""What books show of one message: (whose book, its slot)."""
+"""The entries for one message that a scan found, as (owner of the book, slot)."""
 
 
 def tolerated(n: int) -> int:
-    """The most Byzantine processes among ``n``: n >= 2 f + 1."""
+    """Return the largest number f of Byzantine processes with n >= 2 f + 1."""
     return (n - 1) // 2
 
 
 def room(n: int) -> int:
-    """The most bytes that all messages of one origin may take in an instance: as many values, and its history."""
+    """Return one origin's byte budget in an instance: `MESSAGES` values, plus an allowance for attached history."""
     return MESSAGES * (VALUE_BYTES + 128) + 2048 * n
 
 
 def book_of(process: int) -> str:
-    """The name of the region that only this process writes."""
+    """Return the name of the region that holds the book of ``process``, which only that process may write."""
     return f"book-{process}"
 
 
 def books(n: int, content: Any) -> list[Region]:
-    """Every process's book, and a view of all of them.
+    """Return one region for each process's book, and a view that reads all books in one operation.
 
     Args:
-        content: the type of what is broadcast.
+        content: the type of the values that are broadcast.
     """
     slot: Any = Slot
     owns = [
@@ -121,19 +125,20 @@ def books(n: int, content: Any) -> list[Region]:
 
 
 def digest(sent: Any) -> bytes:
-    """What an attestation names a message by."""
+    """Return the hash by which an attestation identifies a message."""
     return blake2b(ENCODE(sent), digest_size=32).digest()
 
 
 class Broadcast(ABC):
-    """One process's side of it.
+    """One process's endpoint of the broadcast. Subclasses decide when a message may be delivered.
 
     Args:
-        deliver: called with (origin, number, content), in the order of numbers for each origin.
+        deliver: called with (origin, number, content) for each message, in number order per origin.
 
     Attributes:
-        pages: what this process has of each origin; ``published``: what of it a majority of memories holds.
-        delivered: how many messages of each origin.
+        pages: this process's book, one page per origin, including changes that are not written yet.
+        published: the last version of the book that a majority of the memories has stored.
+        delivered: the number of messages delivered from each origin.
     """
 
     def __init__(self, process: Process, deliver: Callable[[int, int, Any], None]) -> None:
@@ -143,14 +148,14 @@ class Broadcast(ABC):
         self.published: Book = ((),) * process.n
         self.delivered = [0] * process.n
         self._deliver = deliver
-        self._used = [0] * process.n  # bytes of what was delivered
-        self._said = 0  # bytes of what this process broadcast
+        self._used = [0] * process.n  # bytes delivered from each origin
+        self._said = 0  # bytes that this process has broadcast
         self._changed = False
         self._stirred = Stirred(self)
         self._blamed: set[tuple[int, str]] = set()
 
     def broadcast(self, content: Any) -> None:
-        """Say something to everybody. Beyond the bounds nothing is said any more."""
+        """Broadcast ``content``. It is silently dropped if this process has exceeded its message or byte limit."""
         own = self.process.id
         sent = Sent(len(self.pages[own]) + 1, content)
         self._said += len(ENCODE(sent))
@@ -161,7 +166,7 @@ class Broadcast(ABC):
                 self._stirred.complete(None, self.process.current.depth)
 
     async def serve(self) -> None:
-        """For ever: copy, attest and deliver. A correct process never stops, for others need what it publishes."""
+        """Copy, attest and deliver messages forever. A correct process never stops, because others need its writes."""
         process = self.process
         watch = process.watch()
         while True:
@@ -172,7 +177,7 @@ class Broadcast(ABC):
                 await process.first(1, [watch.changed(), self._stirred])
 
     async def publish(self) -> None:
-        """Write the book if it changed; once a majority of the memories holds it, it counts as published."""
+        """Write the book if it has changed. It counts as published once a majority of the memories has stored it."""
         if self._changed:
             self._changed = False
             book = tuple(self.pages)
@@ -180,7 +185,7 @@ class Broadcast(ABC):
             self.published = book
 
     def deliver(self) -> None:
-        """Hand over, of every origin, what may be delivered by what is published."""
+        """Deliver the next message of each origin, if this process's published book allows it."""
         for origin in range(self.process.n):
             number = self.delivered[origin] + 1
             slot = at(self.published[origin], number)
@@ -192,8 +197,8 @@ class Broadcast(ABC):
                 self._deliver(origin, number, message.value.content)
 
     async def look(self) -> bool:
-        """Read everybody's pages, and take the next step with the next message of every origin, if there is one."""
-        # A scan counts for a copy only if it began after the copy stood in a majority of the memories.
+        """Scan all books, and advance each origin's next message by one step. Return whether anything advanced."""
+        # A scan is valid for a copy only if it started after a majority of the memories had stored that copy.
         before = self.published
         n = self.process.n
         answers = await self.memory.copies(EVERYTHING)
@@ -213,31 +218,35 @@ class Broadcast(ABC):
 
     @abstractmethod
     def step(self, origin: int, number: int, own: Slot[Any] | None, published: Slot[Any] | None, slots: Shown) -> bool:
-        """What to do about one message.
+        """Take the next step towards delivering one message, using the result of a scan.
 
         Args:
-            own: this process's slot for it; ``published``: what a majority of memories held before the look.
-            slots: what the look found of it, with the holder's number.
+            own: this process's current slot for the message, or None if it has no copy yet.
+            published: the version of that slot that a majority of the memories held before the scan, or None.
+            slots: the slots that the scan found for the message, each with the id of the book's owner.
         Returns:
-            whether anything was done.
+            True if the message made progress.
         """
 
     def lacks(self) -> str:
-        """What it waits for that can not be told from its operations, for the reason of a blocked run."""
-        return "somebody to say something"
+        """Describe what the broadcast is waiting for besides memory operations, to explain a blocked run."""
+        return "a broadcast from any process"
 
     @abstractmethod
     def deliverable(self, origin: int, published: Slot[Any]) -> Signed[Sent[Any]] | None:
-        """The message of the next number of ``origin``, if it may be delivered."""
+        """Return the next message of ``origin`` if its published slot allows delivery, otherwise None."""
 
     def put(self, origin: int, number: int, slot: Slot[Any]) -> None:
-        """Let this process's slot be another one, for the next `publish`."""
+        """Set this process's slot for a message. The next `publish` writes it to the memories."""
         slots = self.pages[origin]
         self.pages[origin] = (*slots[: number - 1], slot, *slots[number:])
         self._changed = True
 
     def copy(self, origin: int, number: int, slots: Shown) -> bool:
-        """Copy what the origin itself shows, once and for all, with the origin's signature."""
+        """Copy a message, with its signature, from the origin's own book. Return whether a valid one was found.
+
+        A process copies each message only once, and never replaces the copy by a different one.
+        """
         for holder, slot in slots:
             if holder == origin and slot.message is not None and self.says(origin, number, slot.message, holder):
                 self.put(origin, number, Slot(slot.message))
@@ -245,9 +254,10 @@ class Broadcast(ABC):
         return False
 
     def others(self, origin: int, number: int, message: Signed[Sent[Any]], slots: Shown) -> bool:
-        """Whether anybody shows that the origin has said something else under this number.
+        """Return whether any book proves that the origin signed a different message with this number.
 
-        What lacks the origin's signature shows nothing, else one liar could silence everybody.
+        Entries without the origin's valid signature are ignored. Otherwise one Byzantine process could block every
+        broadcast.
         """
         mine = digest(message.value)
         for holder, slot in slots:
@@ -260,7 +270,10 @@ class Broadcast(ABC):
         return False
 
     def says(self, origin: int, number: int, message: Signed[Sent[Any]], holder: int) -> bool:
-        """Whether the origin has signed this as its message of this number; ``holder`` claims so."""
+        """Return whether the origin signed ``message`` under this number, and it is within the origin's limits.
+
+        If not, blame ``holder``, the process in whose book the message was found.
+        """
         if (
             message.signer != origin
             or message.value.number != number
@@ -273,14 +286,14 @@ class Broadcast(ABC):
         return True
 
     def blame(self, liar: int, why: str) -> None:
-        """Say once that somebody is not believed."""
+        """Record in the trace that data from process ``liar`` was rejected, once per process and reason."""
         if (liar, why) not in self._blamed:
             self._blamed.add((liar, why))
             self.process.refuse(liar, why)
 
 
 class Stirred(Completion[None]):
-    """This process itself has something to say."""
+    """The wake-up for the polling loop that completes when this process broadcasts a message itself."""
 
     __slots__ = ("broadcast",)
 
@@ -293,10 +306,11 @@ class Stirred(Completion[None]):
 
 
 class CopyThenScan(Broadcast):
-    """Variant A: deliver once the own copy is written and a scan after it shows nothing else.
+    """Variant A: deliver a message once this process's copy is written and a later scan finds no conflict.
 
-    It waits for nobody, so it needs no bound on Byzantine processes; but what one correct process has delivered another
-    may never deliver, and nobody can prove what it delivered. (Only for protocols that relay no evidence.)
+    It waits for no other process, so it tolerates any number of Byzantine processes. However, a message that one
+    correct process delivers may never be delivered by another, and a delivery cannot be proved. Use it only for
+    protocols that do not relay evidence.
     """
 
     def __init__(self, process: Process, deliver: Callable[[int, int, Any], None]) -> None:
@@ -317,7 +331,7 @@ class CopyThenScan(Broadcast):
 
 
 class Certified(Broadcast):
-    """Variant C: deliver with a certificate, which is published first so that everybody can deliver too."""
+    """Variant C: deliver a message only after publishing its certificate, so that all others can deliver it too."""
 
     def __init__(self, process: Process, deliver: Callable[[int, int, Any], None]) -> None:
         super().__init__(process, deliver)
@@ -341,7 +355,10 @@ class Certified(Broadcast):
         return True
 
     def attest(self, origin: int, number: int, own: Slot[Any], slots: Shown) -> Slot[Any]:
-        """Add this process's attestation, unless there is another message; somebody's certificate may still come."""
+        """Return ``own`` with this process's attestation added, or unchanged if a conflicting message was ever seen.
+
+        After a conflict, the process can still deliver a message for which others assemble a certificate.
+        """
         assert own.message is not None
         if (origin, number) in self._refused or self.others(origin, number, own.message, slots):
             self._refused.add((origin, number))
@@ -350,7 +367,7 @@ class Certified(Broadcast):
         return Slot(own.message, self.process.sign(ATTEST, attestation))
 
     def certificate(self, origin: int, number: int, own: Slot[Any], slots: Shown) -> Certificate[Any] | None:
-        """A certificate for some message that the origin signed, if enough processes attest to it."""
+        """Build a certificate for a message of the origin that has f+1 valid attestations; return None if none has."""
         attestations: dict[int, Signed[Attestation]] = {}
         for holder, slot in (*slots, (self.process.id, own)):
             if slot.attestation is not None and self.attests(holder, origin, number, slot.attestation):
@@ -366,7 +383,7 @@ class Certified(Broadcast):
         return None
 
     def attests(self, holder: int, origin: int, number: int, signed: Signed[Attestation]) -> bool:
-        """Whether ``holder`` attests to some message of this origin and number."""
+        """Return whether ``signed`` is a valid attestation by ``holder`` for this origin and number."""
         value = signed.value
         if (
             signed.signer == holder
@@ -378,12 +395,12 @@ class Certified(Broadcast):
         return False
 
     def certifies(self, origin: int, number: int, certificate: Certificate[Any], holder: int) -> bool:
-        """Whether f+1 processes attest to this message of the origin's."""
+        """Return whether a certificate holds the origin's signed message and exactly f+1 valid attestations of it."""
         signers = {signed.signer for signed in certificate.attestations}
         if not self.says(origin, number, certificate.message, holder):
             return False
         named = Attestation(origin, number, digest(certificate.message.value))
-        # Just as many as it takes: of more, whoever copies it might have no room for the rest of its book.
+        # Require exactly f+1 attestations. A padded certificate could overflow the book of a process that copies it.
         if len(certificate.attestations) == len(signers) == self.needed and all(
             signed.value == named and self.process.valid(ATTEST, signed) for signed in certificate.attestations
         ):
@@ -402,10 +419,10 @@ class Certified(Broadcast):
 
 
 def at(page: Sequence[Slot[Any]], number: int) -> Slot[Any] | None:
-    """The slot of one number, if the page has it."""
+    """Return the slot of message ``number`` (counted from 1), or None if the page does not have it."""
     return page[number - 1] if len(page) >= number else None
 
 
 def page(book: Sequence[Page] | None, origin: int) -> Page:
-    """What a book says of an origin; nothing, if it has no such page."""
+    """Return a book's page for ``origin``, or an empty page if the book is unwritten or too short."""
     return book[origin] if book is not None and len(book) > origin else ()

@@ -1,19 +1,19 @@
 """Cheap Quorum (P19, section 4.2): a Byzantine fast path that decides in two delays with one signature, or aborts.
 
-Assumes: Byzantine processes, n >= 2 f_P + 1; memories crash, m >= 2 f_M + 1; signatures; permissions that anybody may
-revoke from the leader and nobody can give back. Time-outs only decide when to abort.
+Assumes: Byzantine processes, with n >= 2 f_P + 1; memories that only crash, with m >= 2 f_M + 1; signatures; a write
+permission that any process may revoke from the leader and none can restore. Timeouts determine only when to abort.
 
-Claims: in the common case process 0 decides after one write (2 delays) and one signature, and everybody else
-later. Decisions agree; and if somebody decided, whoever aborts does so with the decided value, and with a proof of
-it if a follower decided. It is no consensus: everybody may abort.
+Claims: in the common case, process 0 decides after one write (2 delays) and one signature, and the others decide later.
+All decisions agree. If any process decided, every process that aborts does so with the decided value, and also with a
+proof of it if a follower decided. This is not consensus, because all processes may abort.
 
 Invariants, among correct processes:
-    A1  decisions are equal.
-    A2  who aborts while somebody decides, aborts with the decided value.
-    A3  if a follower decided, everybody who aborts holds a valid unanimity proof.
-    A4  all valid unanimity proofs that were ever written are for one value.
-    A5  no write to the leader's region that is issued after a revocation completed is acked by a majority.
-    A6  the leader's write permission never comes back.
+    A1  all decisions are equal.
+    A2  if any process decides, every process that aborts does so with the decided value.
+    A3  if a follower decided, every process that aborts holds a valid unanimity proof.
+    A4  all valid unanimity proofs that were ever written are for the same value.
+    A5  a majority never acknowledges a write to the leader's region issued after a revocation completed.
+    A6  the leader never regains its write permission.
 """
 
 from __future__ import annotations
@@ -34,29 +34,29 @@ from .sizes import VALUE_BYTES, check_fits, fits
 LEADER = 0
 LEADERS, EVERYTHING = "leaders-value", "everything"
 VALUE, PANIC, PROOF = range(3)
-"""The registers of every process's own region."""
+"""The indices of the three registers in each process's own region."""
 VAL, COPY, UNANIMITY = "VAL", "COPY", "UNANIMITY"
-"""The roles of signatures."""
+"""Signature roles: for the leader's value, a follower's copy of it, and a unanimity proof."""
 
 
 class Copy(Record, frozen=True):
-    """What a follower saw of the leader: the leader's signed value, signed once more."""
+    """The leader's signed value, countersigned by the follower that read it."""
 
     signed: Signed[Signed[Value]]
 
 
 class Panic(Record, frozen=True):
-    """I have left the fast path."""
+    """The flag that a process writes when it abandons the fast path."""
 
 
 class Proof(Record, frozen=True):
-    """The copies of all processes, signed by who collected them."""
+    """A unanimity proof: the copies of all processes, signed by the process that collected them."""
 
     signed: Signed[tuple[Signed[Signed[Value]], ...]]
 
 
 class Evidence(Record, frozen=True):
-    """What an abort value is worth to others: the leader's signature, and a unanimity proof if there is one."""
+    """The evidence for an abort value: the leader's signature and a unanimity proof, each None if it is unavailable."""
 
     leaders: Signed[Value] | None
     proof: Proof | None
@@ -64,17 +64,17 @@ class Evidence(Record, frozen=True):
 
 @one_writer
 def revoke_only(process: int, region: str, old: Permission, new: Permission) -> bool:
-    """Anybody may take the leader's write permission away; nobody can get it, not even the leader again."""
+    """Allow only the change that makes the region read-only. No process, not even the leader, can undo it."""
     return new == Permission(read=old.readers | old.write)
 
 
 def own_region(process: int) -> str:
-    """The name of the region that only this process writes."""
+    """Return the name of the region that only ``process`` may write."""
     return f"own-{process}"
 
 
 class Aborted(Completion[Value]):
-    """The end of a process that aborted: there is nothing that it waits for."""
+    """A wait that never completes. It parks an aborted process, and reports the abort value if the run blocks."""
 
     __slots__ = ("value",)
 
@@ -86,8 +86,9 @@ class CheapQuorum(Protocol):
     """One process of Cheap Quorum.
 
     Attributes:
-        patience: delays, or milliseconds, that it waits for the fast path; then it panics.
-        copy: what it has written to its register ``VALUE``, if anything; ``proof``: likewise.
+        patience: how long a process waits for the fast path before it panics, in delays (milliseconds in a live run).
+        copy: the `Copy` that this process writes to its ``VALUE`` register, or None if it has none yet.
+        proof: the `Proof` that this process writes to its ``PROOF`` register, or None if it has none yet.
     """
 
     name = "cheap-quorum"
@@ -106,7 +107,7 @@ class CheapQuorum(Protocol):
 
     @classmethod
     def regions(cls, n: int) -> list[Region]:
-        """The leader's region, every process's own, and a view of all of them, to look at in one operation."""
+        """Return the leader's region, one region per process, and a view that reads them all in one operation."""
         leaders = Region(
             LEADERS,
             registers=1,
@@ -132,13 +133,17 @@ class CheapQuorum(Protocol):
         process = self.process
         if process.id == LEADER and not await self.lead(value):
             return await self.panic(value)
-        # The leader is a follower too. Whoever has decided goes on watching: others may need to know that it panics.
+        # The leader is also a follower. A process that has decided keeps watching for a panic, because the backup
+        # protocol needs it to take part.
         if await process.race(self.follow(), self.lose_patience()):
             await self.watch_for_panic()
         return await self.panic(value)
 
     async def lead(self, value: Value) -> bool:
-        """One write. Its ack says that nobody had revoked the permission: whoever does so later will read it."""
+        """Write the signed value, and decide it if the write is acknowledged. Return whether the leader decided.
+
+        An ACK proves that the permission was not yet revoked, so any process that revokes it later will read the value.
+        """
         signed = self.process.sign(VAL, value)
         if await self.memory.write(LEADERS, 0, signed) is not ACK:
             return False
@@ -146,12 +151,12 @@ class CheapQuorum(Protocol):
         return True
 
     async def lose_patience(self) -> bool:
-        """Give the fast path some time; False is what `follow` returns when it fails."""
+        """Wait for the fast path's timeout, then return False, as `follow` does when it fails."""
         await self.process.sleep(self.patience)
         return False
 
     async def follow(self) -> bool:
-        """Copy, prove unanimity, decide. False: somebody panics."""
+        """Copy the leader's value, prove unanimity and decide. Return False if any process panics first."""
         process = self.process
         watch = process.watch()
         while True:
@@ -160,7 +165,7 @@ class CheapQuorum(Protocol):
                 return False
             if self.copy is None:
                 if leaders is not None and self.leader_signed(leaders):
-                    # It stands in a variable before it can stand in memory: an abort tells of it in any case.
+                    # Remember the copy before writing it, so that an abort reports it even if the write is in flight.
                     self.copy = Copy(process.sign(COPY, leaders))
                     await self.memory.write(self.own, VALUE, self.copy)
                     continue
@@ -172,14 +177,14 @@ class CheapQuorum(Protocol):
                     await self.memory.write(self.own, PROOF, self.proof)
                     continue
             elif all(self.proves(owner, registers[PROOF]) for owner, registers in enumerate(owned)):
-                # Every correct process holds a proof now, and will show it if it aborts.
+                # Every correct process now holds a proof, and will present it if it aborts.
                 if not process.decided:
                     process.decide(self.copy.signed.value.value)
                 return True
             await watch.changed()
 
     async def watch_for_panic(self) -> None:
-        """Until somebody panics. Who decided must join a backup then, or it would lack participants."""
+        """Return once any process panics. A process that has decided must then join the backup, which needs it."""
         watch = self.process.watch()
         while True:
             _, owned = await self.look()
@@ -188,11 +193,11 @@ class CheapQuorum(Protocol):
             await watch.changed()
 
     async def panic(self, value: Value) -> None:
-        """Leave the fast path with the value that a backup has to stay with, if anybody decided one."""
+        """Abandon the fast path, and abort with the value that a backup must keep if any process has decided."""
         process = self.process
         await self.memory.write(self.own, PANIC, Panic())
-        # Revoke first, then read: an acked write of the leader came before the revocation at some memory of any two
-        # majorities, so the read after it sees that write. Read first, and the write may slip in between.
+        # Revoke first, then read. Any two majorities share a memory, where an acknowledged write of the leader came
+        # before the revocation, so the read sees it. In the other order, the leader could write between the two steps.
         await self.memory.change_permission(LEADERS, Permission(read=range(process.n)))
         if self.copy is not None:
             leaders = self.copy.signed.value
@@ -203,7 +208,7 @@ class CheapQuorum(Protocol):
         return await self.abort(value, Evidence(None, None))
 
     async def abort(self, value: Value, evidence: Evidence) -> None:
-        """The end. (A composition goes on with a backup here.)"""
+        """Record the abort and wait forever. A composed protocol overrides this method to start its backup."""
         self.process.note("abort", (value, evidence))
         self.settled = True
         aborted = Aborted(self.process)
@@ -211,22 +216,25 @@ class CheapQuorum(Protocol):
         await aborted
 
     async def look(self) -> tuple[Any, list[tuple[Any, ...]]]:
-        """The leader's register, and every process's own three, of a majority of memories, in one operation each."""
+        """Read all regions from a majority of the memories, in one operation per memory.
+
+        Return the leader's register, and a list with the three registers of each process.
+        """
         found = await self.memory.read_region(EVERYTHING)
-        assert found is not NAK, "everybody may read everything, for ever"
+        assert found is not NAK, "read permission for these regions is never revoked"
         registers = [found[1 + 3 * process : 4 + 3 * process] for process in range(self.process.n)]
         return found[0], registers
 
     def leader_signed(self, signed: Any) -> bool:
-        """Whether the leader signed this as its value in this instance."""
+        """Return whether ``signed`` is a value that the leader signed in this protocol instance."""
         return isinstance(signed, Signed) and is_the_leaders(self.process, signed)
 
     def copies(self, copy: Signed[Signed[Value]], owner: int) -> bool:
-        """Whether ``owner`` copied something that the leader signed."""
+        """Return whether ``copy`` is a value that the leader signed and ``owner`` countersigned."""
         return is_a_copy(self.process, copy, owner)
 
     def unanimous(self, copies: list[Any]) -> bool:
-        """Whether all processes copied the value that this one copied."""
+        """Return whether every process has a valid copy of the same value as this process."""
         assert self.copy is not None
         value = ENCODE(self.copy.signed.value.value)
         return all(
@@ -235,7 +243,7 @@ class CheapQuorum(Protocol):
         )
 
     def proves(self, owner: int, proof: Any) -> bool:
-        """Whether ``owner`` has shown a unanimity proof for the value that this process copied."""
+        """Return whether ``proof`` is a valid unanimity proof by ``owner`` for the value that this process copied."""
         if (
             not isinstance(proof, Proof)
             or proof.signed.signer != owner
@@ -246,10 +254,10 @@ class CheapQuorum(Protocol):
 
 
 def is_the_leaders(process: Process, signed: Signed[Value]) -> bool:
-    """Whether the leader signed this as its value in this instance, and it is no longer than a value may be."""
+    """Return whether the leader signed this value in this protocol instance, and it is within the size limit."""
     return signed.signer == LEADER and fits(signed.value) and process.valid(VAL, signed)
 
 
 def is_a_copy(process: Process, copy: Signed[Signed[Value]], owner: int) -> bool:
-    """Whether ``owner`` signed this as its copy of something that the leader signed."""
+    """Return whether ``copy`` is a value that the leader signed and ``owner`` countersigned."""
     return copy.signer == owner and process.valid(COPY, copy) and is_the_leaders(process, copy.value)

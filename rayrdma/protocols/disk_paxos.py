@@ -1,19 +1,19 @@
-"""Disk Paxos (Gafni and Lamport, 2003; names as in the TLA+ module DiskSynod).
+"""Disk Paxos (Gafni and Lamport, 2003), with the names of the TLA+ module DiskSynod.
 
-Assumes: crash faults; n >= f_P + 1 processes; m >= 2 f_M + 1 memories ("disks"); Omega for termination;
-static permissions: every process may read and write every block.
+Assumes: crash faults; n >= f_P + 1 processes; m >= 2 f_M + 1 memories ("disks"); Omega for termination; static
+permissions under which every process may read and write every block.
 
-Claims: agreement with all but one process crashed. A phase writes, then reads: 4 delays (two round trips).
-With a leader agreed on beforehand the first ballot skips phase 1: 4 delays; else 8. It can not skip the
-read: nothing but reading tells it that it is alone.
+Claims: agreement with all but one process crashed. Each phase writes and then reads, which takes 4 delays (two round
+trips). A decision takes 8 delays, or 4 if a predetermined leader skips phase 1 of the first ballot. The read cannot be
+skipped, because it is the only way for a leader to learn that it has no competitor.
 
 Invariants:
-    D1  in a block mbal and bal never decrease, and bal <= mbal.
-    D2  one input a ballot.
-    D3  once (b, v) is chosen, every block with bal above b carries v. Chosen: on a majority of disks its phase 2
-        block was written, and read back without meeting a ballot above b.
-    D4  decided values are equal, somebody proposed them, and they are chosen.
-    D5  nobody reads a disk in a phase before its own write of that phase is on it.
+    D1  in a block, mbal and bal never decrease, and bal <= mbal.
+    D2  each ballot carries one value.
+    D3  once (b, v) is chosen, every block with bal above b carries v. Chosen means that on a majority of the
+        disks, the phase 2 block was written and the following read found no ballot above b.
+    D4  all decisions are the same value, which was proposed and chosen.
+    D5  in every phase, a process reads a disk only after its own write to that disk has completed.
 """
 
 from __future__ import annotations
@@ -34,7 +34,13 @@ FIRST_BALLOT = 1
 
 
 class Block(Record, frozen=True):
-    """A process's block on a disk: the ballot it has joined, the last one it wrote in phase 2, and its value."""
+    """One process's block on a disk.
+
+    Attributes:
+        mbal: the highest ballot that the process has started.
+        bal: the last ballot in which the process reached phase 2, or 0.
+        inp: the value that the process proposed in ballot ``bal``.
+    """
 
     mbal: int
     bal: int
@@ -42,7 +48,7 @@ class Block(Record, frozen=True):
 
 
 class Phase:
-    """What one phase of a ballot has seen, over all disks."""
+    """The state of one phase of a ballot: its tasks, and the blocks read so far from all disks."""
 
     __slots__ = ("nursery", "seen")
 
@@ -52,7 +58,7 @@ class Phase:
 
 
 class DiskPaxosTwoPhase(Protocol):
-    """One process of Disk Paxos, with both phases of every ballot."""
+    """One process of Disk Paxos that runs both phases of every ballot."""
 
     name = "disk-paxos-two-phase"
     messages = (Decision,)
@@ -65,7 +71,7 @@ class DiskPaxosTwoPhase(Protocol):
 
     @classmethod
     def regions(cls, n: int) -> list[Region]:
-        """One block a process, and everybody may write all of them: the disk model."""
+        """Return one region with a block per process. As in the disk model, every process may write every block."""
         return [Region(BLOCKS, registers=n, of=Block, permission=everyone(n))]
 
     @classmethod
@@ -76,7 +82,7 @@ class DiskPaxosTwoPhase(Protocol):
         await self.process.race(self.lead(value), learn(self.process))
 
     async def lead(self, value: Value) -> None:
-        """Run ballots whenever Omega names this process, until one of them decides."""
+        """Run ballots whenever Omega reports this process as the leader, until one of them decides."""
         process = self.process
         while not process.decided:
             await process.elected()
@@ -84,8 +90,8 @@ class DiskPaxosTwoPhase(Protocol):
                 await self.commit()
 
     async def choose_value(self, value: Value) -> bool:
-        """Phase 1 of a new ballot; False if somebody has joined a higher one."""
-        self.block = Block(self.next_ballot(), self.block.bal, self.block.inp)  # bal and inp stay: D3 needs them
+        """Run phase 1 of a new ballot and pick its value. Return False if another process has started a higher one."""
+        self.block = Block(self.next_ballot(), self.block.bal, self.block.inp)  # keep bal and inp, as D3 requires
         blocks = await self.phase()
         if blocks is None:
             return False
@@ -94,19 +100,22 @@ class DiskPaxosTwoPhase(Protocol):
         return True
 
     async def commit(self) -> None:
-        """Phase 2: if nobody has joined a higher ballot, this ballot's value is decided."""
+        """Run phase 2, and decide this ballot's value unless another process has started a higher ballot."""
         if await self.phase() is not None:
             decide_and_tell(self.process, self.block.inp)
 
     def next_ballot(self) -> int:
-        """A ballot of this process alone, above every ballot that it has seen or used."""
+        """Return a ballot that is unique to this process and higher than every ballot that it has seen or used."""
         n = self.process.n
         ballot = (self.highest_seen // n + 1) * n + self.process.id + 1
         self.highest_seen = ballot
         return ballot
 
     async def phase(self) -> list[Block] | None:
-        """Write the own block and then read all blocks, on a majority of disks. None: a higher ballot was met."""
+        """Write this process's block and then read all blocks, on a majority of the disks.
+
+        Return the blocks that were read, or None if the phase was aborted by a higher ballot or a NAK.
+        """
         with self.process.nursery() as nursery:
             phase = Phase(nursery, self.block)
             for disk in self.process.memories:
@@ -114,7 +123,7 @@ class DiskPaxosTwoPhase(Protocol):
             return phase.seen if await nursery.first(self.majority) is not None else None
 
     async def at_disk(self, disk: int, phase: Phase) -> None:
-        """One phase on one disk. Reading before the own write is there would let two leaders miss each other."""
+        """Run one phase on one disk. The write must finish before the read, or two leaders could miss each other."""
         process = self.process
         if await process.write(disk, BLOCKS, process.id, self.block) is NAK:
             return phase.nursery.cancel()
@@ -130,14 +139,14 @@ class DiskPaxosTwoPhase(Protocol):
 
 
 class DiskPaxos(DiskPaxosTwoPhase):
-    """Disk Paxos with process 0 agreed on beforehand: its first ballot starts in phase 2."""
+    """Disk Paxos with process 0 as the predetermined first leader, whose first ballot skips phase 1."""
 
     name = "disk-paxos"
 
     async def choose_value(self, value: Value) -> bool:
         process = self.process
         if process.id == FIRST_LEADER and self.highest_seen == 0:
-            # The least ballot of all: no lower one exists whose value phase 1 could find.
+            # This is the lowest possible ballot, so phase 1 could not find an earlier value.
             self.highest_seen = FIRST_BALLOT
             self.block = Block(FIRST_BALLOT, FIRST_BALLOT, value)
             return True

@@ -1,6 +1,6 @@
-"""How a decision reaches everybody: a message, relayed once by whoever learns it.
+"""Spreading a decision: every process that decides, or learns the decision, sends it once to all others.
 
-Links lose nothing, so if any process that stays alive has decided, all that stay alive decide.
+Links are reliable, so if any correct process decides, all correct processes decide.
 """
 
 from __future__ import annotations
@@ -10,13 +10,13 @@ from rayrdma.model.regions import Record, Value
 
 
 class Decision(Record, frozen=True):
-    """``value`` has been decided."""
+    """The message that announces that ``value`` has been decided."""
 
     value: Value
 
 
 def decide_and_tell(process: Process, value: Value) -> None:
-    """Decide, then send the decision to all others."""
+    """Decide ``value``, then send the decision to all other processes."""
     process.decide(value)
     for other in range(process.n):
         if other != process.id:
@@ -24,6 +24,6 @@ def decide_and_tell(process: Process, value: Value) -> None:
 
 
 async def learn(process: Process) -> None:
-    """Wait for somebody's decision and make it this process's own."""
+    """Wait for another process's decision, then decide the same value and relay it."""
     _, decision = await process.receive(Decision)
     decide_and_tell(process, decision.value)

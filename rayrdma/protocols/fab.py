@@ -1,14 +1,14 @@
-"""A single-shot FaB over messages (Martin and Alvisi, 2006): two delays, for many more processes.
+"""Single-shot FaB over messages (Martin and Alvisi, 2006): two delays, at the cost of many more processes.
 
-Assumes: Byzantine faults; n >= 5 f_P + 1 processes; reliable links; signatures; time-outs for termination.
+Assumes: Byzantine faults; n >= 5 f_P + 1 processes; reliable links; signatures; timeouts for termination.
 
-Claims: agreement and weak validity; 2 delays in the common case (propose, accept): one round trip. The tight
-bound for two delays over messages is n >= 5 f_P - 1; with memory and permissions it is n >= 2 f_P + 1.
+Claims: agreement and weak validity, in 2 delays (propose, accept: one round trip) in the common case. The tight bound
+for two delays over messages is n >= 5 f_P - 1. With memories and permissions it is n >= 2 f_P + 1.
 
 Invariants:
-    C1  a process accepts one value a view.
-    C2  once n - f processes accepted v in view w, every justified proposal of a later view carries v: of any n - f
-        view changes more than half report v.
+    C1  a process accepts at most one value per view.
+    C2  once n - f processes have accepted v in view w, every justified proposal of a later view carries v,
+        because more than half of any n - f view changes report v.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ ACCEPT = "ACCEPT"
 
 
 class Report(Record, frozen=True):
-    """I have entered ``view``, vote in no older one, and this is what I accepted last."""
+    """A process's statement that it entered ``view`` and votes in no older one, with its last accepted ballot."""
 
     view: int
     accepted: Signed[Ballot] | None
 
 
 class ViewReport(Record, frozen=True):
-    """A signed `Report`."""
+    """The view-change message, which carries a signed `Report`."""
 
     change: Signed[Report]
 
 
 class Offer(Record, frozen=True):
-    """A leader's ballot, and after view 0 the reports that allow it."""
+    """A leader's proposal: its signed ballot and, in views after 0, the reports that justify it."""
 
     proposal: Signed[Ballot]
     changes: tuple[Signed[Report], ...]
@@ -88,7 +88,7 @@ class FaB(ViewProtocol):
         )
 
     def _reported(self, changes: tuple[Signed[Any], ...]) -> dict[bytes, tuple[Value, int]]:
-        """Each value that was accepted by some, and by how many."""
+        """Count the reports for each accepted value. Return a map from the value's encoding to (value, count)."""
         count: dict[bytes, tuple[Value, int]] = {}
         for change in changes:
             if change.value.accepted is not None:

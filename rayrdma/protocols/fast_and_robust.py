@@ -1,20 +1,21 @@
-"""Fast & Robust (P19, section 4.3): Cheap Quorum, and Preferential Paxos for whoever leaves it.
+"""Fast & Robust (P19, section 4.3): Cheap Quorum as the fast path, and Preferential Paxos as the backup.
 
-Assumes: Byzantine processes, n >= 2 f_P + 1; memories crash, m >= 2 f_M + 1; signatures; the permission that Cheap
-Quorum needs.
+Assumes: Byzantine processes, with n >= 2 f_P + 1; memories that only crash, with m >= 2 f_M + 1; signatures; Cheap
+Quorum's revocable write permission for the leader.
 
-Claims: weak Byzantine agreement that decides in two delays and with one signature in the common case.
+Claims: weak Byzantine agreement, in two delays and with one signature in the common case.
 
-If a correct follower decided in Cheap Quorum, all correct processes bring its value with a proof of unanimity, which
-exists for one value only, and there are f_P+1 of them; if a correct leader did, they all bring its value with its
-signature, and it signed one value only. Either way that value is all that can be adopted (priority decision lemma).
+The backup cannot contradict the fast path. If a correct follower decided in Cheap Quorum, all correct processes (at
+least f_P+1) enter the backup with that value and a unanimity proof, and such a proof exists for only one value. If a
+correct leader decided, they all enter with its value and its signature, and it signed only one value. In both cases the
+backup can adopt only that value (the priority decision lemma).
 
-Whoever shows panic joins the backup, and every correct process sees that and panics too, those that have decided as
-well: so the backup has n - f_P correct processes if it has one.
+A process that panics joins the backup. Every correct process sees the panic and panics too, even if it has already
+decided. So if one correct process joins the backup, n - f_P do.
 
 Invariants, among correct processes: those of Cheap Quorum and of Preferential Paxos, and
-    P3  what Cheap Quorum decided, every correct process brings to the backup, adopts, and decides there.
-    P4  decisions of both are equal.
+    P3  if Cheap Quorum decided v, every correct process enters the backup with v, adopts v and decides v there.
+    P4  the decisions of the fast path and of the backup are equal.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ class FastAndRobust(CheapQuorum):
     """One process of Fast & Robust.
 
     Attributes:
-        slow: what it falls back to.
+        slow: the backup protocol that a process runs after it aborts the fast path.
     """
 
     name = "fast-and-robust"
@@ -44,7 +45,7 @@ class FastAndRobust(CheapQuorum):
 
     @classmethod
     def regions(cls, n: int) -> list[Region]:
-        """Cheap Quorum's, and Preferential Paxos's."""
+        """Return the regions of Cheap Quorum and those of Preferential Paxos."""
         return [*CheapQuorum.regions(n), *PreferentialPaxos.regions(n)]
 
     async def abort(self, value: Value, evidence: Evidence) -> None:

@@ -1,20 +1,21 @@
-"""Fast Paxos over messages (Lamport, 2006), single decree: two delays without a leader, if nobody gets in the way.
+"""Single-decree Fast Paxos over messages (Lamport, 2006): two delays without a leader, if proposals do not collide.
 
-Assumes: crash faults; n > 2F and n > 2E + F processes, of which F may crash, and up to E without slowing it down;
-reliable links; Omega for termination; a time-out after which the fast round is given up; no memory.
+Assumes: crash faults; n > 2F and n > 2E + F, where F processes may crash and up to E crashes do not slow the protocol
+down; reliable links; Omega for termination; a timeout that ends the fast round; no memory.
 
-Claims: 2 delays (one round trip) if no two values collide. With E = 0, n >= 2F + 1 is enough, and the fast round needs
-*all* acceptors; a collision costs 4 delays more, a crash the time-out and 4 delays.
+Claims: 2 delays (one round trip) if no two values collide. With E = 0, n >= 2F + 1 is enough, but the fast round needs
+*all* acceptors. A collision then costs 4 more delays, and a crash costs the timeout plus 4 delays.
 
-In round 1, the fast one, everybody proposes to all acceptors, and each votes for what it hears first. Later rounds are
-classic, each of one coordinator. Votes go to everybody, and all learn by counting them.
+Round 1 is the fast round: every process proposes to all acceptors, and each acceptor votes for the first value that it
+receives. Later rounds are classic, with one coordinator each. Votes are broadcast, and every process learns the
+decision by counting them.
 
 Invariants:
-    F1  an acceptor votes once a round, and reports its last vote truly.
-    F2  a classic round is one coordinator's own and carries one value.
-    F3  at most one value is chosen a round, by a quorum of that kind of round.
-    F4  once v is chosen in a round, every later round's coordinator picks v.
-    F5  what is decided, was chosen.
+    F1  an acceptor votes at most once per round, and reports its last vote accurately.
+    F2  a classic round belongs to one coordinator and carries one value.
+    F3  at most one value is chosen per round, by a quorum of that round's type (fast or classic).
+    F4  once v is chosen in a round, the coordinator of every later round picks v.
+    F5  only a chosen value is decided.
 """
 
 from __future__ import annotations
@@ -33,44 +34,49 @@ FAST_ROUND = 1
 
 
 def tolerated(n: int, fast: int = 0) -> int:
-    """F: the most crashes with which ``n`` processes decide, if the first ``fast`` (E) of them are to cost nothing."""
+    """Return F, the most crashes that ``n`` processes tolerate if the fast round must survive ``fast`` (E) crashes."""
     return min((n - 1) // 2, n - 2 * fast - 1)
 
 
 def classic_quorum(n: int, fast: int = 0) -> int:
-    """n - F votes. Any two such quorums share a member."""
+    """Return the size of a classic quorum, n - F. Any two classic quorums intersect."""
     return n - tolerated(n, fast)
 
 
 def fast_quorum(n: int, fast: int = 0) -> int:
-    """n - E votes. Any two such quorums share a member with any classic one: so that it can tell which was chosen."""
+    """Return the size of a fast quorum, n - E.
+
+    Any two fast quorums and any classic quorum share a member, so a coordinator can tell which value may have been
+    chosen.
+    """
     return n - fast
 
 
 def may_be_chosen(votes: int, asked: int, n: int, fast: int = 0) -> bool:
-    """Whether all the members of some fast quorum among those ``asked`` can be these ``votes``."""
+    """Return whether a value with ``votes`` votes among ``asked`` acceptors may have reached a fast quorum."""
     return votes >= asked - (n - fast_quorum(n, fast))
 
 
 class Proposal(Record, frozen=True):
-    """Anybody's, in the fast round: vote for this value, if you have not voted."""
+    """A request from any process to vote for ``value`` in the fast round, unless the acceptor has already voted."""
 
     value: Value
 
 
 class Voted(Record, frozen=True):
-    """Phase 2b, to everybody: this is my vote in a round."""
+    """Phase 2b: an acceptor's vote in a round, broadcast to all learners."""
 
     ballot: int
     value: Value
 
 
 class FastPaxos(Protocol):
-    """One process of Fast Paxos, proposer, acceptor, learner and, if Omega names it, coordinator.
+    """One process of Fast Paxos: a proposer, acceptor and learner, and the coordinator if Omega elects it.
 
     Attributes:
-        fast: how many crashes shall not slow it down (E).
-        patience: delays, or milliseconds, that it waits for the fast round, which takes 2; then it starts classic ones.
+        fast: E, the number of crashes that the fast round tolerates.
+        patience: how long a process waits for the fast round before it starts classic rounds, in delays (milliseconds
+            in a live run). The fast round normally takes 2 delays.
     """
 
     name = "fast-paxos"
@@ -93,7 +99,7 @@ class FastPaxos(Protocol):
         await self.process.race(self.accept(), self.count(), self.coordinate(value), learn(self.process))
 
     async def accept(self) -> None:
-        """The acceptor, until this process has learnt the decision and told it to everybody."""
+        """Act as an acceptor. `propose` stops this task once the process has decided and announced the decision."""
         process = self.process
         while True:
             sender, message = await process.receive(Proposal, Prepare, Accept)
@@ -109,13 +115,13 @@ class FastPaxos(Protocol):
                 process.send(sender, Refused(message.ballot, self.minimum_round))
 
     def vote(self, round: int, value: Value) -> None:
-        """Vote, and tell all learners."""
+        """Record a vote and broadcast it to all learners."""
         self.minimum_round = self.voted_round = round
         self.voted_value = value
         self.process.broadcast(Voted(round, value))
 
     async def count(self) -> None:
-        """The learner: a quorum of votes for one value in one round decides."""
+        """Act as a learner: count votes, and decide when one value has a quorum in one round."""
         process = self.process
         while True:
             sender, vote = await process.receive(Voted)
@@ -127,17 +133,17 @@ class FastPaxos(Protocol):
                 self.collision.set(None)
 
     def quorum_of(self, round: int) -> int:
-        """How many votes choose a value in this round."""
+        """Return how many votes choose a value in ``round``."""
         return (fast_quorum if round == FAST_ROUND else classic_quorum)(self.process.n, self.fast)
 
     def fast_round_may_decide(self) -> bool:
-        """Whether some value can still come to a fast quorum."""
+        """Return whether any value can still reach a fast quorum."""
         votes = self.votes[FAST_ROUND]
         unheard = self.process.n - len(votes)
         return any(tally(votes, value) + unheard >= self.quorum_of(FAST_ROUND) for value in votes.values())
 
     async def coordinate(self, value: Value) -> None:
-        """After the fast round, run classic ones whenever Omega names this process."""
+        """Wait for the fast round to fail, then run classic rounds whenever Omega elects this process."""
         process = self.process
         await process.race(self.collided(), self.lose_patience())
         while not process.decided:
@@ -145,15 +151,15 @@ class FastPaxos(Protocol):
             await self.classic_round(value)
 
     async def collided(self) -> None:
-        """Wait until the fast round can not decide any more."""
+        """Wait until conflicting votes make a decision in the fast round impossible."""
         await self.collision
 
     async def lose_patience(self) -> None:
-        """Wait until it should have decided, had nobody crashed."""
+        """Wait for the fast round's timeout. Without crashes, the round would have ended by then."""
         await self.process.sleep(self.patience)
 
     async def classic_round(self, value: Value) -> None:
-        """One round of this process's own, until it is chosen or some acceptor refuses it."""
+        """Coordinate one classic round. Return if an acceptor rejects it; if it succeeds, the learner task decides."""
         process = self.process
         round = self.next_round()
         need = classic_quorum(process.n, self.fast)
@@ -162,7 +168,7 @@ class FastPaxos(Protocol):
         while True:
             _, reply = await process.receive(Promise, Refused, quorum=need)
             if reply.ballot != round:
-                continue  # an answer to an earlier round of this process
+                continue  # ignore a late response to an earlier round
             if isinstance(reply, Refused):
                 self.highest_seen = max(self.highest_seen, reply.minimum_ballot)
                 return
@@ -171,10 +177,11 @@ class FastPaxos(Protocol):
                 process.broadcast(Accept(round, self.pick(promises, value)))
 
     def pick(self, promises: list[Promise], value: Value) -> Value:
-        """The value that may have been chosen before, if there is one; else one's own.
+        """Return the value that an earlier round may have chosen, or this process's ``value`` if there is none.
 
-        Of a classic round there is only one. Of the fast one it is that for which all voted whom a fast quorum can have
-        among those who promised: as any two fast quorums meet among them, there is at most one such value.
+        If the latest reported round is classic, it carried only one value. If it is the fast round, a value may have
+        been chosen if it would reach a fast quorum with the votes of all acceptors that did not respond. At most one
+        value qualifies, because any two fast quorums intersect among those that responded.
         """
         latest = max(promise.accepted_ballot for promise in promises)
         found = [promise.accepted_value for promise in promises if promise.accepted_ballot == latest]
@@ -187,7 +194,7 @@ class FastPaxos(Protocol):
         return value
 
     def next_round(self) -> int:
-        """A classic round of this process alone, above every one that it has seen or used."""
+        """Return a classic round that is unique to this process and higher than any that it has seen or used."""
         n = self.process.n
         round = (self.highest_seen // n + 1) * n + self.process.id + 1
         self.highest_seen = round
@@ -195,6 +202,6 @@ class FastPaxos(Protocol):
 
 
 def tally(votes: dict[int, Value], value: Value) -> int:
-    """How many of the votes are for this value, as it is encoded: 1 and True are two."""
+    """Count the votes for ``value``. Values are compared by their encoding, so 1 and True differ."""
     wanted = ENCODE(value)
     return sum(ENCODE(vote) == wanted for vote in votes.values())

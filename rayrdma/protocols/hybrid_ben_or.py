@@ -1,17 +1,18 @@
-"""HBO, Hybrid Ben-Or: randomised binary consensus on a sparse shared-memory graph (P18, section 4).
+"""Hybrid Ben-Or (HBO): randomised binary consensus on a sparse shared-memory graph (P18, section 4).
 
-Every process speaks for its neighbours too. For each process q, round and phase there is a wait-free consensus object
-in q's memory, used by q and its neighbours only: whatever they say on behalf of q is then one value, so that the
-survivors *represent* everybody whom some survivor can reach.
+Every process also votes on behalf of its neighbours. For each process q, round and phase, q's memory holds a wait-free
+consensus object that only q and its neighbours use. They agree through it on q's vote, so the surviving processes
+*represent* every process whose memory one of them can access.
 
 Assumes: crash faults; a shared-memory graph; the memory of a crashed process stays accessible; reliable links; no
-failure detector. Every n - f processes, with their neighbours, are more than half of all: so it is for
-f < (1 - 1/(2(1+h))) n in a graph of vertex expansion h, and often for larger f (`rayrdma topology` finds the largest).
+failure detector. Any n - f processes and their neighbours must be more than half of all processes. In a graph with
+vertex expansion h, this holds for f < (1 - 1/(2(1+h))) n and often for larger f (`rayrdma topology` finds the largest).
 
-Claims: terminates with probability 1; in 6 delays if all inputs agree, for each of the two phases is a compare-and-swap
-and a message.
+Claims: termination with probability 1. If all inputs agree, it decides in 6 delays, because each of the two phases
+takes a compare-and-swap and a message.
 
-Invariants: H1 to H5 of `ben_or`. H1 is what the objects are for.
+Invariants: H1 to H5 of `ben_or`. The consensus objects ensure H1: all votes sent on behalf of one process in one phase
+are equal.
 """
 
 from __future__ import annotations
@@ -27,11 +28,11 @@ OBJECTS = "objects"
 
 
 class HybridBenOr(BenOr):
-    """One process of HBO. An object is one word: the first vote that is swapped into it is everybody's.
+    """One process of HBO. Each consensus object is one word, and the first vote swapped into it wins.
 
     Attributes:
-        last_round: no object is used twice, so that a memory has some for so many rounds. Whoever comes further
-            waits for the decision of somebody else.
+        last_round: the number of rounds for which a memory has consensus objects, which are never reused. A process
+            that gets past this round can only wait for another process's decision.
     """
 
     name = "hybrid-ben-or"
@@ -44,7 +45,7 @@ class HybridBenOr(BenOr):
         return [Region(OBJECTS, registers=2 * cls.last_round, permission=everyone(n), of=Vote, register_bytes=8)]
 
     async def speak(self, phase: Phase, round: int, vote: Vote) -> Votes:
-        """What is said in a phase on behalf of every process that this one reaches: what all agree on that reach it."""
+        """Return the vote of every process whose memory this one can access, as agreed in that memory's object."""
         process = self.process
         if round > self.last_round:
             await process.receive(lacking=lambda: f"needs objects for more than {self.last_round} rounds")
@@ -54,15 +55,19 @@ class HybridBenOr(BenOr):
         return tuple((owner, task.value) for owner, task in agreed)
 
     async def agree(self, owner: int, phase: Phase, round: int, vote: Vote) -> Vote:
-        """RVals[q, k].propose(vote) or PVals[q, k].propose(vote), of q = ``owner``. One round trip, whoever is dead."""
+        """Propose ``vote`` to the consensus object in the memory of ``owner``, and return the winning vote.
+
+        This is the paper's RVals[q, k].propose(vote) or PVals[q, k].propose(vote), with q = ``owner``. It takes one
+        round trip, regardless of which processes have crashed.
+        """
         first: Vote | None = await self.process.compare_and_swap(owner, OBJECTS, word(phase, round), None, vote)
         return vote if first is None else first
 
 
 class HybridBenOrCommonCoin(HybridBenOr):
-    """HBO with a coin that all processes see alike, shared beforehand: an extension, for it is in none of the papers.
+    """HBO with a pre-shared coin that gives all processes the same toss. This extension is in neither paper.
 
-    Two rounds are expected, whatever n is, where coins of everybody's own may need a number exponential in n.
+    The expected number of rounds is two for any n, whereas private coins may need a number that is exponential in n.
     """
 
     name = "hybrid-ben-or-common-coin"
@@ -72,5 +77,5 @@ class HybridBenOrCommonCoin(HybridBenOr):
 
 
 def word(phase: Phase, round: int) -> int:
-    """The number of the object for this phase, the same in every memory."""
+    """Return the index of the consensus object for a round and phase, which is the same in every memory."""
     return 2 * (round - 1) + (phase is not Report)

@@ -1,14 +1,16 @@
-"""HBO where memories can only be read and written: its objects are made of registers (P18, section 4).
+"""Hybrid Ben-Or without compare-and-swap: its consensus objects are built from registers (P18, section 4).
 
-An object is a sequence of attempts. Each is an adopt-commit (Gafni, PODC 1998): who finds that all want what it wants
-says so; who then finds that all said so is done, and everybody else has seen that somebody said so and takes that value
-along. Who saw nothing of the kind tosses a coin between the values that it saw.
+A consensus object is a sequence of attempts, each of which is an adopt-commit (Gafni, PODC 1998). A process writes its
+preferred value, reads the others, and writes whether they all preferred that value. If it then finds that all processes
+reported unanimity, it commits, and every other process sees at least one such report and adopts the value. A process
+that sees no such report picks randomly among the values that it saw.
 
-Assumes: as `hybrid_ben_or`, but no compare-and-swap.
+Assumes: the same as `hybrid_ben_or`, except for compare-and-swap.
 
-Claims: as `hybrid_ben_or`, but for the delays: where all want the same, an object takes 4, and 4 more for each other
-process that reaches it; in all three processes that reach each other decide in 26. Where they do not, an adversary
-can have an object take a number of attempts that is exponential in the degree, bearable up to a degree of about 8.
+Claims: the same as `hybrid_ben_or`, except for the delays. If all processes prefer the same value, an object takes 4
+delays, plus 4 for each other process that can access it, so three fully connected processes decide in 26. Otherwise an
+adversary can force a number of attempts that is exponential in the degree, which is practical up to a degree of about
+8.
 
 Invariants: H1 to H5 of `ben_or`.
 """
@@ -26,11 +28,11 @@ from .hybrid_ben_or import HybridBenOr, word
 VOICES = "voices"
 
 Attempt = tuple[Vote, bool | None]
-"""What a process wanted, and whether it found that all wanted the same; None: it has not looked yet."""
+"""One process's attempt: its preferred value, and whether it saw unanimity (None until it has read the others)."""
 
 
 class HybridBenOrRegisters(HybridBenOr):
-    """One process of HBO over registers. Each is written by one process; it has that one's attempts at one object."""
+    """One process of HBO over registers. Each register holds one process's attempts at one consensus object."""
 
     name = "hybrid-ben-or-registers"
     last_round: ClassVar[int] = 128
@@ -53,16 +55,16 @@ class HybridBenOrRegisters(HybridBenOr):
             found.append(mine[-1])
             if all(unanimous for _, unanimous in found):
                 return vote
-            # Two who found unanimity found it for one value: the later to write would have seen the other's.
+            # All processes that saw unanimity saw it for one value: the later writer would have read the earlier one's.
             values = {want for want, unanimous in found if unanimous} or wanted
-            vote = self.process.rng.choice(sorted(values, key=str))  # a liar may want what is no number
+            vote = self.process.rng.choice(sorted(values, key=str))  # a Byzantine vote may not be a number
 
     async def say(self, owner: int, phase: Phase, round: int, attempts: tuple[Attempt, ...]) -> tuple[Attempt, ...]:
         await self.process.write(owner, VOICES, self.voice(phase, round, self.process.id), attempts)
         return attempts
 
     async def collect(self, owner: int, phase: Phase, round: int, attempt: int) -> list[Attempt]:
-        """What the others who reach this object said in this attempt, one read after the other."""
+        """Read the other users' registers for this object one at a time, and return their entries for ``attempt``."""
         assert self.process.graph is not None
         said = []
         for other in self.process.graph.closed(owner):
@@ -73,5 +75,5 @@ class HybridBenOrRegisters(HybridBenOr):
         return said
 
     def voice(self, phase: Phase, round: int, process: int) -> int:
-        """The register of ``process`` for this object."""
+        """Return the index of the register that ``process`` writes for the consensus object of this round and phase."""
         return word(phase, round) * self.process.n + process

@@ -1,34 +1,41 @@
-"""Randomised binary consensus that tolerates what a shared-memory graph can tolerate at all (algorithms 10.6).
+"""Randomised binary consensus with the best possible crash tolerance on a shared-memory graph (algorithms 10.6).
 
-HBO waits until more than half of the processes are represented. This waits for n - f answers, and takes what crashes
-can not partition (P18's SM-cut): more is impossible for any algorithm (P18, section 4; Attiya, Kumari and Schiller,
-OPODIS 2020, who show that consensus is possible up to there). It is the skeleton of Aspnes and Herlihy's consensus
-(J. Algorithms 1990) with a coin of each process's own, over the registers of `mixed_register`.
+Hybrid Ben-Or waits until more than half of the processes are represented. This protocol instead waits for n - f
+responses, where f is the most crashes that cannot partition the system (P18's SM-cut). No algorithm tolerates more
+(P18, section 4), and Attiya, Kumari and Schiller (OPODIS 2020) show that consensus is possible up to that bound. The
+protocol is the skeleton of Aspnes and Herlihy's consensus (J. Algorithms 1990) with a private coin per process, running
+over the registers of `mixed_register`.
 
-Assumes: as `mixed_register`.
+Assumes: the same as `mixed_register`.
 
-Claims: whichever f = ``graph.resilience`` processes crash, everybody alive decides with probability 1. If all inputs
-agree that takes a write and a collect, 8 delays, if everybody is there in time, else two of each: 16 for one who runs
-alone, 20 for three who ask each other at once. Registers are of bounded size and are written over.
+Claims: if any f = ``graph.resilience`` processes crash, all others decide with probability 1. If all inputs agree and
+all processes start together, a decision takes one write and one collect (8 delays). Otherwise it takes two of each: 16
+delays for a process that runs alone, and 20 for three that query each other concurrently. Registers have a bounded size
+and are overwritten.
 
-The registers are linearizable, but not strongly: an adversary that sees the coins may afterwards choose what a
-collect under way returns, which can keep a randomised algorithm from ever ending (Golab, Higham and Woelfel, STOC
-2011). Safety never depends on that. Termination with probability 1 is claimed against the strong adversary all the
-same: this skeleton is content with *regular* registers (Hadzilacos, Hu and Toueg, Inf. Proc. Letters 2022), and so it
-collects without writing back. Two things make it so, both of the order of operations that do not overlap:
+The registers are linearizable, but not strongly linearizable. An adversary that sees the coin tosses can afterwards
+choose what an in-flight collect returns, which can keep a randomised algorithm from terminating (Golab, Higham and
+Woelfel, STOC 2011). Safety never depends on this. The protocol still terminates with probability 1 against the strong
+adversary, because this skeleton needs only *regular* registers (Hadzilacos, Hu and Toueg, Inf. Proc. Letters 2022). For
+the same reason, a collect does not write back.
 
-*   Of two who enter round k + 1 by the will of leaders in round k, both had written their preference for round k before
-    they collected. One of them was first, and the other one saw it. So they entered with one value.
-*   Who tosses a coin for round k + 1 had said before that it gave up, and then collected. Whoever begins a collect
-    later sees that the leaders in round k are not of one mind. So who can still enter by their will has written its
-    preference before the toss, and by the first point only one value can: the toss agrees with it half of the time.
+The *leaders* are the processes in the highest round. Termination follows from two facts, both of which depend only on
+the order of operations that do not overlap:
 
-So all who enter a round agree with probability 2^-n or more, whatever went before, and then they decide two rounds
-later or sooner. An adversary may make use of that; the schedules of the tests took about 3 rounds, 10 at most.
+*   Two processes that enter round k + 1 by following the leaders of round k had both written their round k
+    preference before they collected. The later one saw the earlier one's, so they entered with the same value.
+*   A process that tosses a coin for round k + 1 had first withdrawn its preference and then collected. Any
+    later collect sees that the leaders of round k disagree. A process that can still enter by following them
+    therefore wrote its preference before the toss. By the first fact, only one value can enter that way, and
+    the toss matches it half of the time.
+
+So the processes that enter a round all agree with probability at least 2^-n, regardless of earlier rounds, and they
+then decide within two more rounds. An adversary can exploit that low bound, but the schedules in the tests took about 3
+rounds, and at most 10.
 
 Invariants:
-    C1  if somebody decides v in round k, whoever is in a round k or later prefers v there, and never gave it up.
-    C2  decisions are equal, and some process's input.
+    C1  if a process decides v in round k, every process in round k or later prefers v and never withdrew it.
+    C2  all decisions are equal, and are some process's input.
 """
 
 from __future__ import annotations
@@ -43,11 +50,11 @@ from .mixed_register import MixedRegisters
 
 NOT_STARTED = 0, UNSURE
 STAND_BYTES = 11
-"""A process's register holds its round and its preference for that, or `UNSURE` once it has given it up."""
+"""The maximum encoded size of a process's register: its round, and its preference (`UNSURE` once withdrawn)."""
 
 
 class MixedConsensus(Protocol):
-    """One process of it."""
+    """One process of the randomised consensus over `MixedRegisters`."""
 
     name = "mixed-consensus"
     messages = (*MixedRegisters.messages, Decision)
@@ -65,11 +72,14 @@ class MixedConsensus(Protocol):
         self.registers = MixedRegisters(process)
 
     async def propose(self, value: Value) -> None:
-        # Who has decided answers no more: it has told everybody, and nobody alive waits for answers any longer.
+        # A process may stop serving once it decides: it has sent everyone the decision, so none needs its responses.
         await self.process.race(self.rounds(value), learn(self.process), self.registers.serve())
 
     async def rounds(self, preference: Vote) -> None:
-        """Follow the leaders where they agree, toss where they do not, until whoever disagrees is far behind."""
+        """Run rounds until this process is a leader and every process that disagrees is at least two rounds behind.
+
+        In each round, adopt the leaders' value if they agree. Otherwise withdraw the preference, and then toss a coin.
+        """
         round = 1
         while True:
             self.rounds_taken = round

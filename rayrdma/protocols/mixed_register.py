@@ -1,30 +1,31 @@
-"""Atomic registers out of messages and sparse shared memory, of optimal resilience.
+"""Atomic registers with optimal resilience, built from messages and sparse shared memory.
 
-Attiya, Kumari and Schiller (OPODIS 2020) show that in systems which mix the two, registers can be had exactly as long
-as crashes can not partition the system. This is ABD (Attiya, Bar-Noy, Dolev, JACM 1995) with one thing changed: who
-stores a value stores it in every memory that it reaches, and who is asked for one looks into every memory that it
-reaches. Each process p has one register that p writes and all read.
+Attiya, Kumari and Schiller (OPODIS 2020) show that a system with both can implement registers exactly when crashes
+cannot partition it. The algorithm is ABD (Attiya, Bar-Noy, Dolev, JACM 1995) with one change: a process stores a value
+in every memory that it can access, and answers a query by reading all of those memories. Each process p has one
+register, which p writes and all processes read.
 
 Assumes: crash faults; a shared-memory graph; the memory of a crashed process stays accessible; reliable links; at most
-f = ``graph.resilience`` crashes, the most for which the graph has no SM-cut (P18; algorithms 10.5): any two sets of
-n - f processes then reach a common memory.
+f = ``graph.resilience`` crashes. That is the largest f for which the graph has no SM-cut (P18; algorithms 10.5), so any
+two sets of n - f processes can access a common memory.
 
-Claims: write and read are atomic, wait-free up to f crashes, and safe whatever crashes. The graph decides f: n - 1 on a
-star and on the Petersen graph, where HBO tolerates 4 of 8 and 8 of 10; the minority, as in ABD, without edges. If
-nobody else asks for anything a write takes 4 delays (message, memory, message), a collect 4, and a read 6, or 8 if it
-finds something that few have stored. The other two of a read's second half are spared who keeps it already.
+Claims: writes and reads are atomic. They are wait-free with up to f crashes, and safe with any number. The graph
+determines f: it is n - 1 on a star and on the Petersen graph, where Hybrid Ben-Or tolerates 4 of 8 and 8 of 10, and a
+minority on a graph without edges, as in ABD. Without concurrent requests, a write takes 4 delays (message, memory,
+message) and a collect takes 4. A read takes 6, or 8 if few processes have stored the value that it finds: a process
+that already stores the value skips the memory write in the read's second phase.
 
-Why it is atomic: a write or the second half of a read ends when n - f processes have its value, or a later one, in all
-memories that they reach (R3). Whoever begins a read or collect after that waits for n - f processes who look into all
-memories that they reach, and some memory is among both. So nobody who begins later misses it, be it written or read.
-A collect, which is a read without its second half, is a *regular* read of every register: it sees all that was
-completely written before it began, and what is being written perhaps.
+Why it is atomic: a write, or the second phase of a read, ends when n - f processes have stored its value or a later one
+in all of their memories (R3). A read or collect that starts afterwards waits for n - f processes that each read all of
+their memories. The two sets share a memory, so the later operation cannot miss the value. A collect is a read without
+the second phase. It is a *regular* read of every register: it sees all writes that completed before it started, and may
+see concurrent ones.
 
 Invariants:
-    R1  what stands in a memory never goes back: a process's later copies are as late, for every register, or later.
-    R2  a register's k-th value is one value, everywhere; its writer was the first to name it.
-    R3  a process says that it has stored something when that, or later, stands in all memories that it reaches.
-    R4  a process answers a collect with what stood in these memories when it was asked, or later.
+    R1  the copies that a process stores in a memory never get older, for any register.
+    R2  a register's k-th value is the same everywhere, and originates from the register's writer.
+    R3  a process acknowledges a store only when that value, or a later one, is in all memories it can access.
+    R4  a process answers a collect with values at least as recent as its memories held when it was asked.
 """
 
 from __future__ import annotations
@@ -41,48 +42,48 @@ from rayrdma.model.regions import Record, Region
 COPIES = "copies"
 
 Content = tuple[int, ...]
-"""What a register holds: whole numbers; () has never been written."""
+"""The value of a register: a tuple of integers, which is empty if the register was never written."""
 Copy = tuple[int, Content]
-"""A register's k-th value, with k."""
+"""A versioned value (k, content): the k-th value written to a register."""
 TIMES = itemgetter(0)
-"""Of two copies of one register, the one is later that says it was written more often."""
+"""The sort key that returns a copy's version. The copy with the higher version is the more recent one."""
 Copies = tuple[Copy, ...]
-"""A copy of every process's register."""
+"""One `Copy` of each process's register, indexed by process id."""
 
 
 class Store(Record, frozen=True):
-    """Keep these, or later ones, where others find them."""
+    """A request to write these copies, or more recent ones, to all memories that the receiver can access."""
 
     request: int
     copies: Copies
 
 
 class Stored(Record, frozen=True):
-    """The answer to a `Store`."""
+    """The acknowledgement of a `Store`."""
 
     request: int
 
 
 class Collect(Record, frozen=True):
-    """What do you find?"""
+    """A request for the most recent copies in the memories that the receiver can access."""
 
     request: int
 
 
 class Collected(Record, frozen=True):
-    """The answer to a `Collect`."""
+    """The response to a `Collect`."""
 
     request: int
     copies: Copies
 
 
 class MixedRegisters:
-    """The n registers, as one process has them. It does one operation at a time, and lets `serve` run beside it.
+    """One process's interface to the n registers. Run one operation at a time, with `serve` running concurrently.
 
     Attributes:
-        need: how many processes have to answer.
+        need: the number of processes that must respond to each request, n - f.
     Raises:
-        UsageError: nobody has found out what the graph tolerates.
+        UsageError: the graph's resilience is not set.
     """
 
     messages: ClassVar[tuple[type[Record], ...]] = (Store, Stored, Collect, Collected)
@@ -90,26 +91,26 @@ class MixedRegisters:
     def __init__(self, process: Process) -> None:
         graph = process.graph or complete(process.n)
         if graph.resilience is None:
-            raise UsageError(f"nobody has said how many crashes can not partition {graph.name}; set its resilience")
+            raise UsageError(f"the number of crashes that {graph.name} tolerates is unknown; set its resilience")
         self.process = process
         self.need = process.n - graph.resilience
-        self.known: Copies = ((0, ()),) * process.n  # the latest of everything that came by
-        self.kept: Copies = self.known  # what certainly stands in all memories that this process reaches
-        self.request = 0  # the number of its own last one
-        self.stores: list[tuple[int, int]] = []  # who waits for it to store something, with the number of the request
+        self.known: Copies = ((0, ()),) * process.n  # the most recent copy seen of each register
+        self.kept: Copies = self.known  # the copies known to be stored in all memories that this process can access
+        self.request = 0  # the number of this process's latest request
+        self.stores: list[tuple[int, int]] = []  # pending Store requests, as (sender, request number)
         self.collects: list[tuple[int, int]] = []
         self.called = process.event()
 
     @staticmethod
     def regions(n: int, content_bytes: int) -> list[Region]:
-        """One register for each process: X[x][p] in memory x is what p, and p alone, keeps there.
+        """Return a region with one register per process. In memory x, only process p writes register X[x][p].
 
         Args:
-            content_bytes: the most that a `Content` takes, encoded.
+            content_bytes: the maximum encoded size of a `Content`.
         """
         return [Region(COPIES, n, everyone(n), of=Copies, register_bytes=3 + n * (10 + content_bytes))]
 
-    # The operations
+    # Register operations
 
     async def write(self, content: Content) -> None:
         """Write this process's own register."""
@@ -119,32 +120,32 @@ class MixedRegisters:
         await self.store(self.known)
 
     async def read(self, owner: int) -> Content:
-        """Read a register, atomically: what is returned, later readers will find, or what is later still."""
+        """Read the register of ``owner`` atomically: every later read returns this value or a more recent one."""
         copies = await self.latest()
         await self.store(copies)
         return copies[owner][1]
 
     async def collect(self) -> list[Content]:
-        """Read every register, as of a regular one: of two readers during a write the later may miss it."""
+        """Read all registers with regular semantics: of two collects during a write, the later one may miss it."""
         return [content for _, content in await self.latest()]
 
-    # What a process asks of others
+    # Client side: requests to other processes
 
     async def store(self, copies: Copies) -> None:
-        """Have ``copies`` kept by n - f processes."""
+        """Ask all processes to store ``copies``, and wait until n - f have done so."""
         self.request += 1
         self.process.broadcast(Store(self.request, copies))
         await self.answers(Stored)
 
     async def latest(self) -> Copies:
-        """The latest of what n - f processes find."""
+        """Query all processes, and return the most recent copies known after n - f have responded."""
         self.request += 1
         self.process.broadcast(Collect(self.request))
         await self.answers(Collected)
         return self.known
 
     async def answers(self, kind: type[Stored] | type[Collected]) -> None:
-        """Wait until n - f processes have answered this request; late answers to earlier ones say nothing."""
+        """Wait until n - f processes have responded to the current request. Ignore late responses to earlier ones."""
         heard: set[int] = set()
         while len(heard) < self.need:
             sender, answer = await self.process.receive(
@@ -155,10 +156,10 @@ class MixedRegisters:
                 if isinstance(answer, Collected):
                     self.learn(answer.copies)
 
-    # What a process does for others
+    # Server side: serving the requests of other processes
 
     async def serve(self) -> None:
-        """Answer requests, for ever: also while this process waits for answers itself, and when it wants no more."""
+        """Serve requests forever, including while this process awaits responses and after its own last operation."""
         await self.process.race(self.listen(), self.work())
 
     async def listen(self) -> None:
@@ -172,7 +173,7 @@ class MixedRegisters:
             self.called.set(None)
 
     async def work(self) -> None:
-        """Do at once what all who wait have asked for: a memory takes one operation at a time of a process."""
+        """Serve all pending requests in batches, because a process can have only one operation in flight per memory."""
         process = self.process
         while True:
             await self.called
@@ -189,7 +190,7 @@ class MixedRegisters:
                     process.send(sender, Collected(request, self.known))
 
     async def keep(self, copies: Copies) -> None:
-        """Write ``copies`` to all memories that this process reaches, unless they stand there already."""
+        """Write ``copies`` to all memories that this process can access, unless they are already stored there."""
         if copies != self.kept:
             process = self.process
             writes = [process.write(memory, COPIES, process.id, copies) for memory in process.reach]
@@ -197,13 +198,14 @@ class MixedRegisters:
             self.kept = copies
 
     async def look(self) -> None:
-        """Learn what stands in all memories that this process reaches, whoever wrote it."""
+        """Read every process's copies from all memories that this process can access, and merge them into ``known``."""
         process = self.process
         reads = [process.read_region(memory, COPIES) for memory in process.reach]
         blocks = await process.first(len(reads), reads)
         self.learn(*{copies for block in blocks for copies in block if copies is not None})
 
     def learn(self, *others: Copies) -> None:
-        """Keep the later one of every copy. So what is known never goes back (R1)."""
-        whole = [copies for copies in others if len(copies) == len(self.known)]  # only a liar says more or less
-        self.known = tuple(max(copies, key=TIMES) for copies in zip(self.known, *whole, strict=True))
+        """Merge ``others`` into ``known``, keeping the most recent copy of each register, so none gets older (R1)."""
+        # Only a Byzantine process sends another length.
+        valid = [copies for copies in others if len(copies) == len(self.known)]
+        self.known = tuple(max(copies, key=TIMES) for copies in zip(self.known, *valid, strict=True))

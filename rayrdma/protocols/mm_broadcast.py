@@ -1,39 +1,44 @@
-"""Broadcast without equivocation on a sparse shared-memory graph: what stops Byzantine processes there.
+"""Non-equivocating broadcast on a sparse shared-memory graph, and the condition under which it is possible.
 
-This is beyond the talk. Process 0 signs a value and tells everybody. Whoever hears it writes a copy into every memory
-that it reaches, *then* looks for another value signed by process 0 in all of them, and attests the value only if
-there is none. It is delivered with the attestations of n - f processes, which go on to everybody.
+This protocol is not in the talk. Process 0 signs a value and sends it to all processes. A receiver writes a copy to
+every memory that it can access, *then* reads those memories, and attests the value only if it finds no other value
+signed by process 0. A process delivers the value once it has n - f attestations, and forwards them to all others.
 
-Assumes: asynchrony and reliable links; f Byzantine processes, n > 2f; signatures; memories never fail or lie, not even
-a liar's own; on each memory everybody has a register that only it writes; and *the condition*: n > 3f, or any two
-disjoint sets of n - 2f processes reach a common memory. The latter is so where 2f crashes can not partition the system
-(P18's SM-cut). All numbers of `rayrdma topology` are of crashes, but for its line of liars.
+Assumes: asynchrony and reliable links; f Byzantine processes, with n > 2f; signatures; memories that never fail or
+misbehave, even if their owner is Byzantine; a single-writer register for each process on each memory. It also assumes
+*the condition*: either n > 3f, or any two disjoint sets of n - 2f processes can access a common memory. The latter
+holds if 2f crashes cannot partition the system (P18's SM-cut). The figures of `rayrdma topology` count crashes, except
+for its line about Byzantine processes.
 
-Claims: correct processes deliver one value, all of them if one does, and that of a correct process 0 always. Over such
-broadcasts, histories make crashes of lies (`transmission`), so that there is weak agreement, given coins or Omega.
+Claims: correct processes deliver the same value. If one of them delivers, all do, and they always deliver the value of
+a correct process 0. On top of such broadcasts, `transmission` reduces Byzantine faults to crashes by verifying
+histories, which gives weak agreement if coins or Omega are available.
 
-Why: of two values, each was attested by n - 2f correct processes or more, and nobody attests two. If n > 3f there are
-not enough correct ones for both. Else two of them, one of each set, reach a common memory. Both wrote there before
-they looked, so one of them saw the other's copy, and did not attest.
+Why it is safe: if two values were delivered, each was attested by at least n - 2f correct processes, and a correct
+process attests only once. If n > 3f, there are not enough correct processes for both. Otherwise two of them, one from
+each set, can access a common memory. Both wrote there before they read, so one of them saw the other's copy and did not
+attest.
 
-Why the condition is needed, if n > 2f and every process is to be able to broadcast: without it there are disjoint S and
-T of n - 2f processes that reach no common memory, and f others, B. Take a run without faults in which a member of B
-broadcasts 0, and all but S and B are slow. These are f, and might have crashed, so S delivers 0 without them. In a like
-run T delivers 1. Now let B lie: towards S and the memories that S reaches it behaves as in the first run, towards T as
-in the second. All other processes are slow, and so is all between S and T. S delivers 0, and T delivers 1. For weak
-agreement the two runs are those without faults in which all inputs are 0, and all are 1.
+Why the condition is necessary, if n > 2f and every process must be able to broadcast: without it, there are disjoint
+sets S and T of n - 2f processes with no common memory, and a set B of f other processes. Consider a fault-free run in
+which a member of B broadcasts 0 and all processes outside S and B are slow. Those f processes might have crashed, so S
+delivers 0 without them. In a symmetric run, T delivers 1. Now let B be Byzantine. Towards S and its memories, B behaves
+as in the first run, and towards T as in the second. All other processes are slow, and so are all messages between S and
+T. Then S delivers 0 and T delivers 1. For weak agreement, use the fault-free runs in which all inputs are 0 and in
+which all are 1.
 
-What is not claimed: anything for n <= 2f (examples/closed_register.py agrees in spite of 7 liars of 9). Nor that one
-fixed sender needs the condition: with three processes and the one edge 1-2, process 0 can not say two things.
+Not claimed: anything for n <= 2f (examples/closed_register.py agrees although 7 of 9 processes are Byzantine), or that
+a single fixed sender needs the condition (with three processes and only the edge 1-2, process 0 cannot equivocate).
 
-Related: Attiya, Kumari and Schiller (OPODIS 2020) show that partitions bound what is tolerated of crashes. Cohen and
-Keidar ("Tame the Wild", DISC 2021) have reliable broadcast for n > 2f where all share all registers. Jaffe, Moscibroda
-and Sen (PODC 2012) fill the range from 2f to 3f with broadcast channels among three processes. Clement, Junqueira, Kate
-and Rodrigues (PODC 2012) show that non-equivocation gives n > 2f with signatures, and not without.
+Related work: Attiya, Kumari and Schiller (OPODIS 2020) show that partitions bound the number of tolerable crashes.
+Cohen and Keidar ("Tame the Wild", DISC 2021) give reliable broadcast for n > 2f if all processes share all registers.
+Jaffe, Moscibroda and Sen (PODC 2012) cover the range from 2f to 3f with broadcast channels among three processes.
+Clement, Junqueira, Kate and Rodrigues (PODC 2012) show that non-equivocation achieves n > 2f with signatures, but not
+without them.
 
 Invariants:
-    B1  a correct process attests one value.
-    B2  what is delivered at correct processes is one value.
+    B1  a correct process attests at most one value.
+    B2  all correct processes that deliver, deliver the same value.
 """
 
 from __future__ import annotations
@@ -52,35 +57,38 @@ COPIES = "copies"
 
 
 class Said(Record, frozen=True):
-    """Process 0's value; as a message, and as a copy in a memory."""
+    """Process 0's signed value. It is sent as a message, and stored as a copy in the memories."""
 
     value: Signed[Value]
 
 
 class Attested(Record, frozen=True):
-    """In no memory within reach there was another value."""
+    """A process's signed statement that it found no conflicting value in any memory that it can access."""
 
     value: Signed[Value]
 
 
 class Certificate(Record, frozen=True):
-    """What n - f processes have attested."""
+    """The attestations of n - f processes for one value, which allow any process to deliver it."""
 
     attested: tuple[Signed[Value], ...]
 
 
 def copy_of(process: int) -> str:
-    """The region that only this process writes."""
+    """Return the name of the region that holds the copy of ``process``, which only that process may write."""
     return f"copy of p{process}"
 
 
 def liars(n: int, crashes: int) -> int:
-    """The largest f with n > 2f that meets the condition, on a graph that so many crashes can not partition."""
+    """Return how many Byzantine processes are tolerated on a graph that ``crashes`` crashes cannot partition.
+
+    This is the largest f with n > 2f for which either n > 3f or 2f <= ``crashes``.
+    """
     return max((n - 1) // 3, min(crashes // 2, (n - 1) // 2))
 
 
 class MMBroadcast(Protocol):
-    """One process of it; to deliver is to decide."""
+    """One process of the broadcast. Delivering a value is reported as deciding it."""
 
     name = "mm-broadcast"
     messages = (Said, Attested, Certificate)
@@ -97,7 +105,7 @@ class MMBroadcast(Protocol):
 
     @classmethod
     def tolerates(cls, n: int, m: int) -> Failures:
-        return Failures(processes=(n - 1) // 3)  # on any graph
+        return Failures(processes=(n - 1) // 3)  # the bound that holds on every graph
 
     def __init__(self, process: Process) -> None:
         super().__init__(process)
@@ -113,7 +121,7 @@ class MMBroadcast(Protocol):
         await process.race(self.attest(), self.deliver())
 
     async def attest(self) -> None:
-        """Attest the first value that process 0 has signed, unless somebody in reach knows of another one."""
+        """Attest the first value signed by process 0, unless an accessible memory holds a conflicting one."""
         process = self.process
         while True:
             sender, said = await process.receive(Said)
@@ -127,7 +135,7 @@ class MMBroadcast(Protocol):
         await process.event()
 
     async def look(self, memory: int, said: Said) -> bool:
-        """Leave a copy on a memory; then whether there is no other value."""
+        """Write this process's copy to a memory, then return True if that memory holds no conflicting signed value."""
         process = self.process
         await process.write(memory, copy_of(process.id), 0, said)
         for copy in await process.read_region(memory, COPIES):
@@ -140,7 +148,7 @@ class MMBroadcast(Protocol):
         return True
 
     async def deliver(self) -> None:
-        """Decide what n - f processes attest, and let everybody see that."""
+        """Decide the value that n - f processes attest, and broadcast their attestations as a certificate."""
         process = self.process
         attested: dict[int, Signed[Value]] = {}
         while True:

@@ -1,28 +1,29 @@
-"""m&m Paxos: one round trip on a sparse shared-memory graph, beyond the talk (algorithms 10.7).
+"""m&m Paxos: consensus in one round trip on a sparse shared-memory graph. It is not in the talk (algorithms 10.7).
 
-Paxos (`paxos`) whose acceptors are not processes, but their memories (P18): acceptor q is the memory of process q. Who
-gets a leader's request speaks for every acceptor in its reach, also for those whose owner has crashed. Several may
-speak for one, so a memory is used as a disk of Disk Paxos (`disk_paxos`): everybody has a block of its own there,
-writes it, and then reads all blocks.
+This is Paxos (`paxos`) with memories as the acceptors (P18): acceptor q is the memory of process q. A process that
+receives a leader's request responds for every acceptor that it can access, including those whose owner has crashed.
+Several processes may respond for one acceptor, so each memory is used like a disk in Disk Paxos (`disk_paxos`): a
+process writes its own block there, and then reads all blocks.
 
 Assumes: crash faults; a shared-memory graph; the memory of a crashed process stays accessible; reliable links; Omega
 for termination.
 
-Claims: 2 delays and 2n messages in the common case, for a process speaks for its own memory by local steps; 4 delays
-after a take-over. While more than half of the processes live, nobody operates on another one's memory. It tolerates
-what Hybrid Ben-Or does (`rayrdma topology`): the survivors, with their neighbours, have to be more than half of all.
-`MMPaxosOptimal` tolerates all that the graph can.
+Claims: 2 delays and 2n messages in the common case, because a process accesses its own memory with no delay, and 4
+delays after a leader change. While more than half of the processes are alive, no process accesses another's memory. It
+tolerates the same crashes as Hybrid Ben-Or (`rayrdma topology`): the survivors and their neighbours must be more than
+half of all processes. `MMPaxosOptimal` tolerates as many crashes as the graph allows.
 
-Why it agrees: let (b, v) be accepted by more than half of the memories, and a higher ballot b' promised by more than
-half. Some memory is in both. There somebody wrote (b, v) and *then* read no promise above b, so the promise b' was
-written after that. Who wrote the promise *then* read the blocks, and found (b, v), or something later that carries v.
+Why it agrees: suppose that more than half of the memories accepted (b, v), and more than half promised a higher ballot
+b'. Some memory did both. There, a process wrote (b, v) and *then* read no promise above b, so the promise b' was
+written later. The process that wrote the promise *then* read the blocks, and found (b, v) or a later ballot that
+carries v.
 
 Invariants:
-    G1  one value a ballot, and one leader (A1 of `paxos`).
-    G2  once more than half of the memories accepted (b, v), every proposal above b carries v.
-    G3  in a block the promised ballot never falls, and accepted ballot <= promised ballot (D1 of `disk_paxos`).
-    G4  what is decided, more than half of all memories accepted in one ballot.
-    D5  a memory is read after the write to it, in every phase (`disk_paxos`).
+    G1  each ballot has one leader and one value (A1 of `paxos`).
+    G2  once more than half of the memories have accepted (b, v), every proposal above b carries v.
+    G3  a block's promised ballot never decreases, and accepted ballot <= promised ballot (D1 of `disk_paxos`).
+    G4  a decided value was accepted by more than half of all memories in one ballot.
+    D5  in every phase, a process reads a memory only after it has written to it (as in `disk_paxos`).
 """
 
 from __future__ import annotations
@@ -40,29 +41,29 @@ from .paxos import Accept, Accepted, Paxos, Prepare, Promise, Refused
 
 
 class Promised(Promise, frozen=True):
-    """Phase 1b, of one acceptor."""
+    """Phase 1b: a promise sent on behalf of the memory ``acceptor``."""
 
     acceptor: int
 
 
 class AcceptedBy(Accepted, frozen=True):
-    """Phase 2b, of one acceptor."""
+    """Phase 2b: an acceptance sent on behalf of the memory ``acceptor``."""
 
     acceptor: int
 
 
 NAMED = 8
-"""The most memories that the reason of a blocked run names."""
+"""The maximum number of memories that the explanation of a blocked run lists."""
 Answers = dict[tuple[int, int], Promised]
-"""The answers to one request, by (speaker, acceptor)."""
+"""The responses to one request, keyed by (responding process, acceptor)."""
 
 
 class MMPaxos(Paxos):
-    """One process of it: as a leader and a learner it does what Paxos does.
+    """One process of m&m Paxos. Its leader and learner roles are those of Paxos.
 
     Attributes:
-        patience: how long it waits before it speaks for a neighbour, which mostly does so itself (delays or
-            milliseconds).
+        patience: how long a process waits before it responds for a neighbour's memory, in delays (milliseconds in a
+            live run). The neighbour usually responds first, which saves the remote operations.
     """
 
     name = "mm-paxos"
@@ -77,7 +78,7 @@ class MMPaxos(Paxos):
         return [Region(BLOCKS, registers=n, permission=everyone(n), of=Block)]
 
     async def accept(self) -> None:
-        """Speak for all acceptors in reach, until this process has learnt the decision and told it to everybody."""
+        """Respond for every accessible acceptor, until this process has decided and announced the decision."""
         process = self.process
         self.request: tuple[int, Prepare | Accept] = process.id, Prepare(0)
         self.asked = process.signal()
@@ -91,14 +92,14 @@ class MMPaxos(Paxos):
                     process.send(sender, Refused(request.ballot, newest.ballot))
                     continue
                 if request.ballot == newest.ballot and isinstance(request, Prepare):
-                    continue  # it comes after the Accept, which it must not replace
-                if 0 < newest.ballot < request.ballot:  # what has not been done yet for that one, never will be
+                    continue  # a reordered Prepare must not replace the Accept of the same ballot
+                if 0 < newest.ballot < request.ballot:  # the older request may never be served, so reject it
                     process.send(leader, Refused(newest.ballot, request.ballot))
                 self.request = sender, request
                 self.asked.happens()
 
     async def speak_for(self, acceptor: int) -> None:
-        """Answer the newest request for one acceptor, and then the next one; an older one that is left out is over."""
+        """Serve the newest request on behalf of one acceptor, in a loop. Requests that were superseded are skipped."""
         process = self.process
         block = Block(0, 0, None)
         answered = self.request
@@ -116,8 +117,9 @@ class MMPaxos(Paxos):
             process.send(leader, self.answer(request, acceptor, await process.read_region(acceptor, BLOCKS)))
 
     def answer(self, request: Prepare | Accept, acceptor: int, found: Sequence[Block | None]) -> Record:
-        """What is said on behalf of an acceptor, after these blocks were read there."""
-        blocks = [block for block in found if block is not None] or [Block(0, 0, None)]  # only a liar erases any
+        """Return the response to ``request`` on behalf of an acceptor, given the blocks read from that memory."""
+        # The list is empty only if a Byzantine process erased the blocks.
+        blocks = [block for block in found if block is not None] or [Block(0, 0, None)]
         highest = max(block.mbal for block in blocks)
         if highest > request.ballot:
             return Refused(request.ballot, highest)
@@ -127,14 +129,14 @@ class MMPaxos(Paxos):
         return AcceptedBy(request.ballot, acceptor)
 
     async def phase(self, request: Prepare | Accept, answer: type[Record]) -> list[Promise] | None:
-        """Ask everybody; the answers for enough acceptors to *this ballot*, or None if one of them refused."""
+        """Broadcast a request. Return responses to *this ballot* for enough acceptors, or None if one rejects it."""
         process = self.process
         process.broadcast(request)
         answers: Answers = {}
         while not self.enough(answers):
             sender, reply = await process.receive(answer, Refused, lacking=lambda: self.lacking(answers))
             if reply.ballot != request.ballot:
-                continue  # an answer to an earlier ballot of this process
+                continue  # ignore a late response to an earlier ballot
             if isinstance(reply, Refused):
                 self.highest_seen = max(self.highest_seen, reply.minimum_ballot)
                 return None
@@ -142,7 +144,7 @@ class MMPaxos(Paxos):
         return list(answers.values())
 
     def enough(self, answers: Answers) -> bool:
-        """Whether somebody spoke for more than half of the acceptors: any two such sets meet."""
+        """Return whether the responses cover more than half of the acceptors, so that any two such sets intersect."""
         return len({acceptor for _, acceptor in answers}) >= self.majority
 
     def lacking(self, answers: Answers) -> str:
@@ -153,11 +155,11 @@ class MMPaxos(Paxos):
 
 
 class MMPaxosOptimal(MMPaxos):
-    """It waits for n - f processes, each of which spoke for all acceptors in its reach.
+    """A variant of m&m Paxos that waits for n - f processes to respond for every acceptor that they can access.
 
-    Two such sets reach a common memory wherever f crashes can not partition the system (P18's SM-cut), and more no
-    algorithm tolerates (Attiya, Kumari and Schiller, OPODIS 2020). It takes 6 delays, for neighbours' memories are
-    written and read, too.
+    If f crashes cannot partition the system (P18's SM-cut), any two such sets of processes share a memory. No algorithm
+    tolerates more crashes (Attiya, Kumari and Schiller, OPODIS 2020). A decision takes 6 delays, because neighbours'
+    memories are also written and read.
     """
 
     name = "mm-paxos-optimal"
@@ -174,11 +176,11 @@ class MMPaxosOptimal(MMPaxos):
         return graph.n - graph.resilience
 
     def whole(self, answers: Answers) -> list[int]:
-        """The processes that spoke for all acceptors in their reach."""
+        """Return the processes that have responded for every acceptor that they can access."""
         graph = self.process.graph
         assert graph is not None
         spoken = Counter(speaker for speaker, _ in answers)
         return [speaker for speaker, acceptors in spoken.items() if acceptors == len(graph.closed(speaker))]
 
     def lacking(self, answers: Answers) -> str:
-        return f"heard of {len(self.whole(answers))} processes with all that they reach, needs {self.needed()}"
+        return f"{len(self.whole(answers))} processes responded for all of their memories, needs {self.needed()}"

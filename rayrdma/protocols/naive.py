@@ -1,10 +1,11 @@
-"""Three protocols that decide after 2 delays over registers with static permissions, and are wrong.
+"""Three deliberately incorrect protocols that decide in 2 delays over registers with static permissions.
 
-Theorem 6.1 of P19: where permissions never change and at most one process may crash, no consensus algorithm over
-registers is 2-deciding, even if no memory ever fails. Whoever decides after 2 delays has issued its writes before it
-knew anything; hold them back, and the others, for whom it crashed before it began, decide something else.
+Theorem 6.1 of P19 says that with static permissions, no consensus algorithm over registers that tolerates one process
+crash can decide in 2 delays, even if no memory fails. A process that decides after 2 delays issued its writes before it
+learned anything. If an adversary delays those writes, the others cannot distinguish that from a crash at the start, and
+they decide a different value.
 
-Each of these looks right until it meets that adversary (`rayrdma impossibility`).
+Each protocol here looks correct until it meets that adversary (`rayrdma impossibility`).
 """
 
 from __future__ import annotations
@@ -20,19 +21,22 @@ from .dissemination import Decision, decide_and_tell, learn
 
 SLOTS, PROPOSED = "slots", "proposed"
 LEASE = 64.0
-"""Delays, or milliseconds, for which everybody believes that the first leader has decided or is dead."""
+"""How long a new leader waits before it assumes that the first leader has decided or crashed.
+
+The unit is delays, or milliseconds in a live run.
+"""
 
 
 class Proposed(Record, frozen=True):
-    """What its writer proposes."""
+    """The value that a process proposes, as stored in its slot."""
 
     value: Value
 
 
 class WriteAndLook(Protocol):
-    """N1: write one's own slot while reading the others'. Who sees nobody decides; else there is Disk Paxos.
+    """N1: write one's own slot while reading the others', and decide if they are empty; otherwise run Disk Paxos.
 
-    The slot of a process is on one memory only, which never fails here, so that all goes in parallel.
+    Each process's slot is on a single memory, which is assumed not to fail, so that all operations run in parallel.
     """
 
     name = "naive-write-and-look"
@@ -40,14 +44,14 @@ class WriteAndLook(Protocol):
 
     @classmethod
     def regions(cls, n: int) -> list[Region]:
-        """The disks' blocks, and a slot for each process."""
+        """Return Disk Paxos's blocks, and a region with one slot per process."""
         return [*DiskPaxosTwoPhase.regions(n), Region(PROPOSED, registers=n, of=Proposed, permission=everyone(n))]
 
     async def propose(self, value: Value) -> None:
         await self.process.race(self.look(value), learn(self.process))
 
     async def look(self, value: Value) -> None:
-        """One round trip to everybody's memory."""
+        """Once elected, write this process's slot and read all others in one round trip, then decide or fall back."""
         process = self.process
         await process.elected()
         asked = []
@@ -65,21 +69,21 @@ class WriteAndLook(Protocol):
 
 
 class WriteAndDecide(Protocol):
-    """N2: Protected Memory Paxos's first attempt without its permissions: an ack of a majority decides."""
+    """N2: the first attempt of Protected Memory Paxos without its permissions. A majority of ACKs decides."""
 
     name = "naive-write-and-decide"
     messages = (Decision,)
 
     @classmethod
     def regions(cls, n: int) -> list[Region]:
-        """A slot for each process, which everybody may write."""
+        """Return a region with one slot per process. Every process may write every slot."""
         return [Region(SLOTS, registers=n, of=Proposed, permission=everyone(n))]
 
     async def propose(self, value: Value) -> None:
         await self.process.race(self.lead(value), learn(self.process))
 
     async def lead(self, value: Value) -> None:
-        """Look whether somebody was there before, but for the first leader, who knows that nobody was."""
+        """Once elected, adopt any earlier value and write it. Process 0 skips the read, assuming that it is first."""
         process = self.process
         await process.elected()
         if process.id > 0:
@@ -87,7 +91,7 @@ class WriteAndDecide(Protocol):
         await self.write(value)
 
     async def find(self, value: Value) -> Value:
-        """What stands at a majority of memories, or else ``value``."""
+        """Read a majority of the memories, and return a value found there, or ``value`` if all slots are empty."""
         process = self.process
         need = majority(len(process.memories))
         asked = [process.read_region(memory, SLOTS) for memory in process.memories]
@@ -98,7 +102,7 @@ class WriteAndDecide(Protocol):
         return value
 
     async def write(self, value: Value) -> None:
-        """One round trip."""
+        """Write ``value`` to all memories in one round trip, and decide it if a majority acknowledges."""
         process = self.process
         need = majority(len(process.memories))
         if await process.write_each(SLOTS, process.id, Proposed(value), need) is ACK:
@@ -106,7 +110,7 @@ class WriteAndDecide(Protocol):
 
 
 class Lease(WriteAndDecide):
-    """N3: as N2, but whoever takes over first waits until the first leader must have decided, or be dead."""
+    """N3: like N2, but a new leader first waits for a lease, assuming that process 0 has decided or crashed by then."""
 
     name = "naive-lease"
 
@@ -116,4 +120,4 @@ class Lease(WriteAndDecide):
 
 
 NAIVE: tuple[type[Protocol], ...] = (WriteAndLook, WriteAndDecide, Lease)
-"""N1 to N3."""
+"""The three incorrect protocols, N1 to N3."""

@@ -1,28 +1,31 @@
-"""Omega, eventual leader election, over shared memory (after P18, section 5): from some time on all correct processes
-have the same correct leader.
+"""Omega, or eventual leader election, over shared memory (after P18, section 5).
 
-A process that leads counts heartbeats up in a register of its own memory. The others read it. Who finds it unmoved for
-too long drops the leader and *accuses* it; who is accused more often than another one gives way to it. Who begins to
-lead, or was accused, *notifies* all others, so that they look at its register (again).
+Eventually all correct processes report the same correct leader forever.
 
-Assumes: crash faults; memories do not crash; everybody reaches every memory; at least one correct process is *timely*:
-there is a bound on the steps that others take between two of its steps. All others may be as slow as they please, and
-so may all links; nothing is assumed about time. Links are reliable (`Omega`), or whatever they please, for they are
-not used (`OmegaOverLossyLinks`).
+A leader increments a heartbeat counter in a register of its own memory, and the others read it. A process that finds
+the counter unchanged for too long drops the leader and *accuses* it. The contender with the fewest accusations leads. A
+process that starts to lead, or that was accused, *notifies* all others so that they start or resume reading its
+register.
 
-Claims: any number of crashes but of the last timely process. Once the leader is stable, no message is sent, the
-leader alone writes, to its own memory, and the others read the leader's register and nothing else. The leader reads
-nothing; over lossy links everybody also polls the counters in its own memory, by which the others notify and accuse.
-(P18 shows that somebody must write and others must read for ever, and that with lossy links the leader must read.)
+Assumes: crash faults; memories do not crash; every process can access every memory; at least one correct process is
+*timely*, meaning that the others take a bounded number of steps between two of its steps. All other processes and all
+links may be arbitrarily slow, and nothing is assumed about real time. `Omega` needs reliable links.
+`OmegaOverLossyLinks` does not use links at all.
 
-A timer here counts the looks of its process, each an operation on memory: own steps, and no clock. A process that is
-slow is slow in these, and a leader that is timely moves its heartbeat within a bounded number of them.
+Claims: it tolerates any number of crashes, as long as one timely process survives. Once the leader is stable, no
+message is sent, only the leader writes (to its own memory), and the others read only the leader's register. The leader
+reads nothing. With lossy links, every process also polls the counters in its own memory through which others notify and
+accuse it. P18 shows that some process must write forever and the others must read forever, and that with lossy links
+the leader must also read.
 
-Invariants, from some time on:
-    L1  all correct processes have the same leader, it is correct, and it stays.
+Timeouts count a process's own reads of memory, and use no clock. A slow process therefore times out slowly, and a
+timely leader advances its heartbeat within a bounded number of those reads.
+
+Invariants, which hold eventually:
+    L1  all correct processes have the same leader, which is correct and does not change.
     L2  no message is sent.
-    L3  the leader alone writes; each of the others reads the leader's register, the leader reads no other memory.
-    L4  accusations of a timely process come to an end.
+    L3  only the leader writes; the others read the leader's register; the leader reads no remote memory.
+    L4  a timely process is no longer accused.
 """
 
 from __future__ import annotations
@@ -38,18 +41,19 @@ from rayrdma.model.regions import Record, Region, Value, view
 from rayrdma.model.tasks import Completion
 
 LEADER = "leader"
-"""What a process notes when its output changes."""
+"""The trace label under which a process records each new leader that it outputs."""
 REST = 1
-"""How long a process rests between two turns (delays, or milliseconds). It keeps a live one from spinning."""
+"""The pause between two iterations of the main loop, in delays (milliseconds in a live run). It avoids spinning."""
 
 
 class State(Record, frozen=True):
-    """What a process shows of itself, in one register of its own memory, so that one read shows all of it.
+    """The state that a process publishes. It is one register in the process's own memory, so one read returns all of
+    it.
 
     Attributes:
-        heartbeat: of how many turns it was the leader. It never wraps.
-        accusations: how many it has heard of.
-        active: whether it believes that it leads. If not, its heartbeat stands still rightly.
+        heartbeat: the number of loop iterations in which the process was the leader. It never wraps around.
+        accusations: the number of accusations that the process has received.
+        active: whether the process considers itself the leader. If False, its heartbeat is not expected to advance.
     """
 
     heartbeat: int
@@ -58,26 +62,27 @@ class State(Record, frozen=True):
 
 
 class Notify(Record, frozen=True):
-    """I lead: look at my register."""
+    """The message that tells a process that the sender leads, and that it should read the sender's register."""
 
 
 class Accuse(Record, frozen=True):
-    """I have dropped you: your heartbeat stood still."""
+    """The message that tells a leader that the sender has dropped it, because its heartbeat stopped advancing."""
 
 
 def state_of(process: int) -> str:
-    """The region of ``process``'s `State`. It is used in this process's own memory only."""
+    """Return the name of the region that holds the `State` of ``process``. It is used only in that process's memory."""
     return f"state of p{process}"
 
 
 class Omega(Protocol):
-    """One process of Omega over reliable links. It is a service: it never decides, and never returns.
+    """One process of Omega over reliable links. It runs forever as a service, and never decides.
 
     Attributes:
-        contenders: the others that may be the leader, and what the last look at each one showed; None: no look yet.
-        silent: for how many looks since then the heartbeat stood still, of each process.
-        patience: how many looks at an unmoved heartbeat, of each process. It grows with every accusation, so that
-            a timely process is accused finitely often.
+        contenders: the other processes that may be the leader, each with its last read `State` (None before the first
+            read).
+        silent: for each process, the number of consecutive reads that found its heartbeat unchanged.
+        patience: for each process, the number of such reads after which it is accused. It grows with every accusation,
+            so a timely process is accused only finitely often.
     """
 
     name = "omega"
@@ -94,8 +99,8 @@ class Omega(Protocol):
         self.silent = [0] * process.n
         self.patience = [1] * process.n
         self.heartbeat = 0
-        self.accusations = 0  # of this process
-        self.announced = False  # whether all others know that it leads, unless somebody has dropped it since
+        self.accusations = 0  # accusations received by this process
+        self.announced = False  # whether it has notified the others since it last began to lead or was accused
         self.notified_by: set[int] = set()
         self.accused = 0
 
@@ -107,7 +112,7 @@ class Omega(Protocol):
         await self.process.race(self.turns(), self.listen())
 
     async def turns(self) -> None:
-        """Hear, look, and lead or follow, for ever."""
+        """Run the main loop forever: process notifications, read the contenders' registers, then lead or follow."""
         self.process.note(LEADER, self.leader)
         while True:
             await self.hear()
@@ -117,9 +122,9 @@ class Omega(Protocol):
             await self.process.sleep(REST)
 
     async def hear(self) -> None:
-        """Take in what others have said since the last turn.
+        """Apply the notifications and accusations that arrived since the previous iteration.
 
-        Not sooner: a look that is under way may show what was there before the notification.
+        They are not applied on arrival, because a read that is in flight may return state from before the notification.
         """
         for other in sorted(self.notified_by):
             self.contenders.setdefault(other)
@@ -127,10 +132,10 @@ class Omega(Protocol):
         if self.accused:
             self.accusations += self.accused
             self.accused = 0
-            self.announced = False  # who accused has dropped it, and has to hear of it again
+            self.announced = False  # the accuser has dropped this process, so it must be notified again
 
     async def look(self, other: int) -> None:
-        """Read the register of a contender, and drop it if it does not lead any more or is silent for too long."""
+        """Read a contender's register, and drop the contender if it is inactive or its heartbeat has timed out."""
         before = self.contenders[other]
         state = await self.shown_by(other)
         if not state.active:
@@ -146,19 +151,20 @@ class Omega(Protocol):
                 await self.accuse(other)
 
     def least_accused(self) -> int:
-        """Of this process and the contenders, the one with the fewest accusations, and of these the least."""
+        """Return the least accused among this process and the contenders. The lowest id wins a tie."""
         known = [(state.accusations, other) for other, state in self.contenders.items() if state is not None]
         return min([(self.accusations, self.process.id), *known])[1]
 
     async def follow(self, leader: int) -> None:
-        """Output ``leader``; if it is this process itself show that it is alive, and tell who may not look."""
+        """Output ``leader``. If that is this process, advance its heartbeat and notify the others if necessary."""
         before, self.leader = self.leader, leader
         if leader != before:
             self.process.note(LEADER, leader)
         if leader == self.process.id:
             self.heartbeat += 1
             await self.show(active=True)
-            if not self.announced:  # only now: who looked sooner would find it inactive, and drop it for good
+            # Notify only after the write. A process that read earlier would see an inactive state and drop this leader.
+            if not self.announced:
                 self.announced = True
                 await self.notify()
         elif before == self.process.id:
@@ -166,22 +172,22 @@ class Omega(Protocol):
             await self.show(active=False)
 
     async def show(self, active: bool) -> None:
-        """Write this process's own register, in its own memory."""
+        """Publish this process's `State` in its own memory."""
         me = self.process.id
         await self.process.write(me, state_of(me), 0, State(self.heartbeat, self.accusations, active))
 
     async def shown_by(self, other: int) -> State:
-        """Read ``other``'s register, in its memory. Who notifies has written it."""
+        """Read the `State` of ``other`` from its memory. It exists, because a process writes it before it notifies."""
         state: State = await self.process.read(other, state_of(other), 0)
         return state
 
     def others(self) -> list[int]:
         return [other for other in range(self.process.n) if other != self.process.id]
 
-    # How processes notify and accuse each other
+    # Sending and receiving notifications and accusations
 
     async def listen(self) -> None:
-        """Keep what others say for the next turn."""
+        """Buffer incoming notifications and accusations for the next iteration of the main loop."""
         while True:
             sender, message = await self.process.receive(Notify, Accuse)
             if isinstance(message, Notify):
@@ -190,17 +196,17 @@ class Omega(Protocol):
                 self.accused += 1
 
     async def notify(self) -> None:
-        """Tell all others that this process leads."""
+        """Notify all other processes that this process leads."""
         for other in self.others():
             self.process.send(other, Notify())
 
     async def accuse(self, other: int) -> None:
-        """Tell ``other`` that this process has dropped it."""
+        """Notify ``other`` that this process has dropped it as a contender."""
         self.process.send(other, Accuse())
 
 
 class Calls(Record, frozen=True):
-    """How often one process has notified and accused another one, in a register of the latter's memory."""
+    """Counters of how often one process has notified and accused another. They are stored in the receiver's memory."""
 
     notifications: int = 0
     accusations: int = 0
@@ -210,12 +216,12 @@ CALLS = "calls"
 
 
 def calls_of(process: int) -> str:
-    """The region of ``process``'s `Calls`, in everybody else's memory."""
+    """Return the name of the region that holds the `Calls` made by ``process``, in each other process's memory."""
     return f"calls of p{process}"
 
 
 class OmegaOverLossyLinks(Omega):
-    """One process of Omega that sends no message: others notify and accuse it through counters in its memory."""
+    """One process of Omega that sends no messages. Others notify and accuse it through counters in its memory."""
 
     name = "omega-over-lossy-links"
     messages = ()
@@ -234,7 +240,7 @@ class OmegaOverLossyLinks(Omega):
         await self.turns()
 
     async def hear(self) -> None:
-        """Poll the counters in this process's own memory."""
+        """Poll the counters in this process's own memory, and apply the new notifications and accusations."""
         calls = await self.process.read_region(self.process.id, CALLS)
         for other, call in enumerate(calls):
             if call is not None:
@@ -252,7 +258,9 @@ class OmegaOverLossyLinks(Omega):
         await self.call(other, accusations=1)
 
     def call(self, other: int, notifications: int = 0, accusations: int = 0) -> Completion[Outcome]:
-        """Count up at ``other``. Nobody else writes there, so that it needs no atomic operation."""
+        """Increment this process's counters in the memory of ``other``. They have one writer, so a plain write is
+        enough.
+        """
         before = self.made[other]
         made = self.made[other] = Calls(before.notifications + notifications, before.accusations + accusations)
         return self.process.write(other, calls_of(self.process.id), 0, made)

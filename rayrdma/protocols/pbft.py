@@ -1,14 +1,14 @@
-"""A single-shot PBFT over messages (Castro and Liskov, 1999): the Byzantine baseline without memories.
+"""Single-shot PBFT over messages (Castro and Liskov, 1999): the Byzantine baseline without memories.
 
-Assumes: Byzantine faults; n >= 3 f_P + 1 processes; reliable links; signatures; time-outs for termination.
+Assumes: Byzantine faults; n >= 3 f_P + 1 processes; reliable links; signatures; timeouts for termination.
 
-Claims: agreement and weak validity; 3 delays in the common case (propose, prepare, commit): one round trip and
-a half. Everything is signed and bound to instance and view.
+Claims: agreement and weak validity, in 3 delays (propose, prepare, commit: one and a half round trips) in the common
+case. Every message is signed, and bound to its instance and view.
 
 Invariants:
-    B1  at most one value is prepared (has a quorum of PREPARE votes) in a view: two quorums share f+1 processes.
-    B2  once a value is decided in view w, every justified proposal of a later view carries it: a quorum of view
-        changes meets the quorum that committed in a correct process, which reports its lock.
+    B1  at most one value is prepared (has a quorum of PREPARE votes) per view: two quorums share f+1 processes.
+    B2  once a value is decided in view w, every justified proposal of a later view carries it. Any quorum of view
+        changes shares a correct process with the quorum that committed, and that process reports its lock.
 """
 
 from __future__ import annotations
@@ -24,20 +24,23 @@ PREPARE, COMMIT = "PREPARE", "COMMIT"
 
 
 class Change(Record, frozen=True):
-    """I have entered ``view``, vote in no older one, and this is the highest ballot that I know prepared."""
+    """A process's statement that it has entered ``view`` and votes in no older one.
+
+    ``lock`` is the certificate of the highest ballot that the process knows to be prepared, or None.
+    """
 
     view: int
     lock: Certificate | None
 
 
 class ViewChange(Record, frozen=True):
-    """A signed `Change`."""
+    """The view-change message, which carries a signed `Change`."""
 
     change: Signed[Change]
 
 
 class Proposal(Record, frozen=True):
-    """A leader's ballot, and after view 0 the view changes that allow it."""
+    """A leader's proposal: its signed ballot and, in views after 0, the view changes that justify it."""
 
     proposal: Signed[Ballot]
     changes: tuple[Signed[Change], ...]
@@ -56,14 +59,14 @@ class PBFT(ViewProtocol):
 
     @classmethod
     def quorum_of(cls, n: int) -> int:
-        # ceil((n + f + 1) / 2): any two of them share at least f + 1 processes, of which one is correct.
+        # With ceil((n + f + 1) / 2), any two quorums share at least f + 1 processes, one of which is correct.
         return (n + cls.tolerates(n, 0).processes) // 2 + 1
 
     def certified(self, phase: str, certificate: Certificate) -> None:
         if phase == COMMIT:
             self.decide(certificate)
         elif self.lock is None or self.lock.ballot.view < certificate.ballot.view:
-            # The lock comes before the vote: whoever helped to decide reports it in every later view change.
+            # Lock before voting, so that a process that helped to decide reports the value in every later view change.
             self.lock = certificate
             self.vote(COMMIT, certificate.ballot)
 

@@ -1,16 +1,17 @@
-"""Preferential Paxos (P19, section 4.3): Robust Backup(Paxos) that prefers inputs with better evidence.
+"""Preferential Paxos (P19, section 4.3): Robust Backup(Paxos) that prefers inputs with stronger evidence.
 
-Assumes: what Robust Backup(Paxos) assumes, of which it is an instance: n >= 2 f_P + 1.
+Assumes: the same as Robust Backup(Paxos), of which it is an instance: n >= 2 f_P + 1.
 
-Claims: weak Byzantine agreement, and the *priority decision lemma*: order all inputs by their class; the decision is
-one of the first f_P+1. For every process waits for n - f_P inputs, so that it misses f_P of them at most.
+Claims: weak Byzantine agreement, and the *priority decision lemma*: the decision is one of the f_P+1 inputs with the
+highest priority. The lemma holds because every process waits for n - f_P inputs, and so misses at most f_P.
 
-The set-up phase is a part of the protocol that the backup runs, not something done before it: so what a process adopts
-is held against what it has received, and a liar can not have Paxos propose what it likes.
+The set-up phase, in which processes exchange inputs, runs inside Robust Backup and not before it. The value that a
+process adopts is therefore verified against the inputs that it received, and a Byzantine process cannot make Paxos
+propose an arbitrary value.
 
 Invariants, among correct processes: those of Robust Backup(Paxos), and
-    P1  the set-up message of a process is one (I1).
-    P2  what is adopted is among the first f_P+1 inputs.
+    P1  all processes receive the same set-up message from a given sender (I1 of `broadcast`: no equivocation).
+    P2  an adopted value is among the f_P+1 inputs with the highest priority.
 """
 
 from __future__ import annotations
@@ -25,28 +26,28 @@ from .robust_backup import RobustBackup
 from .sizes import VALUE_BYTES, check_fits, fits
 
 TOP, MIDDLE, BOTTOM = 2, 1, 0
-"""The classes of inputs: with a proof of unanimity; with the leader's signature; with neither."""
+"""The priorities of an input: with a unanimity proof, with only the leader's signature, and with neither."""
 
 
 class Preference(Record, frozen=True):
-    """A value, and what shows that it may have been decided."""
+    """An input value, with the evidence that Cheap Quorum may have decided it."""
 
     value: Value
     evidence: Evidence
 
 
 class SetUp(Record, frozen=True):
-    """This is my input."""
+    """The message in which a process announces its input."""
 
     preference: Preference
 
 
 def priority(process: Process, preference: Preference) -> int:
-    """The class of an input. Its receiver finds that out; nothing that is said about it counts."""
+    """Return an input's priority. The receiver computes it by verifying the evidence, and trusts no claim about it."""
     value = ENCODE(preference.value)
     proof, leaders = preference.evidence.proof, preference.evidence.leaders
     copies = proof.signed.value if proof is not None else ()
-    # A copy holds the leader's signature too.
+    # Each copy in a proof also contains the leader's signature.
     signed = [found for found in (leaders, *(copy.value for copy in copies)) if found is not None]
     if not any(ENCODE(found.value) == value and is_the_leaders(process, found) for found in signed):
         return BOTTOM
@@ -57,7 +58,7 @@ def priority(process: Process, preference: Preference) -> int:
 
 
 class PriorityPaxos(Paxos):
-    """Paxos on the best of n - f inputs. Alone it tolerates crashes; it is meant for `RobustBackup`."""
+    """Paxos on the highest-priority input among n - f. It tolerates only crashes unless it runs in `RobustBackup`."""
 
     name = "priority-paxos"
     messages = (*Paxos.messages, SetUp)
@@ -67,7 +68,7 @@ class PriorityPaxos(Paxos):
         await super().lead(await self.adopt())
 
     async def adopt(self) -> Value:
-        """The input of the highest class among those of n - f processes; of equal ones that of the least process."""
+        """Wait for n - f inputs, and return the value with the highest priority. The lowest sender id wins a tie."""
         process = self.process
         need = self.inputs_needed()
         best: tuple[int, int, Preference] | None = None
@@ -80,7 +81,7 @@ class PriorityPaxos(Paxos):
         return best[2].value
 
     def inputs_needed(self) -> int:
-        """How many inputs to wait for: those of Byzantine processes may never come."""
+        """Return how many inputs to wait for: n - f, because Byzantine processes may never send theirs."""
         return self.process.n - tolerated(self.process.n)
 
     def rank(self, preference: Preference) -> int:
@@ -88,7 +89,7 @@ class PriorityPaxos(Paxos):
 
 
 class PreferentialPaxos(RobustBackup):
-    """One process of Preferential Paxos. An input that comes without evidence is of the lowest class."""
+    """One process of Preferential Paxos. A value passed to `propose` has no evidence, and so the lowest priority."""
 
     name = "preferential-paxos"
     of = PriorityPaxos

@@ -1,22 +1,23 @@
 """Protected Memory Paxos (P19, section 5.1).
 
-Assumes: crash faults; n >= f_P + 1 processes; m >= 2 f_M + 1 memories; Omega for termination; dynamic
-permissions: at any time exactly one process may write a memory, the last one that asked for it.
+Assumes: crash faults; n >= f_P + 1 processes; m >= 2 f_M + 1 memories; Omega for termination; dynamic permissions,
+under which a memory's only writer is the process that last requested the permission.
 
-Claims: agreement with all but one process crashed, and a first decision after 2 delays (one round trip) in
-the common case; 8 after a take-over.
+Claims: agreement with all but one process crashed. The first decision takes 2 delays (one round trip) in the common
+case, and 8 after a leader change.
 
-It is Disk Paxos without the last read. Because the writer of a memory holds its *exclusive* write
-permission, "my write was acked" means "nobody took this memory over before my write".
+This is Disk Paxos without the final read. A memory's writer holds its *exclusive* write permission, so an acknowledged
+write proves that no other leader took over the memory before that write. Steps a to h refer to the paper, and are
+marked in `ProtectedMemoryPaxos.at_memory`.
 
 Invariants:
-    M1  each memory has one writer at each instant.
-    M2  in a slot the minimum proposal never decreases, and accepted proposal <= minimum proposal.
-    M3  at most one value is ever written with one accepted proposal number.
-    M4  once (b, v) was acked at a majority, whatever is accepted with a number above b is v.
-    M5  decided values are equal, somebody proposed them, and a majority acked them.
-    M6  step h acked at a memory: its permission did not change since this attempt's step a (or the start).
-    M7  common case: decision at 2 delays, one write a memory, no read, no change of permission.
+    M1  each memory has exactly one writer at any time.
+    M2  a slot's minimum proposal never decreases, and accepted proposal <= minimum proposal.
+    M3  at most one value is ever written with a given accepted proposal number.
+    M4  once a majority has acknowledged (b, v), every value accepted with a number above b is v.
+    M5  all decisions are the same proposed value, which a majority acknowledged.
+    M6  if a memory acknowledges step h, its permission has not changed since this attempt's step a (or the start).
+    M7  common case: a decision after 2 delays, with one write per memory, no read and no permission change.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ FIRST_PROPOSAL = 1
 
 
 class Slot(Record, frozen=True):
-    """What one process wrote on a memory: the paper's (minProp, accProp, value)."""
+    """One process's register on a memory: the paper's (minProp, accProp, value)."""
 
     minimum_proposal: int
     accepted_proposal: int
@@ -45,7 +46,7 @@ class Slot(Record, frozen=True):
 
 
 class Attempt:
-    """One attempt of a leader: a proposal number and the value that it has come to carry."""
+    """The state of one attempt by a leader: its proposal number, and the value that it has adopted so far."""
 
     __slots__ = ("accepted", "announcement", "number", "nursery", "prepared", "ready", "value", "writing")
 
@@ -54,7 +55,7 @@ class Attempt:
         self.announcement = announcement
         self.number = announcement.minimum_proposal
         self.value = value
-        self.accepted = 0  # the accepted proposal that the value came with
+        self.accepted = 0  # the proposal number under which `value` was accepted; 0 for the leader's input
         self.ready = 0
         self.writing = False
         self.prepared: Event[None] = process.event()
@@ -70,13 +71,14 @@ class ProtectedMemoryPaxos(Protocol):
         super().__init__(process)
         self.majority = majority(len(process.memories))
         self.highest_seen = FIRST_PROPOSAL
-        # The pair of this process's last step h. An announcement (step b) keeps it: only the minimum rises.
+        # The number and value of this process's last write in step h. An announcement (step b) repeats them, and raises
+        # only the minimum proposal.
         self.accepted_proposal = 0
         self.accepted_value: Value = None
 
     @classmethod
     def regions(cls, n: int) -> list[Region]:
-        """One slot a process; whoever asks gets the exclusive write permission, at first process 0 has it."""
+        """Return a region with one slot per process. Any process may become its only writer; process 0 starts as it."""
         return [
             Region(
                 SLOTS,
@@ -94,9 +96,9 @@ class ProtectedMemoryPaxos(Protocol):
     async def propose(self, value: Value) -> None:
         process = self.process
         if process.id == FIRST_LEADER == process.leader():
-            # The first attempt is step h alone, with the least number. Only process 0 may do so, and only once: it
-            # has had the write permission on every memory since the start, so where its write is acked nothing was
-            # accepted.
+            # The first attempt is only step h, with the lowest number. Only process 0 may do this, and only once. It
+            # has held the write permission on every memory since the start, so a memory that acknowledges the write has
+            # accepted nothing else.
             self.accepted_proposal, self.accepted_value = FIRST_PROPOSAL, value
             slot = Slot(FIRST_PROPOSAL, FIRST_PROPOSAL, value)
             if await process.write_each(SLOTS, process.id, slot, need=self.majority) is ACK:
@@ -104,63 +106,64 @@ class ProtectedMemoryPaxos(Protocol):
         await process.race(self.lead(value), learn(process))
 
     async def lead(self, value: Value) -> None:
-        """Attempt whenever Omega names this process, until one attempt decides."""
+        """Make attempts whenever Omega reports this process as the leader, until one of them decides."""
         while not self.process.decided:
             await self.process.elected()
             await self.attempt(value)
 
     async def attempt(self, value: Value) -> None:
-        """All steps, on every memory in parallel, until a majority is written or one task gives up."""
+        """Run steps a to h on all memories in parallel, until a majority is written or one task cancels the attempt."""
         process = self.process
-        # Step b keeps what this process accepted in earlier attempts. It is the same on every memory: on a late
-        # one, what this attempt accepts meanwhile would look in step e like somebody else's.
+        # The announcement (step b) preserves what this process accepted in earlier attempts. Build it once for all
+        # memories: if a slow memory got this attempt's own accepted value, step e would mistake it for another
+        # leader's.
         announcement = Slot(self.next_number(), self.accepted_proposal, self.accepted_value)
         with process.nursery() as nursery:
             attempt = Attempt(process, nursery, announcement, value)
             for memory in process.memories:
                 nursery.start(self.at_memory(memory, attempt))
             written = await nursery.first(self.majority)
-        # Here every task of this attempt is fenced: nothing of it acts late, whatever comes next.
+        # Leaving the nursery fenced all tasks of this attempt, so none of them can act late.
         if written is not None:
             decide_and_tell(process, attempt.value)
 
     def next_number(self) -> int:
-        """A proposal number of this process alone, above every number that it has seen or used."""
+        """Return a proposal number that is unique to this process and higher than any that it has seen or used."""
         n = self.process.n
         number = (self.highest_seen // n + 1) * n + self.process.id + 1
         self.highest_seen = number
         return number
 
     async def at_memory(self, memory: int, attempt: Attempt) -> None:
-        """Steps a to h of the paper on one memory. The order is the proof (P19, lemma of section 5.1)."""
+        """Run steps a to h of the paper on one memory. Safety depends on their order (P19, lemma of section 5.1)."""
         process = self.process
-        # a: take the exclusive write permission, and wait until that is done.
+        # a: take the exclusive write permission, and wait for the change to complete.
         await process.change_permission(memory, SLOTS, exclusive_writer(process.id, process.n))
-        # b: announce the number. Refused, it must not go on: a lower number would not meet this one in its step d.
+        # b: announce the number. Stop on NAK, because a leader with a lower number would not see it in step d.
         if await process.write(memory, SLOTS, process.id, attempt.announcement) is NAK:
             return attempt.nursery.cancel()
-        # c: read all slots after b. A write of an older leader that was acked came before a, so it is seen here.
+        # c: read all slots, after b. An older leader's acknowledged write preceded a, so this read sees it.
         slots = await process.read_region(memory, SLOTS)
         if slots is NAK:
             return attempt.nursery.cancel()
         found = [slot for slot in slots if slot is not None]
         self.highest_seen = max([self.highest_seen, *(slot.minimum_proposal for slot in found)])
-        # d: somebody has announced a higher number.
+        # d: give up if another leader has announced a higher number.
         if self.highest_seen > attempt.number:
             return attempt.nursery.cancel()
-        # e: adopt the value accepted with the highest number, unless this attempt already writes its own.
+        # e: adopt the value accepted with the highest number, or give up if this attempt is already writing.
         best = max(found, key=lambda slot: slot.accepted_proposal, default=attempt.announcement)
         if best.accepted_proposal > attempt.accepted:
             if attempt.writing:
                 return attempt.nursery.cancel()
             attempt.accepted, attempt.value = best.accepted_proposal, best.value
-        # f, g: a majority of memories has been read, so every value that may be decided has been seen.
+        # f, g: wait until a majority of the memories has been read, which reveals any value that may be decided.
         attempt.ready += 1
         if attempt.ready == self.majority:
             attempt.prepared.set(None)
         await attempt.prepared
         attempt.writing = True
-        # h: the ack says that nobody has taken the memory over since a.
+        # h: write the proposal. An ACK proves that no other leader has taken over this memory since a.
         self.accepted_proposal, self.accepted_value = attempt.number, attempt.value
         slot = Slot(attempt.number, attempt.number, attempt.value)
         if await process.write(memory, SLOTS, process.id, slot) is NAK:

@@ -1,19 +1,20 @@
 """Robust Backup(A): a crash-tolerant message-passing protocol A, made Byzantine-tolerant (P19, section 4.1).
 
-Assumes: Byzantine processes, n >= 2 f_P + 1; memories crash, m >= 2 f_M + 1; signatures; static permissions.
-A tolerates f_P crashes, and uses nothing but messages, timers and Omega.
+Assumes: Byzantine processes, with n >= 2 f_P + 1; memories that only crash, with m >= 2 f_M + 1; signatures; static
+permissions. Protocol A must tolerate f_P crashes, and use only messages, timers and Omega.
 
-Claims: if A solves consensus, Robust Backup(A) solves weak Byzantine agreement. It is no fast path: a message
-takes 12 delays, and 14 where its receiver has something to publish itself: Paxos, whose leader decides after two
-messages, takes 26; with three processes, of which two make a certificate, 22.
+Claims: if A solves consensus, Robust Backup(A) solves weak Byzantine agreement. It is slow: a message takes 12 delays,
+or 14 if its receiver is publishing something else. Paxos, whose leader decides after two messages, takes 26 delays.
+With three processes, two of which suffice for a certificate, it takes 22.
 
-Invariants, among correct processes: I1 to I5 of `rayrdma.protocols.broadcast`, and
-    I6  no correct process takes a correct one for faulty.
-    I7  the invariants of A hold of what was received.
+Invariants, among correct processes: I1 to I5 of `rayrdma.protocols.broadcast` (all deliver the same messages in order),
+and
+    I6  no correct process marks another correct process as faulty.
+    I7  the invariants of A hold for the messages that were received.
 
-Omega of the crash model names a process that is up, and a liar is up. Here everybody leads in turn instead, for times
-that double, so that after the network became timely some correct process leads for long enough; whoever was
-found faulty is passed over.
+The Omega of the crash model only guarantees a leader that is running, which a Byzantine process is. So here the
+processes lead in rotation, for periods that double. Once the network is timely, some correct process leads for long
+enough. Processes that were found faulty are skipped.
 """
 
 from __future__ import annotations
@@ -30,8 +31,10 @@ from .sizes import check_fits, fits
 from .transmission import Transmitter, transmission_of
 
 FIRST_TIME_OUT = 48
-"""Delays, or milliseconds, that the first leader has for each process; the common case takes 13 to 15 for each, until
-the last one has been told of the decision."""
+"""The first leader's time to decide, per process in the run, in delays (milliseconds in a live run).
+
+In the common case, the last process learns the decision after 13 to 15 delays per process.
+"""
 DOUBLINGS = 24
 
 
@@ -40,8 +43,8 @@ class RobustBackup(Protocol):
 
     Attributes:
         of: the crash-tolerant protocol A.
-        inputs: the type of what A's processes propose.
-        over: what A's messages go through.
+        inputs: the type of the values that A's processes propose.
+        over: the `Transmitter` class that carries and verifies A's messages.
     """
 
     elects = False
@@ -57,11 +60,11 @@ class RobustBackup(Protocol):
 
     @classmethod
     def regions(cls, n: int) -> list[Region]:
-        """Every process's book, and a view of all of them."""
+        """Return the broadcast's regions: one single-writer region per process, and a view of them all."""
         return books(n, transmission_of(cls.of, cls.inputs))
 
     def acceptable(self, value: Any) -> bool:
-        """Whether this may be proposed: everybody must have room to repeat it."""
+        """Return whether ``value`` may be proposed. It must be small enough for every process to copy."""
         return fits(value)
 
     async def propose(self, value: Value) -> None:
@@ -69,19 +72,19 @@ class RobustBackup(Protocol):
         await self.run(value)
 
     async def run(self, value: Any) -> None:
-        """Propose what is acceptable, and serve everybody for ever."""
+        """Propose ``value``, which must be `acceptable`, and keep serving the other processes forever."""
         with self.process.nursery() as nursery:
             nursery.start(self.lead_in_turn())
             await self.transmitter.run(value)
 
     def decided(self, value: Value) -> None:
-        """A has decided, for this process too if it has not decided before."""
+        """Handle protocol A's decision: record it in the trace, and decide it unless this process already has."""
         self.process.note("backup", value)
         if not self.process.decided:
             self.process.decide(value)
 
     async def lead_in_turn(self) -> None:
-        """Omega: process 0, then 1, ... for times that double, until A has decided here."""
+        """Act as Omega for protocol A: rotate the leader from process 0 on, with doubling timeouts, until A decides."""
         process = self.process
         leader = 0
         for doubled in range(DOUBLINGS):
@@ -92,7 +95,7 @@ class RobustBackup(Protocol):
             self.transmitter.lead(leader)
 
     def after(self, leader: int) -> int:
-        """The next leader: the next process that has not been found faulty."""
+        """Return the next process after ``leader``, in cyclic order, that has not been found faulty."""
         others = [(leader + step) % self.process.n for step in range(1, self.process.n + 1)]
         return next(other for other in others if not self.transmitter.peers[other].faulty)
 

@@ -1,4 +1,8 @@
-"""How long what is proposed may be where others have to repeat it: a liar's long value would use up their room."""
+"""The size limit for proposals in Byzantine protocols over memory.
+
+Correct processes copy proposals into their own registers, so an oversized value from a Byzantine process would exhaust
+their space.
+"""
 
 from __future__ import annotations
 
@@ -8,15 +12,15 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 
 VALUE_BYTES = 256
-"""The most bytes that a proposed value may take, encoded, where processes may be Byzantine and write to memory."""
+"""The maximum encoded size of a proposed value in the Byzantine protocols that write to memory."""
 
 
 def fits(value: Any, most: int = VALUE_BYTES) -> bool:
-    """Whether ``value`` takes no more than ``most`` bytes."""
+    """Return whether the encoding of ``value`` is at most ``most`` bytes long."""
     return len(ENCODE(value)) <= most
 
 
 def check_fits(value: Any) -> None:
-    """Raise UsageError unless this may be proposed."""
+    """Raise UsageError if ``value`` is too large to be proposed."""
     if not fits(value):
-        raise UsageError(f"a proposed value of {len(ENCODE(value))} bytes is too long, {VALUE_BYTES} are the most")
+        raise UsageError(f"a proposed value of {len(ENCODE(value))} bytes is too long; the limit is {VALUE_BYTES}")

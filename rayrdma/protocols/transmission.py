@@ -1,14 +1,14 @@
-"""T-send and T-receive: messages that can only be what a correct process would have sent (P19, section 4.1).
+"""T-send and T-receive, which accept only messages that a correct process could have sent (P19, section 4.1).
 
-Clement, Junqueira, Kate, Rodrigues (PODC'12): non-equivocation and transferable authentication turn a protocol that
-tolerates crashes into one that tolerates Byzantine processes. Every message is broadcast with what happened to its
-sender since its last one, the messages that it received by their numbers. A receiver feeds the sender's history to a
-copy of the protocol of its own, and holds what that sends against what the sender sent. What is left to a liar: to
-stop, to be late, and to pretend that it has not received something - as if it had crashed.
+Clement, Junqueira, Kate and Rodrigues (PODC'12) show that non-equivocation and transferable authentication make a
+crash-tolerant protocol Byzantine-tolerant. Every message is broadcast with its sender's *history*: the events since the
+sender's previous message, with received messages identified by number. A receiver replays that history on its own copy
+of the protocol, and compares the output with the message. A Byzantine process can then only stop, be slow, or pretend
+not to have received a message, which looks like a crash.
 
-That a message was received is not believed either: a certificate names one message for a number (`Certified`), and a
-receiver waits until it has that one itself, has found it right, and can feed it. Who claims one that never comes is
-never heard again.
+A claim to have received a message is also verified. The broadcast (`Certified`) certifies one message per number, and
+the receiver waits until it has delivered and verified that message itself before it replays the claim. If the message
+never arrives, nothing more is accepted from the process that claimed it.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ Happened = Input[Any] | Received | Led | Elapsed
 
 
 class Transmission(Record, Generic[B, I], frozen=True):
-    """A message, for one process or for all, with what happened to its sender since its last one."""
+    """A message for one process or for all, with the events that its sender saw since its previous message."""
 
     to: int
     body: B
@@ -42,18 +42,18 @@ class Transmission(Record, Generic[B, I], frozen=True):
 
 
 def transmission_of(protocol: type[Protocol], input: Any) -> Any:
-    """The type of what processes broadcast that run ``protocol`` on inputs of type ``input``."""
+    """Return the `Transmission` type for processes that run ``protocol`` with inputs of type ``input``."""
     transmission: Any = Transmission
     return transmission[reduce(or_, protocol.messages), input]
 
 
 class Peer:
-    """Another process, as far as it has been followed.
+    """The verifier of one process's messages, which replays that process's history on a local automaton.
 
     Attributes:
-        waiting: what it has broadcast and is not judged yet.
-        right: what was found right, in order; message k at k - 1.
-        faulty: it has sent what no correct process would have sent. It counts as crashed.
+        waiting: the process's delivered messages that are not verified yet.
+        right: the process's verified messages in order, with message k at index k - 1.
+        faulty: whether the process sent something that no correct process would send. It then counts as crashed.
     """
 
     def __init__(
@@ -74,7 +74,7 @@ class Peer:
         self._acceptable = acceptable
 
     def followable(self, transmission: Transmission[Any, Any]) -> bool:
-        """Whether everything that its history says it received is judged."""
+        """Return whether a transmission can be verified now: each message that its history cites has a verdict."""
         for event in transmission.history:
             if isinstance(event, Received) and 0 <= event.sender < len(self._peers):
                 sender = self._peers[event.sender]
@@ -83,11 +83,11 @@ class Peer:
         return True
 
     def follows(self, transmission: Transmission[Any, Any]) -> bool:
-        """Whether a correct process to which all this happened would have sent this next."""
+        """Replay a transmission's history, and return whether a correct process would have sent this message next."""
         outbox = self._automaton.outbox
         try:
             for event in transmission.history:
-                # A correct process sends what it has to before anything else happens to it.
+                # A correct process sends all of its pending messages before it handles another event.
                 if outbox or not self._happens(event):
                     return False
         except ProtocolError:
@@ -98,7 +98,7 @@ class Peer:
         return to == transmission.to and ENCODE(body) == ENCODE(transmission.body)
 
     def _happens(self, event: Happened) -> bool:
-        """Feed one event of its history; False: it can not happen to a correct process."""
+        """Replay one event of the peer's history. Return False if a correct process could not have seen that event."""
         automaton = self._automaton
         if isinstance(event, Input):
             if automaton.started or not self._acceptable(event.value):
@@ -119,10 +119,10 @@ class Peer:
 
     def _receives(self, event: Received) -> bool:
         if not (0 <= event.sender < len(self._peers) and event.number > self._consumed[event.sender]):
-            return False  # nobody, or for the second time
+            return False  # the sender does not exist, or the message is a duplicate or out of order
         right = self._peers[event.sender].right
         if event.number > len(right):
-            return False  # from somebody who never got that far
+            return False  # the sender has no verified message with that number
         transmission = right[event.number - 1]
         if transmission.to not in (EVERYBODY, self.id):
             return False
@@ -132,16 +132,17 @@ class Peer:
 
 
 class Transmitter:
-    """Runs a crash-tolerant message-passing protocol of ours so that liars can do no more than crash.
+    """The runner of a crash-tolerant message-passing protocol that reduces Byzantine faults to crashes.
 
     Args:
-        protocol: which; it may use messages, timers and Omega.
+        protocol: the protocol to run. It may use only messages, timers and Omega.
         on_decide: called with the value that the protocol decides.
-        acceptable: what may be proposed; somebody else who proposes anything else is faulty.
+        acceptable: returns whether a value may be proposed. A process that proposes any other value is marked faulty.
 
     Attributes:
-        broadcast: how it says something to everybody; ``follower``: how it follows others.
-        decided: whether the protocol has decided.
+        broadcast: the class of the non-equivocating broadcast that carries the messages.
+        follower: the class that verifies each process's messages.
+        decided: whether the protocol has decided at this process.
     """
 
     broadcast: ClassVar[type[Certified]] = Certified
@@ -165,7 +166,7 @@ class Transmitter:
         self._timers: Any = None
 
     async def run(self, value: Any) -> None:
-        """Propose ``value``, and serve everybody for ever."""
+        """Propose ``value``, and keep serving the other processes forever."""
         with self.process.nursery() as self._timers:
             self.own.propose(value)
             self._happened(Input(value))
@@ -176,7 +177,7 @@ class Transmitter:
         self._happened(Led(leader))
 
     def _happened(self, event: Happened) -> None:
-        """Send what the protocol sends on this event, with the history since the last message."""
+        """Append an event to the history, and act on the protocol's reaction: its messages, timers and decision."""
         self._history.append(event)
         while self.own.outbox:
             to, body = self.own.outbox.popleft()
@@ -194,14 +195,14 @@ class Transmitter:
         self._happened(Elapsed(timer))
 
     def _delivered(self, origin: int, number: int, transmission: Transmission[Any, Any]) -> None:
-        """Judge this transmission, and those that waited for it."""
+        """Queue a delivered transmission, then verify every queued transmission that can now be verified."""
         self.peers[origin].waiting.append(transmission)
         judged = True
         while judged:
             judged = any(self._judge(peer) for peer in self.peers)
 
     def _judge(self, peer: Peer) -> bool:
-        """T-receive the next message of ``peer`` if it can be judged."""
+        """T-receive the next message of ``peer``: accept it or mark the peer faulty. Return False if none is ready."""
         if peer.faulty or not peer.waiting or not peer.followable(peer.waiting[0]):
             return False
         transmission = peer.waiting.popleft()

@@ -1,8 +1,8 @@
-"""What the Byzantine message-passing protocols share: views, signed votes, time-outs that grow, certificates.
+"""The common base of the Byzantine message-passing protocols: views, signed votes, timeouts and certificates.
 
-View w is led by process w mod n. A process votes once a view and phase, and leaves a view when it takes too
-long or when f+1 others have left it. Everything that arrives is signed, and only the latest of each signer
-and kind is kept: a flood costs its readers time, but no memory. A signature covers instance, role and value.
+Process w mod n leads view w. A process votes once per view and phase. It leaves a view when the view times out, or when
+f+1 others have left it. Every incoming message is signed, and only the latest of each signer and type is kept, so a
+flood costs time but no memory. A signature covers the instance, the role and the value.
 """
 
 from __future__ import annotations
@@ -16,46 +16,47 @@ from rayrdma.model.regions import ENCODE, Record, Value
 from rayrdma.model.signatures import Signed
 
 DOUBLINGS = 24
-"""After as many views without a decision (days, by then) a process waits for messages alone."""
+"""How often the view timeout doubles. After that many timeouts (days in total), only messages change the view."""
 
 PROPOSE, VIEW_CHANGE = "PROPOSE", "VIEW-CHANGE"
 
 
 class Ballot(Record, frozen=True):
-    """What is proposed and voted for."""
+    """A value proposed in a view. Leaders sign ballots to propose them, and all processes sign them to vote."""
 
     view: int
     value: Value
 
 
 class Certificate(Record, frozen=True):
-    """One ballot with the votes of a quorum for it."""
+    """A ballot with a quorum of signed votes for it."""
 
     ballot: Ballot
     votes: tuple[Signed[Ballot], ...]
 
 
 class Vote(Record, frozen=True):
-    """A vote; its role is its phase."""
+    """The message that carries a vote. The role in the signature names the vote's phase."""
 
     vote: Signed[Ballot]
 
 
 class Decided(Record, frozen=True):
-    """A quorum's votes of the last phase: whoever sees them decides."""
+    """The message that proves a decision with a certificate of the last phase. Its receiver decides too."""
 
     certificate: Certificate
 
 
 class ViewProtocol(Protocol):
-    """One process of a protocol in views.
+    """One process of a view-based Byzantine protocol, such as PBFT or FaB.
 
     Attributes:
-        f: how many Byzantine processes it tolerates.
-        quorum: how many votes, or view changes, it takes.
-        phases: the roles of votes, in order; a quorum of the last one decides.
-        change_type, proposal_type: the messages by which a process enters a view, and leads it.
-        first_time_out: how long view 0 may take, in delays or milliseconds; the common case takes 3.
+        f: the number of Byzantine processes tolerated.
+        quorum: the number of votes, or of view changes, that make a quorum.
+        phases: the signature roles of the voting phases, in order. A quorum in the last phase decides.
+        change_type: the type of the message with which a process enters a view.
+        proposal_type: the type of the message with which a leader proposes.
+        first_time_out: the timeout of view 0, in delays (milliseconds in a live run). The common case takes 3 delays.
     """
 
     needs_memories = False
@@ -73,7 +74,7 @@ class ViewProtocol(Protocol):
         self.view = 0
         self.input: Value = None
         self.voted: dict[str, int] = {}  # phase -> the view in which this process voted last
-        # Of every signer and kind the latest only.
+        # Keep only the latest message of each signer and type, so that a flood cannot exhaust memory.
         self.proposals: dict[int, Any] = {}
         self.votes: dict[tuple[str, int], Signed[Ballot]] = {}
         self.changes: dict[int, Signed[Any]] = {}
@@ -81,23 +82,23 @@ class ViewProtocol(Protocol):
     @classmethod
     @abstractmethod
     def quorum_of(cls, n: int) -> int:
-        """The votes that it takes among ``n`` processes."""
+        """Return the quorum size for ``n`` processes."""
 
     @abstractmethod
     def justified(self, ballot: Ballot, changes: tuple[Signed[Any], ...]) -> bool:
-        """Whether a quorum of valid view changes allows this value (other than of view 0) to be proposed."""
+        """Return whether a quorum of valid view changes allows the leader to propose ``ballot``, in a view after 0."""
 
     @abstractmethod
     def choose(self, changes: tuple[Signed[Any], ...]) -> Value:
-        """The value that a leader proposes after these view changes."""
+        """Return the value that a leader must propose, given a quorum of view changes."""
 
     @abstractmethod
     def view_change(self, view: int) -> Signed[Any]:
-        """This process's signed statement that it enters ``view``, with what it has voted for."""
+        """Return this process's signed statement that it enters ``view``, with evidence of its earlier votes."""
 
     @abstractmethod
     def change_is_sound(self, change: Signed[Any]) -> bool:
-        """Whether what a view change claims to have been voted for was."""
+        """Return whether the earlier votes that a view change reports are backed by valid signatures."""
 
     async def propose(self, value: Value) -> None:
         self.input = value
@@ -110,7 +111,7 @@ class ViewProtocol(Protocol):
                 self.take(sender, message)
 
     async def pacemaker(self) -> None:
-        """Leave a view that takes too long; the next one gets twice the time."""
+        """Move to the next view whenever the current one times out, and double the timeout after each wait."""
         time_out = self.first_time_out
         for _ in range(DOUBLINGS):
             view = self.view
@@ -120,7 +121,7 @@ class ViewProtocol(Protocol):
                 self.enter(view + 1)
 
     def take(self, sender: int, message: Any) -> None:
-        """Believe of a message what is proved by signatures, and do what it calls for."""
+        """Dispatch an incoming message by type. Only content that valid signatures prove is acted on."""
         if isinstance(message, Vote):
             self.take_vote(sender, message.vote)
         elif isinstance(message, Decided):
@@ -134,7 +135,7 @@ class ViewProtocol(Protocol):
             self.take_proposal(sender, message)
 
     def take_proposal(self, sender: int, message: Any) -> None:
-        """Keep a proposal of its view's leader; vote for it when its view has come."""
+        """Store a proposal if its view's leader signed it, and vote for it if that view is the current one."""
         proposal = message.proposal
         leader = proposal.value.view % self.process.n
         if proposal.signer != leader or not self.process.valid(PROPOSE, proposal):
@@ -149,7 +150,7 @@ class ViewProtocol(Protocol):
         return self.vote_for_proposal()
 
     def vote_for_proposal(self) -> None:
-        """Vote for the present view's proposal, if it is there and justified."""
+        """Vote for the current view's proposal, if it has arrived and is justified."""
         message = self.proposals.get(self.view % self.process.n)
         if message is None or message.proposal.value.view != self.view:
             return None
@@ -161,13 +162,13 @@ class ViewProtocol(Protocol):
         self.vote(self.phases[0], ballot)
 
     def vote(self, phase: str, ballot: Ballot) -> None:
-        """Vote once a view."""
+        """Sign and broadcast a vote for ``ballot``, at most once per phase and view."""
         if self.voted.get(phase, -1) < ballot.view:
             self.voted[phase] = ballot.view
             self.process.broadcast(Vote(self.process.sign(phase, ballot)))
 
     def take_vote(self, sender: int, vote: Signed[Ballot]) -> None:
-        """Count a vote; a quorum takes the ballot to the next phase, or decides it."""
+        """Verify and store a vote. A quorum of votes moves the ballot to the next phase, or decides it."""
         phase = vote.role
         if phase not in self.phases or not self.process.valid(phase, vote):
             return self.process.refuse(sender, "a vote that its signer did not sign")
@@ -181,7 +182,7 @@ class ViewProtocol(Protocol):
         return self.count(phase)
 
     def count(self, phase: str) -> None:
-        """Go on if the present view has a quorum for one ballot."""
+        """Call `certified` if one ballot of the current view has a quorum of votes in ``phase``."""
         tally: dict[bytes, list[Signed[Ballot]]] = {}
         for (role, _), vote in self.votes.items():
             if role == phase and vote.value.view == self.view:
@@ -191,11 +192,11 @@ class ViewProtocol(Protocol):
                 self.certified(phase, Certificate(votes[0].value, tuple(votes)))
 
     def certified(self, phase: str, certificate: Certificate) -> None:
-        """A quorum has voted for one ballot of the present view."""
+        """Handle a quorum of votes for a ballot of the current view. The default is to decide it."""
         self.decide(certificate)
 
     def decide(self, certificate: Certificate) -> None:
-        """Decide, and let everybody see why."""
+        """Decide the certificate's value, and send the certificate to all other processes as proof."""
         if not self.process.decided:
             self.process.decide(certificate.ballot.value)
             for other in range(self.process.n):
@@ -203,7 +204,7 @@ class ViewProtocol(Protocol):
                     self.process.send(other, Decided(certificate))
 
     def enter(self, view: int) -> None:
-        """Vote in no older view any more; say so to everybody, with what was voted for."""
+        """Enter ``view`` and broadcast the view change. From now on, this process votes in no older view."""
         self.view = view
         self.process.broadcast(self.change_type(self.view_change(view)))
         self.vote_for_proposal()
@@ -211,7 +212,7 @@ class ViewProtocol(Protocol):
             self.count(phase)
 
     def take_change(self, sender: int, message: Any) -> None:
-        """Keep a view change; follow f+1 others, and lead a view that a quorum has entered."""
+        """Verify and store a view change. Catch up if f+1 processes are ahead, and propose if this one now leads."""
         change = message.change
         if not self.process.valid(VIEW_CHANGE, change) or not self.change_is_sound(change):
             return self.process.refuse(sender, "a view change that claims votes which there are not")
@@ -220,12 +221,12 @@ class ViewProtocol(Protocol):
             return None
         self.changes[change.signer] = change
         ahead = sorted((held.value.view for held in self.changes.values() if held.value.view > self.view), reverse=True)
-        if len(ahead) > self.f:  # at least one of them is correct
+        if len(ahead) > self.f:  # at least one of those processes is correct
             self.enter(ahead[self.f])
         return self.lead()
 
     def lead(self) -> None:
-        """Propose in the present view, if it is this process's own and a quorum has entered it."""
+        """Propose once in the current view, if this process is its leader and a quorum has entered it."""
         view = self.view
         if view % self.process.n != self.process.id or self.voted.get(PROPOSE, 0) >= view:
             return
@@ -236,7 +237,7 @@ class ViewProtocol(Protocol):
             self.process.broadcast(self.proposal_type(proposal, entered))
 
     def are_quorum(self, changes: tuple[Signed[Any], ...], view: int) -> bool:
-        """Whether a quorum of different processes entered this view, and claims what is true."""
+        """Return whether ``changes`` are valid view changes for ``view`` from a quorum of distinct processes."""
         signers = {change.signer for change in changes}
         return (
             self.quorum <= len(signers) == len(changes) <= self.process.n
@@ -245,7 +246,9 @@ class ViewProtocol(Protocol):
         )
 
     def certifies(self, certificate: Certificate, phase: str) -> bool:
-        """Whether a quorum of different processes voted for this ballot in this phase."""
+        """Return whether a certificate holds valid votes for its ballot in ``phase`` from a quorum of distinct
+        processes.
+        """
         votes = certificate.votes
         return (
             self.quorum <= len({vote.signer for vote in votes}) == len(votes) <= self.process.n
@@ -255,5 +258,5 @@ class ViewProtocol(Protocol):
 
 
 def same(one: Any, other: Any) -> bool:
-    """Equal as encoded: 1 and True are two values."""
+    """Return whether two values have the same encoding. Unlike ``==``, this distinguishes 1 from True."""
     return ENCODE(one) == ENCODE(other)

@@ -18,7 +18,7 @@ PROTOCOLS: tuple[type[Protocol], ...] = (RobustBackupPaxos, PreferentialPaxos, F
 @pytest.mark.parametrize("protocol", [CheapQuorum, *PROTOCOLS], ids=lambda protocol: protocol.name)
 def test_a_value_that_is_too_long_is_not_proposed(protocol: type[Protocol]) -> None:
     """Others would have to repeat it; the longest that may be proposed leaves room for everything."""
-    with pytest.raises(UsageError, match="a proposed value of 259 bytes is too long, 256 are the most"):
+    with pytest.raises(UsageError, match="a proposed value of 259 bytes is too long; the limit is 256"):
         Experiment(protocol, ["x" * 256] * 3).run()
 
 

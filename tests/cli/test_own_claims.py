@@ -128,9 +128,9 @@ def test_no_run_has_fewer_processes_than_the_protocol_needs(rayrdma: Command) ->
         ("messages = (Prepare)", "messages of ForFour is no tuple of classes; write: messages = (Ask,)"),
         (
             "async def propose(self, value):\n        self.process.note('all', {(1, 2): 3})",
-            "; note texts, numbers, and tuples of them",
+            "; pass only strings, numbers and tuples of them to note()",
         ),
-        ("tolerates = lambda n, m: Failures('one')", "say rayrdma.Failures(processes=..., memories=...) with whole"),
+        ("tolerates = lambda n, m: Failures('one')", "return rayrdma.Failures(processes=..., memories=...) with non-"),
     ],
 )
 def test_what_a_protocol_says_and_nobody_understands(rayrdma: Command, instead: str, why: str) -> None:
@@ -170,4 +170,4 @@ def test_a_message_that_was_not_declared_is_sent_nowhere_on_ray(on_ray: str, ray
     assert rayrdma("run", "tells.py:Tells", "--engine", "ray").code == 0
     refused = rayrdma("run", "tells.py:Tells,secretly=true", "--engine", "ray")
     assert refused.code == 65
-    assert " sends a Secret, which its protocol does not name in 'messages'; between real pro" in refused.errors
+    assert " sends a Secret, which its protocol does not declare; real processes can exchange" in refused.errors

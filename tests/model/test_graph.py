@@ -18,7 +18,7 @@ PATH = Graph(((1,), (0, 2), (1, 3), (2,)), "path")
 @pytest.mark.parametrize(
     ("neighbours", "problem"),
     [
-        (((0,),), "process 0 can not be its own neighbour"),
+        (((0,),), "process 0 cannot be its own neighbour"),
         (((1,), ()), "joins process 0 to 1, but not 1 to 0"),
         (((5,),), "joins process 0 to 5"),
         (((2, 1), (0,), (0,)), "not in ascending order"),

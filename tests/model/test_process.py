@@ -276,7 +276,7 @@ def test_a_permission_for_a_process_that_is_not_there(process: HandProcess) -> N
     async def main() -> None:
         await process.change_permission(0, REGION, exclusive_writer(process.n, process.n + 1))
 
-    with pytest.raises(ProtocolError, match=rf"but there are p0 to p{process.n - 1}"):
+    with pytest.raises(ProtocolError, match=rf"but the processes are p0 to p{process.n - 1}"):
         process.run(main())
 
 

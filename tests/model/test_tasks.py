@@ -324,5 +324,5 @@ def test_only_what_a_process_gives_can_be_awaited(process: HandProcess) -> None:
     async def main() -> None:
         await Foreign()
 
-    with pytest.raises(ProtocolError, match="awaits what no Process gave it"):
+    with pytest.raises(ProtocolError, match="awaits something that did not come from its Process"):
         process.run(main())

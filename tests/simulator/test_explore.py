@@ -205,7 +205,7 @@ def test_a_protocol_is_held_to_what_it_says_that_it_tolerates() -> None:
 
 
 def test_what_is_tolerated_is_said_in_failures() -> None:
-    with pytest.raises(ProtocolError, match=r"compare-and-swap tolerates 2; say rayrdma.Failures\(processes="):
+    with pytest.raises(ProtocolError, match=r"compare-and-swap\.tolerates\(\) returned 2; return rayrdma.Failures\("):
         draw(type("Terse", (OneMemory,), {"tolerates": lambda n, m: 2}), 0, "swarm")
 
 

@@ -287,7 +287,7 @@ class Unfinished(Own):
     [
         (Raises, "p0's protocol raised gaierror"),
         (Leaves, "p0's protocol raised SystemExit: 3"),
-        (Unfinished, "p0's protocol, as a task was ended, raised KeyError: 'colour'"),
+        (Unfinished, "p0's protocol, while a task was being stopped, raised KeyError: 'colour'"),
     ],
 )
 def test_what_is_raised_is_told_with_the_protocols_own_line(protocol: type[Protocol], said: str) -> None:
@@ -299,16 +299,16 @@ def test_what_is_raised_is_told_with_the_protocols_own_line(protocol: type[Proto
 
 
 def test_a_protocol_that_can_not_be_made_is_told_so() -> None:
-    with pytest.raises(ProtocolError, match=r"own can not be made: KeyError: 'colour' \(.*, in __init__: raise"):
+    with pytest.raises(ProtocolError, match=r"own cannot be created: KeyError: 'colour' \(.*, in __init__: raise"):
         case(Unmade).run()
 
 
 @pytest.mark.parametrize(
     ("member", "value", "said"),
     [
-        ("regions", lambda n: {}["colour"], r"regions of own fails: KeyError: 'colour' \(.*, in <lambda>: "),
-        ("regions", lambda n: None, "own has None as its regions; give a list of rayrdma.Region"),
-        ("tolerates", lambda n, m: n // 0, "tolerates of own fails: ZeroDivisionError"),
+        ("regions", lambda n: {}["colour"], r"own\.regions\(\) raised KeyError: 'colour' \(.*, in <lambda>: "),
+        ("regions", lambda n: None, r"own\.regions\(\) returned None; return a list of rayrdma.Region"),
+        ("tolerates", lambda n, m: n // 0, r"own\.tolerates\(\) raised ZeroDivisionError"),
     ],
 )
 def test_what_a_protocol_does_not_tell_of_itself_is_its_own_fault(
