@@ -44,7 +44,7 @@ def whole(number: Any, what: str, least: int | None = None) -> int:
     """
     if isinstance(number, SupportsIndex) and (least is None or index(number) >= least):
         return index(number)
-    raise UsageError(f"{what} is a whole number{'' if least is None else f' from {least} on'}, not {number!r}")
+    raise UsageError(f"{what} must be an integer{'' if least is None else f' >= {least}'}, not {number!r}")
 
 
 class EnvironmentProblem(RayrdmaError, RuntimeError):

@@ -466,7 +466,7 @@ def _wake_up(first_back_s: float, until: float) -> tuple[WaitCall, float]:
 
 def _attempt_limit(max_attempts: Any) -> int:
     if isinstance(max_attempts, bool):
-        raise UsageError(f"max_attempts is a whole number from 1 on, not {max_attempts!r}")
+        raise UsageError(f"max_attempts must be an integer >= 1, not {max_attempts!r}")
     return 0 if max_attempts is None else whole(max_attempts, "max_attempts", least=1)
 
 

@@ -145,7 +145,7 @@ def test_an_exception_that_cannot_be_printed_still_counts() -> None:
 @pytest.mark.parametrize("max_attempts", [0, -1, 2.5, "3", True])
 def test_a_bad_limit_is_refused_before_an_item_is_taken(max_attempts: Any) -> None:
     jobs = queue_of("job")
-    with pytest.raises(UsageError, match=r"^max_attempts is a whole number from 1 on, not "):
+    with pytest.raises(UsageError, match=r"^max_attempts must be an integer >= 1, not "):
         jobs.take(max_attempts=max_attempts).__enter__()
     assert jobs.get_nowait() == "job"
 
