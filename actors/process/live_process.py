@@ -1,7 +1,7 @@
-"""A process that really runs: the Process interface over connections, links and a clock.
+"""The model's `Process` interface for a real OS process, over memory connections, message links and a clock.
 
-Operations on transports that answer within the call cost no trip through a loop; a write to several
-memories of one host is a single call into the transport.
+If a transport responds within the call, the operation completes without passing through an event loop. A write to
+several memories of one host is a single call into the transport.
 """
 
 from __future__ import annotations
@@ -46,42 +46,47 @@ from rayrdma.transports.tcp import TCP
 
 
 class FailureDetector(Protocol):
-    """What a process sees of its Omega."""
+    """The part of Omega, the leader-electing failure detector, that a process uses."""
 
     leader: int
 
     def trusted(self) -> int:
-        """How many processes it does not suspect."""
+        """Return how many processes the detector does not suspect of having crashed."""
 
 
 class WriteAll(Protocol):
-    """Writes the same to one register of every memory in one call (the fans of the transports shm and verbs)."""
+    """A writer of one value to the same register of every memory in one call (a "fan"; shm and verbs have one)."""
 
     def to(self, memories: Sequence[int]) -> WriteAll:
-        """The same for these memories alone."""
+        """Return a fan that writes only to the given memories."""
 
     def write(self, register: int, payload: bytes, /) -> int:
-        """0 if all acked, else outcomes for `answers`."""
+        """Write to every memory. Return 0 if all acknowledged, otherwise a code that `answers` decodes."""
 
     def answers(self, outcomes: int) -> list[Any]:
-        """What each memory answered."""
+        """Decode the code that `write` returned into one response per memory."""
 
 
 MILLISECOND = 0.001
 SHORTEST_PAUSE = 0.00002
-"""Seconds between two looks at memories at first, where a decision waits for them; each further look that sees nothing
-new adds as much."""
+"""The first interval, in seconds, between two polls of a memory that a task watches for a change. Each further poll
+that finds nothing new lengthens the interval by this amount.
+"""
 LONGEST_PAUSE = 0.01
 FAR_PAUSE = 0.1
-"""The same for a memory on another machine; what it has comes to those here as well."""
+"""Seconds between two polls of a watched memory on another node. Polling it rarely is enough, because what is written
+to it is also written to the local memories.
+"""
 TOGETHER = 100
-"""Messages that are taken in before tasks go on, if none waits for them: what they ask for can be done together."""
+"""The maximum number of messages that one step receives before it runs the ready tasks, so that the tasks can handle
+the requests as a batch. A step runs them earlier if a task is waiting for a message.
+"""
 T = TypeVar("T", Sleep, Change)
 DUE = itemgetter(0)
 
 
 class Clockwork:
-    """What a live process keeps over all its instances: faults that count operations."""
+    """An injected crash that fires after a given number of operations, counted across all protocol instances."""
 
     def __init__(self, crash_after: After | None, die: Callable[[], None]) -> None:
         self.crash_after = crash_after
@@ -89,7 +94,7 @@ class Clockwork:
         self._die = die
 
     def count(self, operation: str) -> None:
-        """Die right after the operation that the fault names."""
+        """Count an operation if the fault applies to its kind, and crash the process at the fault's count."""
         after = self.crash_after
         if after is not None and (
             after.operation == operation or (after.operation == "operation" and operation != "send")
@@ -100,21 +105,23 @@ class Clockwork:
 
 
 def kill_this_process() -> None:
-    """As a crash: no hook runs, nothing is said."""
+    """Simulate a crash: send SIGKILL to this process, so that no exit hook runs and no peer is notified."""
     os.kill(os.getpid(), signal.SIGKILL)
 
 
 class LiveProcess(Process):
-    """One process in one instance of a protocol.
+    """One real process in one instance (one run) of a protocol.
 
     Attributes:
-        protocol: its side of it.
-        log: what it decided and noted, if that is kept; with ``trace`` everything that happened.
-        steps: how many it has taken.
-        epoch_ns: from when on it counts, by the performance counter.
-        refusals: how often it did not believe another process.
-        restarted: the faults by which it started anew, and ``earlier`` what it had decided before.
-        instead: what it does instead of the protocol, if it is Byzantine.
+        protocol: the protocol object that runs this process's part of the algorithm.
+        log: the process's decisions and notes, or all its events if it is traced. None if it is not traced and the
+            protocol has no clients.
+        steps: how many times `step` has been called.
+        epoch_ns: the `time.perf_counter_ns` value that event times are measured from.
+        refusals: how many times the process rejected another process's data as invalid.
+        restarted: the injected restart faults that have been applied to the process.
+        earlier: the decisions that the process made before those restarts.
+        instead: the Byzantine behaviour that runs instead of the protocol, or None if the process is correct.
     """
 
     __slots__ = (
@@ -147,7 +154,7 @@ class LiveProcess(Process):
     ) -> None:
         super().__init__(id, n, regions, len(connections), seed, graph)
         self.instance = instance
-        self.epoch_ns = epoch_ns  # of the trace: the same for all processes of a host
+        self.epoch_ns = epoch_ns  # shared by all processes of a host, so that their traces line up
         self.stopped = False
         self.decided_ns = 0
         self.started_ns = 0
@@ -170,9 +177,9 @@ class LiveProcess(Process):
         self.instead: Behaviour | None = None
         self._timers: list[tuple[float, Sleep, int]] = []
         self._lookers: list[tuple[float, Change, int]] = []
-        self._hurried = False  # whether all of these are to look in the next step
+        self._hurried = False  # whether every watching task must poll in the next step, even if it is not due
         self._pause, self._longest_pause = pause, max(pause, LONGEST_PAUSE)
-        self._changes = 0  # operations that may have changed a memory
+        self._changes = 0  # counts issued operations that may have changed a memory
         self._acked: Completion[Outcome] = Completion(self)
         self._acked.complete(ACK, 0)
         self._kind = protocol
@@ -181,7 +188,7 @@ class LiveProcess(Process):
         self.protocol = protocol(self)
         self._main: Task[Any] | None = None
 
-    # What the protocol asks for
+    # The Process interface, which the protocol calls
 
     def leader(self) -> int:
         return self._omega.leader
@@ -199,12 +206,12 @@ class LiveProcess(Process):
         self._changes += 1
         if len(memories) < len(self._connections):
             fan = fan.to(tuple(sorted(memories)))
-        write = fan.write  # as in `write_each`
+        write = fan.write  # binding the method first is faster in CPython
         outcomes = write(register, ENCODE(value))
         if outcomes == 0:
-            self.current.depth += OPERATION_DELAYS  # as if it had awaited them
+            self.current.depth += OPERATION_DELAYS  # charge the task the delays of awaiting the writes
             return []
-        if outcomes < 0 and self.regions[region].short_bytes:  # it is not a short one
+        if outcomes < 0 and self.regions[region].short_bytes:  # the value is too long for the fan's fast path
             return super().write_all(memories, region, register, value)
         places = sorted(memories)
         writes = self._take_outcomes(places, fan.answers(outcomes), region, register, value)
@@ -215,7 +222,7 @@ class LiveProcess(Process):
             return super().write_each(region, register, value, need)
         fan = self._fans[region]
         self._changes += 1
-        write = fan.write  # CPython finds it faster so than in one expression with its call
+        write = fan.write  # binding the method first is faster in CPython than `fan.write(...)`
         outcomes = write(register, ENCODE(value))
         if outcomes == 0:
             acked = self._acked
@@ -227,7 +234,7 @@ class LiveProcess(Process):
     def _take_outcomes(
         self, memories: Iterable[int], answers: Iterable[Any], region: str, register: int, value: Any
     ) -> list[Completion[Outcome]]:
-        """What came of a call that not every memory acked."""
+        """Turn the responses to a fan write that not all memories acknowledged into one operation per memory."""
         self._check(region, register)
         operations: list[Completion[Outcome]] = []
         for memory, answer in zip(memories, answers, strict=True):
@@ -266,7 +273,7 @@ class LiveProcess(Process):
             self._answer(operation, response)
 
     def _answer(self, operation: Operation, response: Any) -> None:
-        if self.trace is not None:  # before the response lets the next operation be issued
+        if self.trace is not None:  # trace first, because delivering the response may issue the next operation
             depth = operation.depth + self.delays_of(operation)
             self.trace.append(Responded(self._now(), self.id, operation.memory, operation.number, response, depth))
         self._respond(operation, response)
@@ -291,7 +298,7 @@ class LiveProcess(Process):
         return self._identity.signatures(self.instance)
 
     def _await_change(self, watch: Watch, change: Change) -> None:
-        if watch.seen != self._changes:  # what the last look saw made it write
+        if watch.seen != self._changes:  # the process has written since the last poll, so reset the backoff
             watch.seen, watch.looks = self._changes, 0
         watch.looks += 1
         pause = min(watch.looks * self._pause, self._longest_pause)
@@ -314,7 +321,7 @@ class LiveProcess(Process):
         if self.log is not None:
             self.log.append(Decided(self._now(), self.id, self.decision, self.decision_depth, self.slot))
 
-    # What drives it
+    # The interface for the event loop that drives the process
 
     def begin(self, value: Value) -> None:
         """Start the protocol."""
@@ -325,7 +332,7 @@ class LiveProcess(Process):
         self._main.step()
 
     def begin_anew(self, fault: Restart, value: Value) -> None:
-        """Crash, and start again with what the fault leaves in stable storage."""
+        """Simulate a crash and a restart: run the protocol again with what the fault leaves in stable storage."""
         assert self._main is not None
         self.restarted.append(fault)
         self._main.fence()
@@ -340,16 +347,22 @@ class LiveProcess(Process):
 
     @property
     def finished(self) -> bool:
-        """Nothing is left to do for it in this instance."""
+        """Whether the process was stopped or its main task has returned in this instance."""
         return self.stopped or (self._main is not None and self._main.done)
 
     @property
     def settled(self) -> bool:
-        """Nothing more is to be expected of it for itself, in this instance."""
+        """Whether the process has finished, has decided, or is reported as settled by its protocol. It may still be
+        helping other processes.
+        """
         return self.finished or self.decided or self.protocol.settled
 
     def step(self) -> bool:
-        """Take in whatever has happened, and react; whether anything had."""
+        """Handle responses, messages, timers and leader changes, then run the ready tasks.
+
+        Returns:
+            True if at least one such event occurred.
+        """
         self.steps += 1
         happened = self._poll_memories()
         for _ in range(TOGETHER):
@@ -358,13 +371,13 @@ class LiveProcess(Process):
             happened = True
             self._take_message(envelope.sender, envelope.payload, envelope.depth)
         if self._timers:
-            self._timers, rung = self._ring(self._timers)
-            happened |= rung
+            self._timers, fired = self._ring(self._timers)
+            happened |= fired
         if self._hurried:
             self._hurried, self._lookers = False, [(0.0, change, depth) for _, change, depth in self._lookers]
         if self._lookers:
-            self._lookers, rung = self._ring(self._lookers)
-            happened |= rung
+            self._lookers, fired = self._ring(self._lookers)
+            happened |= fired
         leader = self._omega.leader
         if leader != self._seen_leader:
             self._seen_leader = leader
@@ -376,18 +389,21 @@ class LiveProcess(Process):
         return happened
 
     def wait(self, seconds: float, others: Iterable[int] = ()) -> frozenset[int]:
-        """Sleep until a message comes or one of these descriptors is readable, or for ``seconds``."""
+        """Block until a message arrives, a file descriptor in ``others`` is readable, or ``seconds`` have passed."""
         return self._incoming.wait(seconds, others)
 
     @property
     def asked(self) -> Sequence[int]:
-        """The memories that have not answered yet."""
+        """The memories that have an operation of this process in flight."""
         return self._pending
 
     @property
     def rests(self) -> float:
-        """For so many seconds it has nothing to do unless a message comes; 0 while a memory may answer."""
-        # Shared memory answers at once, or it has crashed and never will; other machines wake who waits at his door.
+        """Seconds for which the process can sleep unless a message arrives; 0 if a memory must be polled for a
+        response.
+        """
+        # Two transports need no polling. Shared memory responds at once, or it has crashed and never will. A TCP
+        # response makes a socket readable, which wakes the sleeping process.
         for memory in self._pending:
             if self._connections[memory].transport not in ("shm", TCP):
                 return 0.0
@@ -398,20 +414,20 @@ class LiveProcess(Process):
         return max(0.0, first - time.monotonic())
 
     def look_now(self) -> None:
-        """Have whoever polls memories look in the next step. Any thread may say so, also while another one steps."""
+        """Make every task that watches a memory poll it in the next step. Thread-safe, even during a step."""
         self._hurried = True
 
     def waiting_for(self) -> str:
-        """What its protocol waits for."""
+        """Return a description of what the protocol's main task is waiting for."""
         return self._main.waiting_for() if self._main is not None else "nothing"
 
     @property
     def rounds_taken(self) -> int:
-        """How many rounds of a randomised protocol it has begun."""
+        """The number of rounds that a randomised protocol has started."""
         return self.protocol.rounds_taken
 
     def elapsed(self) -> float:
-        """Seconds from the start of the protocol to its decision."""
+        """Return the seconds from the start of the protocol to its decision."""
         return (self.decided_ns - self.started_ns) / 1e9
 
     def _now(self) -> float:
@@ -436,16 +452,16 @@ class LiveProcess(Process):
             return
         if self.trace is not None:
             self.trace.append(Delivered(self._now(), self.id, sender, message))
-        if self._receivers:  # one of them may take the message, and a task that is ready may fence that one
+        if self._receivers:  # run ready tasks first: one may cancel (fence) the task that would receive the message
             self.run_ready()
         self._deliver(sender, message, depth)
 
     def _ring(self, timers: list[tuple[float, T, int]]) -> tuple[list[tuple[float, T, int]], bool]:
-        """Complete what is due; what is not, and whether anything was."""
+        """Complete the timers that are due. Return the remaining timers, and whether any was due."""
         now = time.monotonic()
-        if min(timers, key=DUE)[0] > now:  # as in most steps
+        if min(timers, key=DUE)[0] > now:  # fast path: in most steps no timer is due
             return timers, False
         due = [timer for timer in timers if timer[0] <= now]
-        for _, waiting, depth in due:
-            waiting.complete(None, depth)
+        for _, waiter, depth in due:
+            waiter.complete(None, depth)
         return [timer for timer in timers if timer[0] > now], True

@@ -1,17 +1,18 @@
-"""Omega for live processes, by heartbeats in memory (P18, section 5: who is timely is seen by reading).
+"""Omega, the leader-electing failure detector, for live processes, based on heartbeats in memory.
 
-Every process increments a counter of its own on every memory and reads everybody's, each on a thread and
-over connections of its own, so that a busy protocol neither delays heartbeats nor is delayed by them. A
-process whose counter did not move for ``patience`` of the *observer's* own steps is suspected; when it moves
-again it is trusted again and its patience grows, so that false suspicions end. The leader is the least
-process that is not suspected.
+As in P18, section 5, a process finds out which processes are timely by reading. Every process increments its own
+counter on every memory and reads all counters. It does so on a separate thread and over separate connections, so that
+the protocol and the heartbeats do not delay each other. A process is suspected if its counter has not changed for
+``patience`` steps of the *observer*. If the counter changes again, the process is trusted again and its timeout grows,
+so that false suspicions eventually stop. The leader is the lowest-numbered process that is not suspected.
 
-Nobody tells the survivors that a leader died; but if it is silent and on the same host, the kernel is asked
-whether it was killed. The others wait for a mutex that the leader holds: so they know at once. With a process on
-another host patience is what its death costs, and a cut between machines says nothing of how slow it is. So its
-patience grows in even steps, where that of a process here doubles, and half of it is forgotten after a calm time.
+Nothing notifies the survivors that a leader has died. If a silent leader is on the same host, however, the observer
+asks the kernel whether it was killed. Followers also wait on a mutex that the leader holds, so they learn of its death
+at once. The death of a process on another host is detected only by the timeout, and a network partition says nothing
+about how slow that process is. Its timeout therefore grows by a bounded amount each time, whereas that of a local
+process doubles, and it is halved again after a period of prompt heartbeats.
 
-Without memories the counters travel as messages.
+If there are no memories, the counters are sent as messages.
 """
 
 from __future__ import annotations
@@ -40,43 +41,46 @@ from rayrdma.transports.links import Inbox, Outbox
 HEARTBEATS = "heartbeats"
 PERIOD = 0.002
 PATIENCE, LITTLE_PATIENCE = 30, 10
-"""So many steps without a heartbeat are a death, at first; the second where steps are long."""
+"""The initial number of steps without a heartbeat after which a process is suspected. The second value is for detectors
+whose steps are long.
+"""
 CALM = 300
-"""So many heartbeats in a row, each within a quarter of the patience, show that half of it will do."""
+"""A remote process's timeout is halved after this many consecutive heartbeats that each arrived within a quarter of it.
+"""
 NEW = 2
-"""Steps after which others have seen that a process is there."""
+"""The number of steps after which the other processes can be assumed to have seen a restarted process's heartbeat."""
 HANGS = 10.0
-"""Seconds of a process in one and the same step."""
+"""A process that spends this many seconds in a single step counts as hung, and stops sending heartbeats."""
 DEAD = math.inf
-"""For so many steps a process is silent that was killed."""
+"""The count of silent steps that is recorded for a process that is known to be dead. It exceeds every timeout."""
 STATE, FLAGS, SIGNALS = 0, 6, 28
-"""Of the fields of /proc/PID/stat, those after the name."""
+"""Indexes into the fields of /proc/PID/stat, counted from the first field after the process name."""
 EXITING, KILLED = 0x4, 0x400
-"""PF_EXITING and PF_SIGNALED of the kernel."""
+"""The kernel's process flags PF_EXITING and PF_SIGNALED."""
 TO_BE_KILLED = 1 << signal.SIGKILL - 1
-"""Among the signals that the process will get as soon as it runs."""
+"""The bit for SIGKILL in a process's mask of pending signals."""
 
 OPEN = 100
-"""So many processes are known at a time by a file that is kept open; that of the first one is closed then."""
+"""The maximum number of /proc/PID/stat files that are kept open. Beyond it, the oldest is closed."""
 
 
 def heartbeat_region(n: int) -> Region:
-    """One counter a process."""
+    """Return the memory region for the heartbeats of ``n`` processes, with one counter per process."""
     return Region(HEARTBEATS, registers=n, of=int, permission=everyone(n), register_bytes=16)
 
 
 class Board(Protocol):
-    """Where heartbeats are shown."""
+    """The medium through which processes publish and read heartbeat counters."""
 
     def show(self, count: int) -> None:
-        """Show this process's own count."""
+        """Publish this process's heartbeat count."""
 
     def look(self) -> Mapping[int, int]:
-        """The highest count of each process that could be seen in this step."""
+        """Return the highest heartbeat count that has been seen so far for each process."""
 
 
 class Beating(NamedTuple):
-    """An operation on the heartbeats; no protocol waits for it."""
+    """A memory operation on the heartbeat region. No protocol task waits for it."""
 
     kind: Kind
     register: int
@@ -88,28 +92,31 @@ LOOK = Beating(READ_REGION, 0, None)
 
 
 class MemoryBoard:
-    """Counters in registers on every memory; any memory that answers will do.
+    """Heartbeat counters that are stored in registers on every memory, so that any one responsive memory is enough.
 
-    They are shown on all. Who has memories on its own machine looks at those alone, at one in each step.
+    A process writes its counter to all memories. If some memories are on its own node, it reads only those, one per
+    step in rotation. Otherwise it reads all memories in every step.
     """
 
     def __init__(self, owner: int, connections: Sequence[Connection]) -> None:
         self._owner = owner
         self._connections = connections
         everywhere = range(len(connections))
-        near = [[memory] for memory in everywhere if connections[memory].transport == "shm"]
-        self._looks = cycle(near or [everywhere])
+        local = [[memory] for memory in everywhere if connections[memory].transport == "shm"]
+        self._looks = cycle(local or [everywhere])
         self._busy: list[Beating | None] = [None] * len(connections)
-        self._unread: set[int] = set()  # memories on which a write was under way when it was time to read
+        self._unread: set[int] = set()  # memories that were due for a read while a write was in flight
         self._seen: dict[int, int] = {}
 
     def show(self, count: int) -> None:
-        """Write on every memory whose earlier operation is over. Where answers take a while, reads take turns."""
+        """Write the count to every idle memory. On a slow memory, send an overdue read instead, so that both get a
+        turn.
+        """
         for memory in range(len(self._connections)):
             self._post(memory, LOOK if memory in self._unread else Beating(WRITE, self._owner, count))
 
     def look(self) -> Mapping[int, int]:
-        """Read all counters where it is time to, if no earlier operation is under way there."""
+        """Read the counters from this step's memories if they are idle. Return each process's highest known count."""
         for memory in next(self._looks):
             if self._busy[memory] is not LOOK:
                 self._unread.add(memory)
@@ -117,7 +124,7 @@ class MemoryBoard:
         return self._seen
 
     def _post(self, memory: int, operation: Beating) -> None:
-        """Have an operation carried out, unless an earlier one is under way there."""
+        """Send an operation to a memory, unless an earlier operation is still in flight there."""
         connection = self._connections[memory]
         if self._busy[memory] is not None:
             self._take(memory, connection.poll())
@@ -137,7 +144,7 @@ class MemoryBoard:
 
 
 class Beat(Record, frozen=True):
-    """A heartbeat as a message."""
+    """A heartbeat that is sent as a message."""
 
     count: int
 
@@ -146,7 +153,7 @@ _decode_beat = msgspec.msgpack.Decoder(Beat).decode
 
 
 class MessageBoard:
-    """Counters by messages, where there is no memory."""
+    """Heartbeat counters that are exchanged as messages, for systems without memories."""
 
     def __init__(self, owner: int, n: int, inbox: Inbox, outbox: Outbox) -> None:
         self._others = [process for process in range(n) if process != owner]
@@ -156,12 +163,12 @@ class MessageBoard:
         self._seen: dict[int, int] = {}
 
     def show(self, count: int) -> None:
-        """Send it to everybody."""
+        """Send the count to every other process."""
         for other in self._others:
             self._outbox.send(other, 0, 0, Beat(count))
 
     def look(self) -> Mapping[int, int]:
-        """Take what has come."""
+        """Receive all waiting heartbeats, and return each process's highest known count."""
         while (envelope := self._inbox.receive()) is not None:
             with contextlib.suppress(*UNREADABLE):
                 count = _decode_beat(envelope.payload).count
@@ -170,23 +177,23 @@ class MessageBoard:
 
 
 def is_ending(pid: int) -> bool:
-    """Whether a process of this host was killed. Until all its threads are gone takes longer; this is known at once."""
+    """Return whether a process on this host has exited or been killed, even if its threads are not all gone yet."""
     return _is(pid, "ZX")
 
 
 def pid_namespace() -> str:
-    """The same for two processes exactly if both know any process by the same number: one kernel, one container."""
+    """Return an id that is equal for two processes exactly if they share a kernel and a PID namespace."""
     boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     return f"{boot}/{os.readlink('/proc/self/ns/pid')}"
 
 
 def goes_on(pid: int) -> bool:
-    """Whether a process of this host lives, and was not stopped by a signal or a debugger."""
+    """Return whether a process on this host is alive and has not been stopped by a signal or a debugger."""
     return not _is(pid, "ZXTt")
 
 
 def _is(pid: int, states: str) -> bool:
-    """Whether a process is in one of these states of the kernel, or was killed."""
+    """Return whether a process is in one of the given kernel states, has been killed, or does not exist."""
     fields = _stat(pid).rpartition(b")")[2].split()
     if fields and not (int(fields[FLAGS]) & (EXITING | KILLED) or int(fields[SIGNALS]) & TO_BE_KILLED):
         return fields[STATE].decode() in states
@@ -195,13 +202,13 @@ def _is(pid: int, states: str) -> bool:
 
 
 class _Stat:
-    """/proc/PID/stat, kept open: to read it again takes a sixth of the time."""
+    """An open /proc/PID/stat file. Reading it again takes a sixth of the time of opening and reading it."""
 
     def __init__(self, pid: int) -> None:
         self.file = os.open(f"/proc/{pid}/stat", os.O_RDONLY)
 
     def __del__(self) -> None:
-        with contextlib.suppress(AttributeError):  # it could not be opened
+        with contextlib.suppress(AttributeError):  # os.open failed in __init__, so there is nothing to close
             os.close(self.file)
 
 
@@ -209,33 +216,37 @@ _stats: dict[int, _Stat] = {}
 
 
 def _stat(pid: int) -> bytes:
-    """What the kernel tells of the process that has this number now; empty: there is none."""
+    """Return /proc/PID/stat of the process that now has this PID, or empty bytes if there is no such process."""
     for _ in range(2):
         try:
             stat = _stats.get(pid) or _stats.setdefault(pid, _Stat(pid))
             if len(_stats) > OPEN:
                 _stats.pop(next(iter(_stats)), None)
             return os.pread(stat.file, 1000, 0)
-        except OSError:  # it has ended, and there may be another one of that number
+        except OSError:  # the process has exited; reopen the file, because its PID may have been reused
             _stats.pop(pid, None)
     return b""
 
 
 class LiveOmega(threading.Thread):
-    """The failure detector of one process. ``leader`` is its output.
+    """The failure detector of one process, as a thread. Its output is the attribute ``leader``.
 
     Args:
-        process: whose it is.
-        n: how many processes.
-        board: where heartbeats are shown.
-        period: seconds between two steps.
-        pid: gives the operating system's number of a process of this host, 0 if there is no such process now, or None
-            if that is not known.
-        steps: how many the process has taken, whose code may never return from one; None: it has nothing to do.
-        life: of this process; it counts on from there.
-        changed: is called on this thread when the leader is another one: with whether the one before was ever heard of.
-        patience: so many steps without a heartbeat are a death, at first.
-        mutex: gives the one that a process of this host holds for as long as it lives, if it has one.
+        process: the id of the process that runs this detector.
+        n: the number of processes.
+        board: the medium through which heartbeats are published and read.
+        period: seconds between two steps of the detector.
+        pid: maps a process id to its PID on this host. It returns 0 if the process is not running now, and None if the
+            PID is unknown.
+        steps: returns how many steps the own process has taken, or None if it is idle. The detector uses it to notice
+            code that hangs in a step.
+        life: the incarnation of the own process. Each incarnation's heartbeat counts start above those of the previous
+            one.
+        changed: called on this thread when the leader changes. Its argument is True if a heartbeat of the previous
+            leader was ever seen.
+        patience: the initial number of steps without a heartbeat after which a process is suspected.
+        mutex: maps a process id to the mutex that the process holds while it is alive, or to None if it has none on
+            this host.
     """
 
     def __init__(
@@ -267,15 +278,15 @@ class LiveOmega(threading.Thread):
         self._silent: list[float] = [0] * n
         self._first_patience, self._patience = patience, [patience] * n
         self._calm = [0] * n
-        self._holds: RobustMutex | None = None  # what the leader holds
-        self._new = NEW if life > 1 else 0  # for so many steps others may not know of this process
+        self._holds: RobustMutex | None = None  # the mutex that the current leader holds
+        self._new = NEW if life > 1 else 0  # remaining steps during which the others may not have seen this process
         self._stopped = threading.Event()
 
     def run(self) -> None:
-        """Beat and look, until stopped."""
+        """Publish and read heartbeats until `stop` is called."""
         if (own := self._mutex(self._process)) is not None:
             own.hold()
-            self._held = own  # what the kernel shall free has to stay in memory for longer than this thread
+            self._held = own  # keep the mutex mapped after this thread exits, so that the kernel can release it
         while not self._stopped.is_set():
             if not self._hangs():
                 self._count = self._next_count()
@@ -288,11 +299,11 @@ class LiveOmega(threading.Thread):
         return self._count + 1
 
     def _missed(self, process: int) -> float:
-        """How many heartbeats of a process are missing after one more step without any."""
+        """Return how many missed heartbeats one more silent step of a process counts as."""
         return 1
 
     def _rest(self) -> None:
-        """Until the next step, or until the leader is killed."""
+        """Sleep until the next step is due, or until the leader dies."""
         if self.leader != self._process and self._holds is None:
             self._holds = self._mutex(self.leader)
         if self.leader != self._process and self._holds is not None:
@@ -306,14 +317,17 @@ class LiveOmega(threading.Thread):
         self._stopped.wait(self._period)
 
     def _bury(self, process: int) -> None:
-        """Suspect it for ever in this life."""
-        self._last[process] |= LIFE - 1  # no count of this life is a heartbeat any more
+        """Mark a process as dead: it stays suspected until a new incarnation of it sends a heartbeat."""
+        self._last[process] |= LIFE - 1  # ignore all further counts of the dead incarnation
         self._silent[process] = DEAD
         self._holds = None
 
     def _hangs(self) -> bool:
-        """Whether the process has been in one step for so long that others should lead. Looks are counted, not timed: a
-        process that was stopped does not hang."""
+        """Return whether the own process has been stuck in one step for so long that another process should lead.
+
+        The time is derived from the number of checks, not from the clock, so a process that was paused by a signal does
+        not count as hung.
+        """
         step = self._steps()
         if step is None or step != self._step:
             self._step, self._stood = step, 0.0
@@ -322,7 +336,7 @@ class LiveOmega(threading.Thread):
         return self._stood >= HANGS
 
     def step(self, counts: Mapping[int, int]) -> None:
-        """Take the counts of one look into account."""
+        """Update the suspicions and the leader from one reading of the heartbeat counts."""
         for process in range(len(self._last)):
             count = counts.get(process, -1)
             if process == self._process or count > self._last[process]:
@@ -340,47 +354,51 @@ class LiveOmega(threading.Thread):
                     self._silent[process] = self._patience[process]
         leader = self._first_trusted()
         while leader not in (self.leader, self._process) and self._was_killed(leader):
-            self._bury(leader)  # else who comes late would need a step for each that led before
+            self._bury(leader)  # otherwise a process that starts late would need one step per dead former leader
             leader = self._first_trusted()
         if leader != self.leader:
             led, self.leader, self._holds = self._last[self.leader] >= 0, leader, None
             self._changed(led)
 
     def _first_trusted(self) -> int:
-        """The least process that is not suspected, as it never is by itself. Who is new lets others lead, if any live:
-        they would go on beside it."""
+        """Return the lowest-numbered process that is not suspected. A process never suspects itself.
+
+        A process that has just restarted defers to any other trusted process. The others have not seen it yet, so there
+        would otherwise be two leaders.
+        """
         trusted = (q for q, silent in enumerate(self._silent) if silent < self._patience[q] or q == self._process)
         return next((q for q in trusted if q != self._process or not self._new), self._process)
 
     def _was_killed(self, process: int) -> bool:
-        """Whether the kernel says so."""
+        """Return whether the kernel reports the process as killed or gone. Return False if its PID is unknown."""
         pid = self._pid(process)
         return pid is not None and is_ending(pid)
 
     def _stands_still(self, process: int) -> bool:
-        """Whether the kernel says that a signal or a debugger has stopped it."""
+        """Return whether the kernel reports that the process is not running, as after SIGSTOP or under a debugger."""
         pid = self._pid(process)
         return pid is not None and not goes_on(pid)
 
     def _relent(self, process: int) -> None:
-        """Have more patience with a process that was suspected falsely."""
-        most = 2 * self._first_patience if self._pid(process) is None else self._patience[process]
-        self._patience[process] += min(self._patience[process], most)
+        """Increase the timeout of a process that was wrongly suspected."""
+        max_increase = 2 * self._first_patience if self._pid(process) is None else self._patience[process]
+        self._patience[process] += min(self._patience[process], max_increase)
         self._calm[process] = 0
 
     def _forget(self, process: int) -> None:
-        """Have less patience again with a process that has been quick for long."""
+        """Halve the increased timeout of a remote process once its heartbeats have been prompt for a long time."""
         quick = 4 * self._silent[process] < self._patience[process]
         self._calm[process] = self._calm[process] + 1 if quick else 0
         if self._calm[process] == CALM:
             self._calm[process] = 0
-            if self._pid(process) is None:  # else the kernel tells of its death, and patience costs nothing
+            # A local process keeps its long timeout, because the kernel reports its death anyway.
+            if self._pid(process) is None:
                 self._patience[process] //= 2
 
     def trusted(self) -> int:
-        """How many processes are not suspected."""
+        """Return how many processes are not suspected."""
         return sum(silent < patience for silent, patience in zip(self._silent, self._patience, strict=True))
 
     def stop(self) -> None:
-        """Beat no more."""
+        """Stop sending heartbeats, and let the thread exit."""
         self._stopped.set()

@@ -1,7 +1,7 @@
-"""A mutex in a file of shared memory that tells other processes of its holder's death.
+"""A mutex in a shared-memory file, through which other processes learn that its holder has died.
 
-The kernel frees it at the very beginning of that, some 10 ms before it closes the process's sockets. Until then who
-waits for it takes no processor time.
+The kernel releases a robust mutex at the very start of a process's exit, about 10 ms before it closes the process's
+sockets. A process that waits for the mutex uses no CPU time.
 """
 
 from __future__ import annotations
@@ -24,12 +24,13 @@ class _Until(ctypes.Structure):
 
 
 class RobustMutex:
-    """A thread that holds it does so until it ends.
+    """A process-shared robust mutex that a thread locks once and holds until the thread exits.
 
     Args:
-        path: of the file. Only who has made it by `make` may hold it.
+        path: the mutex's file. Only the process that created the file with `make` may hold the mutex.
+
     Raises:
-        OSError: there is no such file.
+        OSError: the file does not exist.
     """
 
     def __init__(self, path: Path) -> None:
@@ -39,39 +40,41 @@ class RobustMutex:
 
     @classmethod
     def make(cls, path: Path) -> RobustMutex:
-        """Put a new one in the place of whatever is there."""
+        """Create a new, unlocked mutex at ``path``, atomically replacing any existing file."""
         new = path.with_suffix(".new-mutex")
         new.write_bytes(bytes(mmap.PAGESIZE))
-        made = cls(new)
-        kind = ctypes.create_string_buffer(64)
-        _threads.pthread_mutexattr_init(kind)
-        _threads.pthread_mutexattr_setpshared(kind, _PROCESS_SHARED)
-        _threads.pthread_mutexattr_setrobust(kind, _ROBUST)
-        _threads.pthread_mutex_init(made._mutex, kind)
+        mutex = cls(new)
+        attributes = ctypes.create_string_buffer(64)
+        _threads.pthread_mutexattr_init(attributes)
+        _threads.pthread_mutexattr_setpshared(attributes, _PROCESS_SHARED)
+        _threads.pthread_mutexattr_setrobust(attributes, _ROBUST)
+        _threads.pthread_mutex_init(mutex._mutex, attributes)
         new.rename(path)
-        return made
+        return mutex
 
     def hold(self) -> None:
-        """Hold it until this thread ends, or its process is killed."""
+        """Lock the mutex. It stays locked until this thread exits or its process is killed."""
         _threads.pthread_mutex_lock(self._mutex)
 
     def outlives(self, seconds: float) -> bool:
-        """Whether its holder has ended, or does so within so many seconds."""
-        until = time.monotonic() + seconds
-        told = self._lock_until(until)
-        if told == _TIMED_OUT:
+        """Wait up to ``seconds`` for the mutex's holder to die. Return True if it is dead, and False otherwise."""
+        deadline = time.monotonic() + seconds
+        error = self._lock_until(deadline)
+        if error == _TIMED_OUT:
             return False
-        _threads.pthread_mutex_unlock(self._mutex)  # it was left as it was, so from now on nobody gets it
-        if told:
+        # Unlocking a dead holder's mutex without marking it consistent makes every later lock attempt fail at once.
+        _threads.pthread_mutex_unlock(self._mutex)
+        if error:
             return True
-        time.sleep(max(0.0, until - time.monotonic()))  # nobody has held it yet
+        # The mutex has no holder yet, so sleep for the rest of the timeout.
+        time.sleep(max(0.0, deadline - time.monotonic()))
         return False
 
     def _lock_until(self, deadline: float) -> int:
         """Try to lock until a `time.monotonic` deadline, and return the error number."""
         if hasattr(_threads, "pthread_mutex_clocklock"):
             lock = partial(_threads.pthread_mutex_clocklock, self._mutex, time.CLOCK_MONOTONIC)
-        else:  # musl, or glibc before 2.30: a step of the wall clock changes this one wait
+        else:  # musl, or glibc before 2.30: a jump of the wall clock affects this one wait
             lock = partial(_threads.pthread_mutex_timedlock, self._mutex)
             deadline += time.clock_gettime(time.CLOCK_REALTIME) - time.monotonic()
         return int(lock(ctypes.byref(_Until(int(deadline), int(deadline % 1 * 1e9)))))

@@ -1,11 +1,12 @@
-"""Folders in shared memory that do not outlive those who use them.
+"""Shared-memory directories that are removed when the processes that use them have exited.
 
-Each folder has an owner, a process, and a sweeper that removes the folder when the owner ends. When a container ends,
-the sweeper is killed too, while /dev/shm may stay, as an ``emptyDir`` of Kubernetes does. So whoever claims a folder
-first removes those beside it that were abandoned.
+Each directory has an owner process, and a sweeper process that removes the directory when the owner exits. When a
+container stops, the sweeper is killed too, but /dev/shm may survive, as a Kubernetes ``emptyDir`` does. A process that
+claims a directory therefore first removes its abandoned sibling directories.
 
-Process numbers can not tell which ones these are: they repeat in the next container, and mean nothing in another one
-of the same pod. File locks can, for the kernel ends them with their holders, and all containers see them.
+PIDs cannot show which directories are abandoned: they are reused in the next container, and mean nothing in another
+container of the same pod. File locks can, because the kernel releases them when their holders exit, and all containers
+see them.
 
 This file is also the sweeper's program, so it imports only the standard library.
 """
@@ -23,17 +24,19 @@ import sys
 from pathlib import Path
 
 OWNER = "owner"
-"""The file that names a folder's owner. A folder without one is being made, or is of a release that took no lock."""
+"""The name of the file that records a directory's owner. A directory without it is still being created, or was created
+by a release that took no lock.
+"""
 PIDFD_OPEN = 434
-"""The number of this system call, for which conda's Python has no function."""
+"""The number of the ``pidfd_open`` system call. Conda's Python has no `os.pidfd_open`."""
 
 
 def make_swept(folder: Path, until: int) -> None:
-    """Make a private folder that is removed when the process ``until`` ends."""
+    """Create a private directory that is removed when the process with the PID ``until`` exits."""
     folder.mkdir(mode=0o700)
     lock = claim(folder, until)
     try:
-        subprocess.run(  # this returns at once, and leaves the sweeper behind with the lock
+        subprocess.run(  # returns at once; the sweeper keeps running in the background and holds the lock
             [sys.executable, "-S", "-I", __file__, str(folder), str(until)],
             stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
             pass_fds=[lock], start_new_session=True, check=True,
@@ -43,13 +46,15 @@ def make_swept(folder: Path, until: int) -> None:
 
 
 def claim(folder: Path, owner: int) -> int:
-    """Give a new folder an owner, and remove the abandoned folders beside it.
+    """Record the PID ``owner`` as the owner of a new directory, and remove abandoned sibling directories.
 
     Returns:
-        The descriptor of a lock. As long as any process has it open, the folder is not abandoned.
+        A file descriptor that holds a lock on the directory. While any process has it open, the directory does not
+        count as abandoned.
     """
     for other in folder.parent.glob("rayrdma-*"):
-        with contextlib.suppress(OSError, ValueError):  # it is in use, has no owner, or somebody else removes it
+        # Skip a directory that is in use, has no owner, or is being removed by another process.
+        with contextlib.suppress(OSError, ValueError):
             _remove_if_abandoned(other)
     lock = os.open(folder, os.O_RDONLY)
     fcntl.flock(lock, fcntl.LOCK_SH)
@@ -58,7 +63,11 @@ def claim(folder: Path, owner: int) -> int:
 
 
 def _remove_if_abandoned(folder: Path) -> None:
-    """Where the sweeper alone was killed, the folder's owner lives, or those who use it hold a ``*.lock`` there."""
+    """Remove a directory of this user if its owner is dead and no process holds a lock on it.
+
+    A directory can be in use even though its sweeper was killed. Its owner is then still alive, or its users hold a
+    ``*.lock`` file in it.
+    """
     if folder.lstat().st_uid != os.geteuid() or _owner_lives(folder):
         return
     with contextlib.ExitStack() as held:
@@ -70,13 +79,13 @@ def _remove_if_abandoned(folder: Path) -> None:
 
 
 def _owner_lives(folder: Path) -> bool:
-    """Whether the owner lives, as far as this container sees it."""
+    """Return whether the directory's owner is alive and visible from this container."""
     owner, _, started = (folder / OWNER).read_text().partition(" ")
     return _start_time(int(owner)) == started != ""
 
 
 def _start_time(pid: int) -> str:
-    """What tells a process from earlier ones with its number; empty if it has ended."""
+    """Return a process's start time, which distinguishes it from earlier users of its PID, or "" if it has exited."""
     try:
         state, *fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
     except (FileNotFoundError, ProcessLookupError):
@@ -85,18 +94,19 @@ def _start_time(pid: int) -> str:
 
 
 def _sweep(folder: Path, owner: int) -> None:
-    """Remove the folder when its owner has ended, or return when somebody else has removed it."""
+    """Wait for the owner to exit, then remove the directory. Return early if another process removes it."""
     started, ended = _start_time(owner), select.poll()
-    # Linux before 5.3 lacks the call, and a container may forbid it. Then the end is noticed up to a second later.
+    # Linux before 5.3 lacks pidfd_open, and a container may forbid it. The loop then notices the owner's exit up to a
+    # second late.
     if (descriptor := ctypes.CDLL(None).syscall(PIDFD_OPEN, owner, 0)) >= 0:
         ended.register(descriptor, select.POLLIN)
     while started and _start_time(owner) == started and folder.exists():
         ended.poll(1000)
-    while folder.exists():  # those who are still writing there may add a file
+    while folder.exists():  # retry, because a process that still uses the directory may add a file
         shutil.rmtree(folder, ignore_errors=True)
 
 
 if __name__ == "__main__":
-    if os.fork():  # The sweeper is nobody's child, for a worker of Ray kills its children when it ends.
+    if os.fork():  # detach from the parent, because a Ray worker kills its children when it exits
         os._exit(0)
     _sweep(Path(sys.argv[1]), int(sys.argv[2]))

@@ -1,8 +1,8 @@
-"""Sends classes, protocols and behaviours, to the actors by value, as the user's own script has them.
+"""Serialization of a user's protocol and behaviour classes by value, so that Ray actors need not import them.
 
-cloudpickle does this for plain classes. A msgspec Struct by value would arrive without its fields, for they
-are fixed when the class is made; here it is made anew from its fields where it arrives. Only the driver's
-own classes travel so; what peers send each other is decoded by declared type, never unpickled.
+cloudpickle does this for plain classes. A msgspec Struct would arrive without its fields, because they are fixed when
+the class is created, so this module rebuilds each Struct from its fields on the receiving side. Only the driver's own
+classes are sent this way. Messages between peers are decoded by their declared type and never unpickled.
 """
 
 from __future__ import annotations
@@ -25,10 +25,10 @@ from rayrdma.model.protocol import Protocol
 
 
 def dump(sent: object, classes: Collection[type[Protocol] | type[Behaviour]]) -> bytes:
-    """What holds these classes as bytes: they go by reference if they are part of the library, else by value.
+    """Pickle ``sent``, which refers to ``classes``. Library classes are pickled by reference, the user's by value.
 
     Raises:
-        UsageError: something that its module holds can not leave this process.
+        UsageError: a class uses something from its module that cannot be pickled.
     """
     own = {module for each in classes for module in _own_modules(each)}
     for module in own:
@@ -40,7 +40,7 @@ def dump(sent: object, classes: Collection[type[Protocol] | type[Behaviour]]) ->
     except (TypeError, ValueError, pickle.PicklingError, RecursionError) as error:
         names = " or ".join(repr(each.name) for each in classes)
         raise UsageError(
-            f"the class of {names} can not be sent to other processes: {error}; its code may use modules, "
+            f"the class of {names} cannot be sent to other processes: {error}; its code may use modules, "
             "classes, functions and plain values, but no locks, no open files and no message that contains itself"
         ) from error
     finally:
@@ -49,12 +49,15 @@ def dump(sent: object, classes: Collection[type[Protocol] | type[Behaviour]]) ->
 
 
 def _own_modules(sent: type[Protocol] | type[Behaviour]) -> list[ModuleType]:
-    """Where a class of the user's is from, and the files beside it, which no other process may find."""
+    """Return the modules to pickle by value: that of a user's class, and the loaded modules in the same directory.
+
+    Other processes may be unable to import them.
+    """
     module = sys.modules.get(sent.__module__)
     if module is None or sent.__module__ == "__main__" or sent.__module__.partition(".")[0] == "rayrdma":
         return []
     folder = _folder(module)
-    if not folder or folder.endswith("-packages"):  # what is installed is there for others, too
+    if not folder or folder.endswith("-packages"):  # other processes can import the neighbours of an installed module
         return [module]
     return [module, *(other for other in list(sys.modules.values()) if other != module and _folder(other) == folder)]
 
@@ -65,7 +68,9 @@ def _folder(module: ModuleType) -> str:
 
 @lru_cache(maxsize=16)
 def load(data: bytes) -> Any:
-    """What `dump` made, in another process; twice the same if it is loaded twice."""
+    """Unpickle the result of `dump` in another process. Recent results are cached, so equal bytes give the same
+    classes.
+    """
     return cloudpickle.loads(data)
 
 
@@ -75,7 +80,7 @@ class _ClassPickler(cloudpickle.Pickler):  # type: ignore[misc]
         self._own = own
 
     def reducer_override(self, obj: Any) -> Any:
-        """Structs of the protocol's own modules are made anew; the rest is cloudpickle's."""
+        """Pickle a Struct of the user's modules as a recipe to rebuild it. Leave everything else to cloudpickle."""
         if isinstance(obj, type) and obj.__module__ in self._own and obj.__module__.partition(".")[0] != "rayrdma":
             if _CACHE in vars(obj):
                 type.__delattr__(obj, _CACHE)
@@ -85,7 +90,9 @@ class _ClassPickler(cloudpickle.Pickler):  # type: ignore[misc]
 
 
 _CACHE = "__msgspec_cache__"
-"""What msgspec remembers of an enumeration or a dataclass: it can not be pickled, and is made anew when needed."""
+"""The attribute in which msgspec caches data on an enum or a dataclass. It cannot be pickled, and msgspec recreates it
+when needed.
+"""
 
 _OPTIONS = (
     *("frozen", "eq", "order", "array_like", "omit_defaults", "forbid_unknown_fields", "tag", "tag_field"),

@@ -1,4 +1,4 @@
-"""Ray itself: join the one that is there, or start one of our own and leave nothing of it behind."""
+"""Join an existing Ray cluster, or start a private one and remove all its processes and files afterwards."""
 
 from __future__ import annotations
 
@@ -28,21 +28,24 @@ from rayrdma.model.errors import EnvironmentProblem
 
 OBJECT_STORE_BYTES = 128 * 2**20
 RETRIES = {"RAY_core_worker_internal_heartbeat_ms": "50", "RAY_task_actor_unavailable_retry_delay_base_ms": "10"}
-"""Ray looks every 50 ms, not every second, whether it has to repeat a call: then actors are soon back after a kill.
+"""Settings that make Ray check for calls to retry every 50 ms instead of every second, so that actors are reachable
+again soon after a kill.
 
-These are environment variables, for a Ray ignores one that it does not know. As settings of `ray.init` they would be
-fatal to it.
+They are passed as environment variables, because Ray ignores an unknown variable. An unknown setting passed to
+`ray.init` would be fatal.
 """
 PATIENCE = 5
-"""Seconds for which Ray goes on asking one that refuses this process, instead of 20."""
+"""The number of connection attempts, one per second, that Ray makes to a cluster that rejects this process. Ray's
+default is 20.
+"""
 RUNNING = "auto"
-"""The address of the Ray that this user has started on this machine."""
+"""The special address that stands for the Ray cluster that this user has started on this host."""
 
-# Waits for the end of its standard input, that is, of the process that holds the other end, however that
-# ends. Then ends the processes of the Ray that keeps its logs in the folder: after a kill -9 of the driver some of
-# them live on for minutes. They print there, or call themselves ray::... and have a log open there. Then removes
-# the folder, and the semaphores of the raylet that it was told of. It is nobody's child, for a worker of Ray kills
-# its children when it ends.
+# The reaper's program. It waits for EOF on its standard input, which comes when the driver closes the pipe or exits for
+# any reason. It then kills the processes of the Ray that logs to the given directory, because after a kill -9 of the
+# driver some of them live on for minutes. Such a process either has its standard output in that directory, or is named
+# ray::... and has a log open there. Finally the reaper removes the directory, and the semaphores of the raylet whose
+# PID it read from the pipe. It forks to detach from its parent, because a Ray worker kills its children when it exits.
 _REAPER = """
 import glob, os, shutil, signal, sys, time
 if os.fork():
@@ -65,7 +68,7 @@ def end_all():
                 found = True
                 os.kill(int(pid), signal.SIGKILL)
         except OSError:
-            pass  # it has just ended, or is somebody else's
+            pass  # the process has just exited, or belongs to another user
     return found
 deadline = time.monotonic() + 30
 while end_all() and time.monotonic() < deadline:
@@ -77,30 +80,33 @@ for file in glob.glob(f"/dev/shm/sem.hdr{raylet}-*") + glob.glob(f"/dev/shm/sem.
 
 
 class Reaper:
-    """Has ``folder`` removed when this process ends, also by ``kill -9``, or at `close`."""
+    """A background process that kills the Ray that logs to ``folder`` and removes that directory.
+
+    The cleanup runs at `close`, or when this process exits, even by ``kill -9``.
+    """
 
     def __init__(self, folder: str) -> None:
-        told, self._tell = os.pipe()
+        read_end, self._tell = os.pipe()
         self._ended, ends = os.pipe()
         try:
-            subprocess.run(  # this returns at once, and leaves the reaper behind
+            subprocess.run(  # returns at once; the reaper keeps running in the background
                 [sys.executable, "-S", "-E", "-P", "-c", _REAPER, folder],
-                stdin=told,
+                stdin=read_end,
                 stdout=ends,
                 stderr=subprocess.DEVNULL,
                 start_new_session=True,
                 check=True,
             )
         finally:
-            os.close(told)
+            os.close(read_end)
             os.close(ends)
 
     def tell(self, raylet: int) -> None:
-        """The semaphores of this raylet's channels are to be removed too."""
+        """Send the raylet's PID to the reaper, so that it also removes the semaphores of that raylet's channels."""
         os.write(self._tell, str(raylet).encode())
 
     def close(self) -> None:
-        """Return when all that is done."""
+        """Start the cleanup and wait until it has finished."""
         os.close(self._tell)
         os.read(self._ended, 1)
         os.close(self._ended)
@@ -108,19 +114,26 @@ class Reaper:
 
 @contextlib.contextmanager
 def ray_session(address: str | None = None, object_store_bytes: int = 0) -> Iterator[bool]:
-    """A Ray to work with: the initialised one, the one at ``address`` or announced in RAY_ADDRESS, or our own.
+    """Provide a Ray connection for the duration of the ``with`` block.
+
+    Use the current connection if Ray is initialised. Otherwise join the cluster at ``address`` or RAY_ADDRESS, or start
+    a private Ray if neither is set. Only a connection that this function made is shut down at the end.
 
     Args:
-        object_store_bytes: what will be kept in its object store at a time, if our own has to be larger for that.
+        address: the address of the cluster to join.
+        object_store_bytes: the peak amount of data that the caller will keep in Ray's object store. A private Ray gets
+            a larger store if necessary.
+
     Yields:
-        Whether it is our own. Only a connection that we made is shut down at the end.
+        True if this function started a private Ray.
+
     Raises:
-        EnvironmentProblem: it can not be reached or started.
+        EnvironmentProblem: Ray cannot be reached or started.
     """
     if ray.is_initialized():
         yield False
         return
-    # The death of an actor is our business: Ray would print it on standard output, where a program may expect JSON.
+    # We report actor deaths ourselves. Ray would print them on standard output, where a program may expect JSON.
     with ray_private.replaced({ray_private.PRINTS_DEATHS: False}), _connected(address, object_store_bytes) as own:
         yield own
 
@@ -135,18 +148,18 @@ def _connected(address: str | None, object_store_bytes: int) -> Iterator[bool]:
                 _connect(address=found)
         except (OSError, RuntimeError, ValueError, RayError) as error:
             if "AuthenticationError" in f"{type(error)} {error.__cause__}":
-                where = "on this machine" if address == RUNNING else f"at {address}"
+                where = "on this host" if address == RUNNING else f"at {address}"
                 raise EnvironmentProblem(
-                    f"the Ray {where} refuses this process; set RAY_AUTH_MODE=token, and RAY_AUTH_TOKEN_PATH to a file "
-                    "with the token of that Ray, unless ~/.ray/auth_token has it"
+                    f"the Ray cluster {where} refuses this process; set RAY_AUTH_MODE=token, and set "
+                    "RAY_AUTH_TOKEN_PATH to a file with the cluster's token unless it is in ~/.ray/auth_token"
                 ) from error
             if address == RUNNING:
                 raise EnvironmentProblem(
-                    "no Ray of yours runs on this machine; name another one by --address, or in RAY_ADDRESS"
+                    "you have no Ray cluster running on this host; specify a cluster with --address or RAY_ADDRESS"
                 ) from error
             raise EnvironmentProblem(
-                f"no Ray answers at {address} ({_line(error)}); start one there (ray start --head), or name another "
-                "one; without --address and RAY_ADDRESS a run starts its own"
+                f"no Ray answers at {address} ({_line(error)}); start one there (ray start --head), or use another "
+                "address; without --address and RAY_ADDRESS, a run starts a private Ray"
             ) from error
         try:
             yield False
@@ -158,30 +171,35 @@ def _connected(address: str | None, object_store_bytes: int) -> Iterator[bool]:
 
 
 def _current_cluster() -> str:
-    """The address that this user's Ray folder names. Ray itself would take any in the list of processes.
+    """Return the cluster address that is recorded in this user's Ray directory.
+
+    Ray's own lookup would accept any cluster in the process list, including another user's.
 
     Raises:
-        OSError: it names none.
+        OSError: the directory records no reachable cluster of this user.
     """
     folder = Path(os.environ.get("RAY_TMPDIR") or os.environ.get("TMPDIR") or "/tmp", "ray")
-    # `ray start` writes the first one, with an address; `ray.init()` only the second one, with a port.
+    # `ray start` writes the first file, which holds an address. `ray.init()` writes only the second, which holds a
+    # port.
     for file in folder / "ray_current_cluster", *folder.glob("session_latest/gcs_server_port_*"):
         with contextlib.suppress(OSError):
-            if file.stat().st_uid == os.getuid() and (said := file.read_text().strip()):
-                knock(address := f"{ray.util.get_node_ip_address()}:{said}" if said.isdecimal() else said)
+            if file.stat().st_uid == os.getuid() and (content := file.read_text().strip()):
+                knock(address := f"{ray.util.get_node_ip_address()}:{content}" if content.isdecimal() else content)
                 return address
-    raise ConnectionError(f"{folder} names no Ray of this user that answers")
+    raise ConnectionError(f"{folder} records no reachable Ray cluster of this user")
 
 
 def _connect(**options: Any) -> None:
-    """Start Ray or join one; SIGTERM goes on to do what it did, where Ray would print a trace and leave."""
-    terminated = signal.getsignal(signal.SIGTERM)
+    """Call `ray.init`, then restore the SIGTERM handler, because Ray's handler prints a stack trace and exits."""
+    sigterm_handler = signal.getsignal(signal.SIGTERM)
     with warnings.catch_warnings():
-        warnings.filterwarnings("ignore", "Tip: ", FutureWarning)  # older Rays speak of GPUs, which we do not use
-        warnings.filterwarnings("ignore", "unclosed file .*/dev/null", ResourceWarning)  # and forget to close this
+        # Older Rays print a tip about GPUs, which we do not use.
+        warnings.filterwarnings("ignore", "Tip: ", FutureWarning)
+        # Older Rays also leave /dev/null open.
+        warnings.filterwarnings("ignore", "unclosed file .*/dev/null", ResourceWarning)
         ray.init(log_to_driver=False, logging_level="error", **options)
     if threading.current_thread() is threading.main_thread():
-        signal.signal(signal.SIGTERM, terminated)
+        signal.signal(signal.SIGTERM, sigterm_handler)
 
 
 @contextlib.contextmanager
@@ -190,7 +208,7 @@ def _own_ray(object_store_bytes: int) -> Iterator[None]:
         folder = tempfile.mkdtemp(prefix="rayrdma-")
     except OSError as error:
         raise EnvironmentProblem(
-            f"Ray needs a temporary folder: {error.strerror}; free some room, or set TMPDIR"
+            f"Ray needs a temporary directory: {error.strerror}; free some disk space, or set TMPDIR"
         ) from error
     reaper = Reaper(folder)
     server = ForkServer(folder)
@@ -208,7 +226,7 @@ def _own_ray(object_store_bytes: int) -> Iterator[None]:
                     _temp_dir=folder,
                 )
             except Exception as error:
-                raise EnvironmentProblem(f"Ray could not be started on this machine: {_line(error)}") from error
+                raise EnvironmentProblem(f"Ray could not be started on this host: {_line(error)}") from error
             if raylet := _raylet(folder):
                 reaper.tell(raylet)
             try:
@@ -223,9 +241,9 @@ def _own_ray(object_store_bytes: int) -> Iterator[None]:
 
 
 def _raylet(folder: str) -> int | None:
-    """The process number of the raylet that keeps its files in ``folder``; None if it has ended."""
+    """Return the PID of the raylet that keeps its files in ``folder``, or None if it has exited."""
     for process in filter(str.isdecimal, os.listdir("/proc")):
-        with contextlib.suppress(OSError):  # it has just ended
+        with contextlib.suppress(OSError):  # the process has just exited
             program, _, arguments = Path("/proc", process, "cmdline").read_bytes().partition(b"\0")
             if program.endswith(b"/raylet") and os.fsencode(f"{folder}/") in arguments:
                 return int(process)
@@ -233,10 +251,10 @@ def _raylet(folder: str) -> int | None:
 
 
 def _small() -> contextlib.AbstractContextManager[None]:
-    """For the Ray that is started meanwhile, what Ray has no public switches for.
+    """Return a context that slims down a Ray started inside it, by patches for which Ray has no public options.
 
-    Its workers are forks. Nothing watches logs, scales clusters or reports usage. The first argument of a call does not
-    import Arrow, Pydantic and Starlette, whose objects we never send.
+    Workers are forked from a server. The log monitor, the autoscaler and usage reporting do not run. Serializing the
+    first argument of a call does not import Arrow, Pydantic and Starlette, whose objects we never send.
     """
     values: dict[str, Any] = {
         ray_private.START_DASHBOARD: lambda *_, **__: ("", None),
@@ -252,10 +270,12 @@ def _small() -> contextlib.AbstractContextManager[None]:
 
 
 def _authenticate(folder: str) -> list[str]:
-    """Keep the token of our own Ray in its own folder, where Ray would write one into the home directory.
+    """Store the private Ray's authentication token in its own directory. Ray would write one to the home directory.
+
+    Do nothing if the user has configured authentication through environment variables.
 
     Returns:
-        The environment variables to take away afterwards.
+        The names of the environment variables that the caller must remove afterwards.
     """
     variables = ["RAY_AUTH_MODE", "RAY_AUTH_TOKEN_PATH"]
     if any(name in os.environ for name in (*variables, "RAY_AUTH_TOKEN")):
@@ -263,32 +283,33 @@ def _authenticate(folder: str) -> list[str]:
     path = Path(folder) / "token"
     path.touch(0o600)
     path.write_text(_TOKEN)
-    os.environ["RAY_AUTH_TOKEN_PATH"] = str(path)  # with this alone, Ray turns authentication on by itself
+    os.environ["RAY_AUTH_TOKEN_PATH"] = str(path)  # this variable alone makes Ray turn authentication on
     return variables
 
 
 _TOKEN = secrets.token_hex(32)
-"""One a process: Ray remembers the first that it read."""
+"""The authentication token. There is one per process, because Ray caches the first token that it reads."""
 
 
 def knock(address: str) -> None:
-    """Raise OSError if nobody listens at ``host:port``: Ray itself would go on trying for ever."""
+    """Raise OSError if nothing listens at ``host:port``. Ray itself would retry forever."""
     host, _, port = address.rpartition("//")[2].rpartition(":")
     if port.isdecimal():
         socket.create_connection((host.strip("[]"), int(port)), timeout=5).close()
 
 
 def lost(what: str, error: RayError) -> EnvironmentProblem:
-    """That Ray lost something with an actor or a machine that died: on which machine, and why, in one line."""
+    """Return a one-line error that says that Ray lost ``what`` when an actor or a node died, on which node, and why."""
     text = str(error).strip()
     machine = re.search(r"\bip(?: address)?[ :=]+([\da-f]*[.:][\da-f.:]+)", text, re.IGNORECASE)
-    # Ray's text is a page, a traceback perhaps; its last line says why, but for one that may come after it.
+    # Ray's message is long and may be a traceback. The reason is its last line, apart from a trailing "The actor never
+    # ran".
     *_, why = (line for line in text.splitlines() if not line.startswith("The actor never ran"))
     return EnvironmentProblem(f"Ray lost {what}{f' on {machine[1]}' if machine else ''}: {why.split('. ')[0]}")
 
 
 def _line(error: BaseException) -> str:
-    """Why something failed. Where Ray announces the end of a log by a colon, the reason is in that log."""
+    """Return the reason for an error in one line. If Ray's message quotes a log, take the reason from that log."""
     first, *rest = (line.strip() for line in (str(error).strip() or type(error).__name__).splitlines())
     logged = [entry["text"] for line in rest if (entry := _LOGGED_ERROR.match(line))]
     if reasons := logged or (first.endswith(":") and list(filter(None, rest))):
@@ -297,4 +318,4 @@ def _line(error: BaseException) -> str:
 
 
 _LOGGED_ERROR = re.compile(r"\[[\d\- :,]+ [CE] \d+ \d+\] (?:\(\w+\) )?\S+:\d+: +(?P<text>.+)")
-"""A line of the level critical or error in a log of Ray's own processes."""
+"""Matches a critical or error line in the log of one of Ray's own processes."""

@@ -1,12 +1,13 @@
-"""Starts the workers of our own Ray by fork, where Ray would start a Python for each that imports everything anew.
+"""A fork server for the workers of a Ray that we start, so that each worker need not import everything again.
 
-An actor's start takes 1.5 s of a core, nearly all of them imports; the fork of a process that has them takes 0.1 s.
-Ray is told to start this file as its workers. It passes its arguments, environment and output on to a server, which
-forks, and the fork goes on as Ray's own program. Without a server it does so itself.
+Starting an actor takes 1.5 s of CPU time, nearly all of it for imports. Forking a process that has done the imports
+takes 0.1 s. Ray is configured to run this file as its worker program. That process passes its arguments, environment
+and standard streams to the server. The server forks, and the child runs Ray's real worker program. If there is no
+server, the process runs that program itself.
 
-What must not be the same in all forks is not there yet when they are made: threads, which nothing imported here starts,
-and the state of Ray's random identifiers, which the definition of the first actor class brings about. So no module that
-defines one is imported here.
+State that must differ between workers must not exist yet when the server forks. Nothing that is imported here starts a
+thread. The state of Ray's random ids is created when the first actor class is defined, so no module that defines one is
+imported here.
 """
 
 from __future__ import annotations
@@ -15,27 +16,31 @@ import os
 import socket
 import sys
 
-TYPE_CHECKING = False  # as in typing, whose import would cost each worker as much as the rest of this
+TYPE_CHECKING = False  # stands in for typing.TYPE_CHECKING: importing typing would double this file's start-up time
 if TYPE_CHECKING:
     import subprocess
 
 SOCKET = "workers"
 PROGRAM = "ray._private.workers.default_worker"
-"""`ray_private.WORKER_PROGRAM`, which can not be imported here: that would import Ray in each that asks for a fork."""
+"""A copy of `ray_private.WORKER_PROGRAM`. Importing that module would import Ray in every process that requests a fork.
+"""
 
 
 class ForkServer:
-    """A server for the Ray that keeps its files in ``folder``. It prints there, by which it is known as part of it."""
+    """The fork server for the Ray that keeps its files in ``folder``.
+
+    The server's standard output goes to that directory, which is how the cleanup recognises it as part of that Ray.
+    """
 
     def __init__(self, folder: str) -> None:
         self._folder = folder
         self._process: subprocess.Popen[bytes] | None = None
 
     def start(self) -> None:
-        """Start it; from now on Ray's workers can ask.
+        """Start the server. Ray's workers can request forks as soon as this returns.
 
         Raises:
-            OSError: the folder takes no files, or its path is too long for a socket.
+            OSError: the directory is not writable, or its path is too long for a Unix socket.
         """
         import subprocess
 
@@ -47,43 +52,46 @@ class ForkServer:
                 pass_fds=[listener.fileno()],
                 stdin=subprocess.DEVNULL,
                 stdout=output,
-                env=os.environ | {"OMP_NUM_THREADS": "1"},  # else NumPy starts threads; Ray sets it for its workers too
+                # Otherwise NumPy starts threads; Ray sets this variable for its workers too.
+                env=os.environ | {"OMP_NUM_THREADS": "1"},
                 start_new_session=True,
             )
 
     def close(self) -> None:
-        """End it; its forks live on."""
+        """Kill the server. The workers that it forked keep running."""
         if self._process is not None:
             self._process.kill()
             self._process.wait()
 
 
 def serve(listener: socket.socket) -> list[str]:
-    """Fork for whoever asks. Returns in each fork, with the arguments of Ray's program for workers."""
+    """Fork once per request. Return only in each child, with the arguments for Ray's worker program."""
     import gc
     import importlib
     import json
     import signal
 
-    importlib.import_module("rayrdma.transports.shm")  # with LLVM, while Ray still starts
-    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # no zombies
+    importlib.import_module("rayrdma.transports.shm")  # preload the transport while Ray is still starting
+    signal.signal(signal.SIGCHLD, signal.SIG_IGN)  # have the kernel reap exited children
     while True:
-        asked, _ = listener.accept()
-        with asked, asked.makefile("rb") as rest:
-            _, output, _, _ = socket.recv_fds(asked, 1, 3)
+        request, _ = listener.accept()
+        with request, request.makefile("rb") as rest:
+            _, output, _, _ = socket.recv_fds(request, 1, 3)
             arguments, environment, folder = json.load(rest)
         if "ray" not in sys.modules:
             os.environ.update(environment)  # Ray reads its settings once, when it is imported
             from rayrdma.actors.ray_support import ray_private
 
-            ray_private.replace(ray_private.ADD_SERIALIZERS, lambda _: None)  # as in our own driver
-            importlib.import_module("rayrdma.actors.laboratory.loop")  # with all that a process needs
-            gc.freeze()  # a collection would write to every object, and so copy what forks share
+            # Skip the same slow imports as our driver does.
+            ray_private.replace(ray_private.ADD_SERIALIZERS, lambda _: None)
+            # Preloads everything that a protocol process needs.
+            importlib.import_module("rayrdma.actors.laboratory.loop")
+            gc.freeze()  # a garbage collection would write to every object, and so copy the pages that the forks share
         if os.fork() == 0:
             break
         for file in output:
             os.close(file)
-    os.setpgrp()  # when a worker ends, Ray ends its whole group
+    os.setpgrp()  # when a worker exits, Ray kills its whole process group
     listener.close()
     signal.signal(signal.SIGCHLD, signal.SIG_DFL)
     for number, file in enumerate(output):
@@ -96,10 +104,10 @@ def serve(listener: socket.socket) -> list[str]:
 
 
 def ask(folder: str) -> None:
-    """Have a server go on instead of this process.
+    """Ask the fork server to start a worker in place of this process.
 
     Raises:
-        OSError: there is none.
+        OSError: no server is listening.
     """
     import json
 
@@ -115,7 +123,7 @@ if __name__ == "__main__":
 
         sys.path.append(
             os.path.abspath(f"{__file__}/../../../..")
-        )  # where this package is found, if it is not installed
+        )  # makes this package importable if it is not installed
         sys.argv[1:] = serve(socket.socket(fileno=int(sys.argv[1])))
         runpy.run_module(PROGRAM, run_name="__main__", alter_sys=True)
     else:

@@ -1,6 +1,8 @@
-"""Ray's head, as a process sees it. Whoever asks a head that is gone waits for a minute, and then Ray ends the process.
+"""Detection of the loss of Ray's head node.
 
-So this package connects to the head's port before it asks, and calls of objects do not ask at all while that is closed.
+A request to a head that is gone blocks for a minute, and then Ray kills the calling process. This package therefore
+probes the head's port before it sends a request. While the port is closed, calls to replicated actors send no requests
+to the head.
 """
 
 from __future__ import annotations
@@ -22,13 +24,15 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports.endpoints import host_and_port
 
 REFUSED, SILENT = 2.0, 10.0
-"""Seconds after which a head counts as lost: if its machine refuses connections, and if nothing comes from there."""
+"""Seconds after which the head counts as lost: the first if its host refuses connections, the second if it is silent.
+"""
 PATIENCE = 0.3
-"""Seconds that the head has to accept one connection."""
+"""Seconds to wait for the head to accept one connection."""
 FRESH, STALE = 0.1, 5.0
-"""Seconds for which an answer of the head is relied on, and for which it is remembered that there was none."""
+"""Seconds for which the result of a probe stays valid: the first for a successful probe, the second for a failed one.
+"""
 LOOK = 1.0
-"""Seconds between two looks at the head by whoever waits for an actor."""
+"""Seconds between two probes of the head while waiting for an actor's result."""
 LOCAL_ERRORS = errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM
 """Errors of a connection attempt that mean that this process or its host has run out of a resource."""
 
@@ -36,14 +40,14 @@ logger = logging.getLogger(__name__)
 
 
 class HeadLost(EnvironmentProblem):
-    """Ray's head does not answer, and keeps nothing in a Redis. Then Ray ends on all machines within a minute."""
+    """Ray's head is unreachable and has no Redis to recover from. Ray then shuts down on all nodes within a minute."""
 
 
 class Head:
-    """The head of one connection to Ray.
+    """The reachability of the head node, for one connection to Ray.
 
     Args:
-        address: of its control store; empty: this process has no head to wait for.
+        address: the address of Ray's control store (GCS), or "" if this process has no head to wait for.
     """
 
     def __init__(self, address: str) -> None:
@@ -53,13 +57,13 @@ class Head:
         self._comes_back: bool | None = None
 
     def answers(self) -> bool:
-        """Whether it answers now."""
+        """Probe the head's port once, and return whether the head is reachable."""
         if not self._address:
             return True
         try:
             socket.create_connection(host_and_port(self._address), PATIENCE).close()
         except OSError as error:
-            if error.errno in LOCAL_ERRORS:  # the head was never asked, so it gets the benefit of the doubt
+            if error.errno in LOCAL_ERRORS:  # the attempt never left this host, so assume that the head is up
                 return True
             now = time.monotonic()
             if now > self._missed + STALE or self._answered > self._missed:
@@ -72,34 +76,36 @@ class Head:
         return True
 
     def check(self) -> bool:
-        """The same, for who asks again and again. A head that has a Redis may stay away for as long as Ray allows.
+        """Probe the head and return whether it is reachable, or raise once it counts as lost. Call this repeatedly.
 
-        So may one that has never answered this process, for only the head can tell whether it has a Redis.
+        A head that is backed by Redis never counts as lost: it may stay away for as long as Ray allows. Neither does a
+        head that this process has never reached, because only the head knows whether it is backed by Redis.
 
         Raises:
-            HeadLost: it has not answered for some seconds.
+            HeadLost: the head has been unreachable for several seconds and cannot recover.
         """
         if self.answers():
             return True
         if self._comes_back is not False or self._missed < self._since + self._patience:
             return False
         lost = HeadLost(
-            f"Ray's head at {self._address} has not answered for {self._patience:g} s, and objects end with it unless "
-            "they are stored; start Ray again, and then this program"
+            f"Ray's head at {self._address} has not answered for {self._patience:g} s, and replicated actors without "
+            "storage are lost with it; restart Ray, and then this program"
         )
-        if self._told < self._since:  # before Ray prints an exception that nobody catches, it waits for its head
+        # Log once per outage, because Ray waits for its head before it prints an uncaught exception.
+        if self._told < self._since:
             self._told = self._missed
             logger.error("%s", lost)
         raise lost
 
     def expect(self) -> None:
-        """Wait until it answers, or raise HeadLost."""
+        """Wait until the head is reachable, or raise HeadLost."""
         while time.monotonic() > self._answered + FRESH and not self.check():
             time.sleep(FRESH)
 
 
 def head() -> Head:
-    """That of the Ray which this process is connected to. A program that uses Ray Client does not reach it."""
+    """Return the `Head` for this process's Ray connection. Without one, or under Ray Client, it is never probed."""
     if not ray.is_initialized() or client.is_connected():
         return _head("", "")
     context = ray.get_runtime_context()
@@ -112,22 +118,23 @@ def _head(address: str, worker: str) -> Head:
 
 
 def get(answer: ray.ObjectRef, timeout: float | None = None) -> Any:
-    """As `ray.get`, but it raises HeadLost: without a head nobody says that an actor is dead."""
-    until = time.monotonic() + (math.inf if timeout is None else timeout)
-    while (left := until - time.monotonic()) > LOOK:
+    """Call `ray.get`, but raise HeadLost if the head is lost, because nothing would then report the actor's death."""
+    deadline = time.monotonic() + (math.inf if timeout is None else timeout)
+    while (left := deadline - time.monotonic()) > LOOK:
         try:
             return ray.get(answer, timeout=LOOK)
         except GetTimeoutError as error:
-            if type(error) is not GetTimeoutError:  # the actor has raised it
+            # The actor's method raised this error; our own wait did not time out.
+            if type(error) is not GetTimeoutError:
                 raise
             head().check()
     return ray.get(answer, timeout=max(0.0, left))
 
 
 def _is_fault_tolerant() -> bool:
-    """Whether the head keeps what it knows elsewhere.
+    """Return whether the head keeps its state in external storage (Redis), so that it can be restarted.
 
-    Ray notes that for its usage statistics alone, even if they are off. If it ceases to, callers get HeadLost where
-    they could have waited.
+    Ray records this only in its usage statistics, even if they are turned off. If Ray stops recording it, callers get
+    HeadLost in cases where they could have waited.
     """
     return _internal_kv_get(b"extra_usage_tag_gcs_storage", namespace="usage_stats") not in (None, b"memory")

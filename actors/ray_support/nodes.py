@@ -1,4 +1,4 @@
-"""Ray's machines, and actors that live on a certain one of them and are found by their name."""
+"""Ray's nodes, and named Ray actors that are pinned to a node."""
 
 from __future__ import annotations
 
@@ -25,40 +25,40 @@ NAMESPACE = "rayrdma"
 
 
 def this_machine() -> str:
-    """Ray's name of it."""
+    """Return the id of the Ray node on which this process runs."""
     return ray.get_runtime_context().get_node_id()  # type: ignore[no-any-return]
 
 
 def this_job() -> str:
-    """Ray's name of it."""
+    """Return the id of this process's Ray job."""
     return ray.get_runtime_context().get_job_id()  # type: ignore[no-any-return]
 
 
 def connection() -> tuple[str, str] | None:
-    """What this process's connection to Ray is told from earlier ones by: their ObjectRefs and handles are of no use.
+    """Return a value that identifies this process's current connection to Ray, or None if it is not connected.
 
-    None: it has none.
+    The value changes on reconnecting, which makes the ObjectRefs and handles of the earlier connection unusable.
     """
     if not ray.is_initialized():
         return None
     context = ray.get_runtime_context()
-    # Older Rays do not tell a Ray Client its worker; it has a job of its own.
+    # Older Rays give a Ray Client no worker id, but each client has its own job id.
     return context.get_node_id(), context.get_job_id() if client.is_connected() else context.get_worker_id()
 
 
 def raylet() -> int:
-    """The number of the process that runs Ray on this machine. If it has ended, this actor's parent is another one."""
+    """Return the PID of this node's raylet. If the raylet has exited, this actor's parent PID differs from it."""
     return int(os.environ["RAY_RAYLET_PID"])
 
 
 def addresses() -> dict[str, str]:
-    """The IP address of every live Ray node, by node id."""
+    """Return the IP address of every live Ray node, by node id."""
     head().expect()
     return {node["NodeID"]: node["NodeManagerAddress"] for node in ray.nodes() if node["Alive"]}
 
 
 def draining() -> set[str]:
-    """The machines that Ray has been told will go away. No actor can be started there."""
+    """Return the ids of the nodes that Ray is draining. No actor can be started on them."""
     return set((find(DRAINING_NODES) or dict)())
 
 
@@ -69,7 +69,7 @@ def _staying() -> list[Node]:
 
 
 def answers(node: Node, patience: float = 1.5) -> bool:
-    """Whether Ray's port on a machine can be reached within so many seconds; by default also if a packet is lost."""
+    """Return whether a node's Ray port accepts a connection in time. The default timeout tolerates one lost packet."""
     try:
         socket.create_connection((node["NodeManagerAddress"], node["NodeManagerPort"]), patience).close()
     except OSError:
@@ -78,26 +78,26 @@ def answers(node: Node, patience: float = 1.5) -> bool:
 
 
 def machines_with(needs: Needs) -> Iterator[str]:
-    """Those that have it and answer: this one, and then the others by their addresses."""
+    """Yield the ids of the reachable nodes that satisfy ``needs``: the local node first, then the others by address."""
     return needs.among(_staying(), this_machine(), answers)
 
 
 def first_machines(count: int | None = None, needs: Needs = ANY) -> tuple[str, ...]:
-    """So many of these, or all.
+    """Return the ids of the first ``count`` reachable nodes that satisfy ``needs``, or of all if ``count`` is None.
 
     Raises:
-        UsageError: there are not so many.
+        UsageError: there are fewer than ``count`` such nodes.
     """
-    here = this_machine()  # which also starts Ray, where nobody has: ray.nodes() does not
+    here = this_machine()  # this call also starts Ray if necessary, which ray.nodes() does not
     return needs.first(count, _staying(), here, answers)
 
 
 @contextlib.contextmanager
 def naming_lost(machines: Collection[str], what: str) -> Iterator[None]:
-    """Where something fails because one of these has been lost since it was chosen, say that.
+    """Replace an error in the ``with`` block by a clearer one if one of the given nodes has died.
 
     Raises:
-        EnvironmentProblem: it was lost while ``what``.
+        EnvironmentProblem: a node was lost. The message names the node and the activity ``what``.
     """
     try:
         yield
@@ -105,38 +105,39 @@ def naming_lost(machines: Collection[str], what: str) -> Iterator[None]:
         for node in ray.nodes():
             if node["NodeID"] in machines and not node["Alive"]:
                 address = node["NodeManagerAddress"]
-                raise EnvironmentProblem(f"machine {address} was lost while {what}; do it again") from error
+                raise EnvironmentProblem(f"node {address} was lost while {what}; try again") from error
         raise
 
 
 def on(machine: str) -> dict[str, Any]:
-    """Options of an actor that others find by its name, and that lives on a machine, or not at all."""
+    """Return the Ray options for a detached, named actor that may run only on the given node."""
     affinity = NodeAffinitySchedulingStrategy(machine, soft=False)
     return {"namespace": NAMESPACE, "lifetime": "detached", "get_if_exists": True, "scheduling_strategy": affinity}
 
 
 def named() -> set[str]:
-    """The names of all our actors."""
+    """Return the names of all Ray actors in this package's namespace."""
     head().expect()
     return {actor["name"] for actor in list_named_actors(all_namespaces=True) if actor["namespace"] == NAMESPACE}
 
 
 def actors_of(name: str, parts: str) -> dict[str, Any]:
-    """The actors of an object, by their names, in their order.
+    """Return the handles of the Ray actors that belong to a replicated actor, keyed and sorted by Ray actor name.
 
     Args:
-        parts: what their names have behind that of the object, as a regular expression.
+        name: the replicated actor's name, with which the names of its Ray actors start.
+        parts: a regular expression for the rest of those names.
     """
     pattern = re.compile(re.escape(name) + parts)
     found = {}
     for actor in sorted(filter(pattern.fullmatch, named())):
-        with contextlib.suppress(ValueError):  # it has just ended for ever
+        with contextlib.suppress(ValueError):  # the actor died permanently after it was listed
             found[actor] = ray.get_actor(actor, namespace=NAMESPACE)
     return found
 
 
 def was_here() -> bool:
-    """Whether Ray has started this actor again."""
+    """Return whether Ray has restarted the current actor."""
     with warnings.catch_warnings():
-        warnings.simplefilter("ignore")  # Ray warns of what it does itself there
+        warnings.simplefilter("ignore")  # Ray warns here about its own internal calls
         return bool(ray.get_runtime_context().was_current_actor_reconstructed)

@@ -1,8 +1,8 @@
-"""The private names of Ray that are used or replaced, each with what happens under a Ray that lacks it.
+"""The private names of Ray that this package uses or patches, each with what happens if a Ray version lacks it.
 
-None of them is needed to import this package, or to keep an object's state. `make test-versions` sees that the oldest
-and the newest Ray have them all. One more is imported where it is used, for nothing works without it: the key-value
-store `ray.experimental.internal_kv`.
+None of them is needed to import this package or to preserve an actor's state. `make test-versions` checks that the
+oldest and the newest supported Ray have them all. One more private module is imported where it is used, because nothing
+works without it: the key-value store `ray.experimental.internal_kv`.
 """
 
 from __future__ import annotations
@@ -19,38 +19,46 @@ import ray
 from rayrdma.model.errors import EnvironmentProblem
 
 PRINTS_DEATHS = "ray._private.worker._worker_logs_enabled"
-"""Without it Ray prints the death of an actor on a command's standard output."""
+"""If Ray lacks this name, it prints an actor's death on the standard output of a rayrdma command."""
 CONNECTION_TRIES = "ray._private.ray_constants.NUM_REDIS_GET_RETRIES"
-"""Without it a Ray that refuses this process is asked for 20 seconds instead of 5."""
+"""If Ray lacks this name, connecting to a cluster that rejects this process fails after 20 seconds instead of 5."""
 NODE_PARAMETERS = "ray._private.parameter.RayParams"
 WORKER_PROGRAM = "ray._private.workers.default_worker"
-"""Without one of these two, the workers of our own Ray are no forks, and each takes a second longer to start."""
+"""If Ray lacks either of these two names, the workers of a Ray that we start are not forked, and each takes a second
+longer to start.
+"""
 START_DASHBOARD = "ray._private.services.start_api_server"
 DASHBOARD_LACKS = "ray._private.utils.get_dashboard_dependency_error"
-"""Without these two, our own Ray starts more slowly, with processes and modules for a dashboard that it lacks."""
+"""If Ray lacks these two names, a Ray that we start comes up more slowly, because it loads processes and modules for a
+dashboard that is turned off.
+"""
 ADD_SERIALIZERS = "ray.util.serialization_addons.apply"
-"""Without it each process of our own Ray imports Arrow, Pydantic and Starlette at its first call."""
+"""If Ray lacks this name, each process of a Ray that we start imports Arrow, Pydantic and Starlette at its first call.
+"""
 SUBMITTERS = (
     "ray.remote_function.RemoteFunction._remote",
     "ray.actor.ActorClass._remote",
     "ray.actor.ActorHandle._actor_method_call",
 )
-"""Without these, a replicated method that starts a task or an actor, or calls one, is not refused."""
+"""If Ray lacks these names, a replicated method that starts a task, creates an actor or calls one is not rejected."""
 ACTOR_TABLE = "ray._private.state.actors"
-"""Without it `actor_entry` raises: no object can keep the handle of an actor, and messages to a dead one stay due."""
+"""If Ray lacks this name, `actor_entry` raises. A replicated actor then cannot store a Ray actor's handle, and messages
+to a dead Ray actor stay in the outbox.
+"""
 DRAINING_NODES = "ray._private.state.state.get_draining_nodes"
-"""Without it an object stays on a drained machine until that is lost."""
+"""If Ray lacks this name, a replicated actor stays on a draining node until the node is lost."""
 GLOBAL_WORKER = "ray._private.worker.global_worker"
-"""Without it a driver that runs as root calls over TCP, and cannot join, if Ray runs as another user. And a
-program that has started Ray takes no snapshots when it exits."""
+"""If Ray lacks this name, a driver that runs as root while Ray runs as another user makes its calls over TCP and cannot
+join an actor. Also, a program that started Ray takes no snapshots when it exits.
+"""
 AUTO_INIT = "ray._private.auto_init_hook.auto_init_ray", "ray._private.client_mode_hook.auto_init_ray"
-"""Without these, a watch or a lease renewal that runs during ``ray.shutdown()`` may start a new Ray."""
+"""If Ray lacks these names, a watch or a lease renewal that runs during ``ray.shutdown()`` may start a new Ray."""
 
 _in_background = ContextVar("whether this thread or task must not start a Ray", default=False)
 
 
 def find(path: str) -> Any:
-    """What has this dotted name; None if this Ray lacks it."""
+    """Return the value of a dotted name, or None if the installed Ray lacks it."""
     try:
         return pkgutil.resolve_name(path)
     except (ImportError, AttributeError):
@@ -58,7 +66,7 @@ def find(path: str) -> Any:
 
 
 def replace(path: str, value: Any) -> None:
-    """Give a name another value, if this Ray has it."""
+    """Set a dotted name to ``value``. Do nothing if the installed Ray lacks the name."""
     if find(path) is not None:
         owner, _, name = path.rpartition(".")
         setattr(find(owner), name, value)
@@ -66,14 +74,14 @@ def replace(path: str, value: Any) -> None:
 
 @contextlib.contextmanager
 def replaced(values: Mapping[str, Any]) -> Iterator[None]:
-    """`replace` these names meanwhile."""
-    usual = {path: find(path) for path in values}
+    """Patch the given dotted names with `replace` for the duration of the ``with`` block."""
+    original = {path: find(path) for path in values}
     for path, value in values.items():
         replace(path, value)
     try:
         yield
     finally:
-        for path, value in usual.items():
+        for path, value in original.items():
             replace(path, value)
 
 
@@ -92,9 +100,9 @@ def _guard_auto_init() -> None:
         replace(path, partial(_auto_init, find(path)))
 
 
-def _auto_init(usual: Callable[[], None]) -> None:
+def _auto_init(original: Callable[[], None]) -> None:
     if not _in_background.get():
-        usual()
+        original()
     elif not ray.is_initialized():
         raise EnvironmentProblem("this process is no longer connected to Ray; call ray.init() to continue")
 
@@ -105,16 +113,16 @@ def raylet_socket() -> str | None:
 
 
 def owns_cluster() -> bool:
-    """Return whether this process has started its Ray, which then ends with it."""
+    """Return whether this process started its Ray cluster, which then stops when the process exits."""
     return bool(getattr(getattr(find(GLOBAL_WORKER), "node", None), "head", False))
 
 
 def pickle_by_name(actor_class: Any, name: str) -> None:
-    """Make Ray send an actor class, which its module binds to ``name``, by that name instead of by value.
+    """Make Ray pickle an actor class by reference instead of by value. ``name`` is the class's name in its module.
 
-    By value, the pickle names every method, private ones included. A version of this package that lacks one of them
-    could then neither call nor restart the actor, nor even be told that its FORMAT differs. That remains so under a Ray
-    that keeps the class elsewhere.
+    A by-value pickle names every method, including private ones. A version of this package that lacks one of them could
+    then neither call nor restart the actor, nor even learn that its FORMAT differs. If a Ray version stores the class
+    in another attribute, this function does nothing and that limitation remains.
     """
     modified = getattr(getattr(actor_class, "__ray_metadata__", None), "modified_class", None)
     if modified is not None:
@@ -122,15 +130,15 @@ def pickle_by_name(actor_class: Any, name: str) -> None:
 
 
 def actor_entry(actor: Any) -> dict[str, Any]:
-    """What Ray's control store has of the actor of this handle; empty if it has not heard of the actor yet.
+    """Return the entry for an actor handle in Ray's control store, or an empty dict if the actor is not registered yet.
 
     Raises:
-        EnvironmentProblem: this Ray can not be asked for that.
+        EnvironmentProblem: the installed Ray lacks the private API for this lookup.
     """
     table, identifier = find(ACTOR_TABLE), getattr(actor, "_actor_id", None)
     if table is None or identifier is None:
         raise EnvironmentProblem(
-            f"Ray {ray.__version__} does not tell this rayrdma the state of an actor; take a newer rayrdma, or an "
-            "older Ray"
+            f"this version of rayrdma cannot read an actor's state from Ray {ray.__version__}; upgrade rayrdma, or "
+            "install an older Ray"
         )
     return dict(table(identifier.hex()))
