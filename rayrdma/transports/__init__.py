@@ -1,6 +1,6 @@
-"""Carriers of memory operations and of messages between real processes."""
+"""Transports that carry memory operations and messages between OS processes."""
 
 from pathlib import Path
 
 SHARED_MEMORY = Path("/dev/shm")
-"""The folder whose files are memory that the processes of one machine share."""
+"""The directory whose files are shared memory for the processes of one host."""

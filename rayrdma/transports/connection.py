@@ -1,8 +1,8 @@
-"""The one small interface of all transports: what a process holds towards one memory.
+"""The interface that every transport implements: one process's connection to one memory.
 
-A connection carries one operation at a time; the process queues the others (at most one outstanding
-operation per process and memory). A transport that answers within the call completes it there; any other
-returns ``PENDING`` and is polled.
+A connection carries one operation at a time, and the process queues the others. If the transport can complete an
+operation within the call, it returns the response. Otherwise it returns ``PENDING``, and the process polls for the
+response.
 """
 
 from __future__ import annotations
@@ -22,54 +22,58 @@ Pending = Literal[_PendingAnswer.PENDING]
 
 
 class Call(Protocol):
-    """What a transport needs to know of an operation."""
+    """The fields of a memory operation that a transport needs."""
 
     @property
     def kind(self) -> Kind:
-        """What it does."""
+        """The type of the operation, such as a read, a write or a permission change."""
 
     @property
     def region(self) -> str:
-        """The region's name."""
+        """The name of the memory region that the operation accesses."""
 
     @property
     def register(self) -> int:
-        """Which register of it; 0 where it concerns the whole region."""
+        """The index of the register within the region; 0 for an operation on the whole region."""
 
     @property
     def argument(self) -> Any:
-        """The value to write, the new permission, or the pair (expected, new); of a range how many, or the values."""
+        """The operation's argument, which depends on its kind.
+
+        For a write it is the value, for a permission change the new permission, and for a compare-and-swap the pair
+        (expected, new). For a range read it is the number of registers, and for a range write the values.
+        """
 
 
 class Connection(Protocol):
     """One process's connection to one memory.
 
-    A crashed memory never answers: its operation stays ``PENDING`` for ever. A connection that was lost says
-    so in ``lost`` and its operation stays ``PENDING`` too, for whether it took effect is unknown.
+    A crashed memory never responds, so an operation on it stays ``PENDING`` forever. If the connection is lost,
+    ``lost`` gives the reason. The operation then stays ``PENDING`` too, because it is unknown whether it took effect.
     """
 
     transport: str
 
     @property
     def lost(self) -> str | None:
-        """Why nothing will ever be answered any more, if that is known."""
+        """The reason why the connection is permanently lost, or None if it is not known to be lost."""
 
     @property
     def refused(self) -> int:
-        """How many operations a device refused so far, by itself; 0 where the memory is not behind one."""
+        """The number of operations that the RDMA device itself has rejected; 0 for transports without a device."""
 
     @property
     def queue_pairs(self) -> int:
-        """How many it has on a device."""
+        """The number of RDMA queue pairs that the connection uses; 0 for transports without a device."""
 
     def start(self, instance: int) -> None:
-        """Operations belong to ``instance`` from now on; what is still under way belongs to an earlier one."""
+        """Assign all further operations to the protocol instance ``instance``. One that is in flight keeps its own."""
 
     def post(self, operation: Call) -> Any | Pending:
-        """Issue an operation: its response, or ``PENDING`` while it is under way."""
+        """Issue an operation. Return its response, or ``PENDING`` if it is still in flight."""
 
     def poll(self) -> Any | Pending:
-        """The response to the operation under way, or ``PENDING``."""
+        """Return the response to the operation in flight, or ``PENDING`` if there is none yet."""
 
     def close(self) -> None:
-        """Give back what the connection holds."""
+        """Release the connection's resources."""

@@ -1,4 +1,4 @@
-"""Operations without a process."""
+"""Memory operations that are posted directly to a connection, without a protocol process."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from rayrdma.model.regions import Record
 
 
 class Plain(Record, frozen=True):
-    """Sixteen words, about 64 bytes when encoded."""
+    """A register value with an opaque payload. Typically that is sixteen words, about 64 bytes when encoded."""
 
     payload: bytes
 
 
 @dataclass(slots=True)
 class Direct:
-    """One operation, as connections take it."""
+    """One memory operation, in the form that `Connection.post` accepts."""
 
     kind: Kind
     argument: Any = None

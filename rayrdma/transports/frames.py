@@ -1,7 +1,8 @@
-"""Operations as frames, for every transport that carries messages: how they look, and the connection that makes them.
+"""The wire format of memory operations on message-based transports, and the connection that uses it.
 
-A request is (number, instance, kind, region, register, argument), a reply (number, answer, value). Values are
-bytes here: a memory never decodes what processes write. Who is calling is fixed by what carries the frames.
+A request frame is (number, instance, kind, region, register, argument), and a reply frame is (number, answer, value).
+Values travel as bytes, because a memory never decodes what processes write. Frames do not name the caller: the
+transport that carries them establishes who it is.
 """
 
 from __future__ import annotations
@@ -30,7 +31,7 @@ FRAME_OVERHEAD = 512
 
 
 class FrameRequest(msgspec.Struct, frozen=True, array_like=True):
-    """An operation under way."""
+    """A request for one memory operation."""
 
     number: int
     instance: Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
@@ -41,7 +42,7 @@ class FrameRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class FrameReply(msgspec.Struct, frozen=True, array_like=True):
-    """The response to request ``number``."""
+    """The response to the request with the same ``number``."""
 
     number: int
     answer: int
@@ -49,7 +50,7 @@ class FrameReply(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Numbered(msgspec.Struct, frozen=True, array_like=True):
-    """A request or a reply, of which nothing else is read."""
+    """A view of a request or a reply that decodes only its sequence number."""
 
     number: int
 
@@ -60,36 +61,36 @@ decode_reply = msgspec.msgpack.Decoder(FrameReply).decode
 
 
 def frame_bytes(regions: Sequence[Region]) -> int:
-    """The most bytes that a frame of these regions takes."""
+    """Return the maximum size in bytes of a frame for an operation on any of these regions."""
     return FRAME_OVERHEAD + max((region.registers * (region.register_bytes + 16) for region in regions), default=0)
 
 
 class FrameEnd(Protocol):
-    """What carries the frames of one process to one memory, and the replies back.
+    """The client end of a transport that carries one process's requests to one memory, and the replies back.
 
     Attributes:
-        transport: its name.
-        lost: why nothing will ever be answered any more, if that is known.
+        transport: the transport's name.
+        lost: the reason why the connection is permanently lost, or None if it is not known to be lost.
     """
 
     transport: str
     lost: str | None
 
     def number(self) -> int:
-        """For the next frame."""
+        """Return the sequence number for the next request."""
 
     def submit(self, frame: bytes) -> None:
-        """Send a frame, after the answer to the one that is under way."""
+        """Send a request. If an earlier request is in flight, the new one may wait for its reply."""
 
     def take(self) -> bytes | None:
-        """A reply, if one is there."""
+        """Return the next reply, or None if none has arrived."""
 
     def close(self) -> None:
-        """Let go of the memory."""
+        """Close the connection to the memory."""
 
 
 class FrameCodec:
-    """One operation at a time as frames, for connections."""
+    """An encoder of requests and decoder of replies for one connection. It remembers the one operation in flight."""
 
     def __init__(self, regions: Sequence[Region], instance: int) -> None:
         self._regions = {region.name: region for region in regions}
@@ -98,12 +99,12 @@ class FrameCodec:
         self._tried: bytes | None = None
 
     def start(self, instance: int) -> None:
-        """Operations belong to ``instance`` from now on."""
+        """Assign all further operations to the protocol instance ``instance``, and forget the operation in flight."""
         self._instance = instance
         self._operation = None
 
     def request(self, number: int, operation: Call) -> bytes:
-        """The frame for an operation."""
+        """Encode an operation as a request frame, and remember it as the operation in flight."""
         self._operation = operation
         region = self._regions[operation.region]
         argument: Any = None
@@ -123,7 +124,7 @@ class FrameCodec:
         return ENCODE((number, self._instance, operation.kind, operation.region, operation.register, argument))
 
     def response(self, reply: FrameReply) -> Any:
-        """What a reply that is no ack means to the operation."""
+        """Decode a reply other than an ACK into the response to the operation in flight: NAK, or the values read."""
         operation = self._operation
         assert operation is not None
         if reply.answer == REFUSED:
@@ -138,7 +139,11 @@ class FrameCodec:
         return region.value_of(reply.value)
 
     def retry(self, number: int, reply: FrameReply) -> bytes | None:
-        """A memory compares bytes: if it holds an equal value of other bytes, the swap is asked again with those."""
+        """Return a new request if a compare-and-swap failed only because of the encoding; otherwise return None.
+
+        A memory compares bytes. If it holds the expected value in a different encoding, the swap is retried with the
+        bytes that it holds.
+        """
         operation = self._operation
         assert operation is not None
         if operation.kind != COMPARE_AND_SWAP or reply.answer != VALUE:
@@ -155,39 +160,39 @@ class FrameCodec:
 
 
 class FrameConnection:
-    """One process towards one memory, in one instance after the other; a `rayrdma.transports.connection.Connection`."""
+    """A `rayrdma.transports.connection.Connection` that sends frames. It is reused across protocol instances."""
 
     refused = queue_pairs = 0
 
     def __init__(self, end: FrameEnd, regions: Sequence[Region], instance: int = 0) -> None:
         self._end = end
         self._codec = FrameCodec(regions, instance)
-        self._number = 0  # of the operation under way, if there is one
+        self._number = 0  # the sequence number of the operation in flight; 0 if there is none
         self.transport = end.transport
 
     def start(self, instance: int) -> None:
-        """Operations belong to ``instance`` from now on; the answer to an older one is not waited for."""
-        if self._number:  # but if it has come, it is not in the way of the next one
+        """Assign all further operations to ``instance``, without waiting for the reply to an earlier operation."""
+        if self._number:  # discard the old reply if it has arrived, so that it does not delay the next operation
             self._end.take()
         self._codec.start(instance)
         self._number = 0
 
     @property
     def lost(self) -> str | None:
-        """Why nothing will ever be answered any more, if that is known."""
+        """The reason why the connection is permanently lost, or None if it is not known to be lost."""
         return self._end.lost
 
     def post(self, operation: Call) -> Pending:
-        """Send an operation on its way."""
+        """Send an operation and return ``PENDING``. `poll` returns its response later."""
         self._number = self._end.number()
         self._end.submit(self._codec.request(self._number, operation))
         return PENDING
 
     def poll(self) -> Any | Pending:
-        """The response to the operation under way, or ``PENDING``."""
+        """Return the response to the operation in flight, or ``PENDING`` if there is none yet."""
         while (frame := self._end.take()) is not None:
             reply = decode_reply(frame)
-            if reply.number == self._number:  # else it is to an operation of an earlier instance
+            if reply.number == self._number:  # any other reply belongs to an operation of an earlier instance
                 self._number = 0
                 return ACK if reply.answer == ACKED else self._response(reply)
         return PENDING
@@ -202,5 +207,5 @@ class FrameConnection:
         return PENDING
 
     def close(self) -> None:
-        """Close the channels, for both ends."""
+        """Close the underlying transport."""
         self._end.close()

@@ -1,7 +1,7 @@
-"""Whose key opens an inbox on a network: ZeroMQ asks here who may connect (its authentication protocol, ZAP).
+"""Authentication of the peers of a network inbox, through ZeroMQ's authentication protocol (ZAP).
 
-So a message tells who sent it, by the number that goes with the key, whatever its sender says. Who has no such key is
-turned away before it can send anything.
+Each peer's public key maps to a process number. ZeroMQ attaches that number to every message, so the receiver knows the
+sender whatever the message claims. A peer with an unknown key is rejected before it can send anything.
 """
 
 from __future__ import annotations
@@ -17,11 +17,14 @@ from zmq.utils import z85
 from .sockets import context
 
 SENDER = "User-Id"
-"""What ZeroMQ calls the number, at each message."""
+"""The ZeroMQ message property that holds the authenticated sender's process number."""
 
 
 class _Guard(threading.Thread):
-    """Answers for all guarded sockets of this process, as soon as it was told some keys; who comes earlier waits."""
+    """The thread that answers ZAP requests for all guarded sockets of this process.
+
+    It starts at the first call of `admit`. Peers that connect before then wait.
+    """
 
     def __init__(self) -> None:
         super().__init__(name="guard", daemon=True)
@@ -40,13 +43,13 @@ _the_guard = cache(_Guard)
 
 
 def guard(socket: Any) -> None:
-    """Let nobody in at a socket that will listen on a network but those who are `admitted <admit>`."""
+    """Make a socket accept only the peers that are `admitted <admit>`. Call this before the socket is bound."""
     _the_guard()
     socket.set(zmq.ZAP_DOMAIN, b"inbox")
 
 
 def admit(addresses: Mapping[int, str]) -> None:
-    """From now on each of these processes is let in, by the key that stands in the address of its own inbox."""
+    """Allow the given processes to connect. Each is recognised by the public key in the address of its own inbox."""
     guard = _the_guard()
     guard.numbers |= {address.rpartition("|")[2].encode(): b"%d" % number for number, address in addresses.items()}
     if not guard.is_alive():

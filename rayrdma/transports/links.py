@@ -1,16 +1,16 @@
-"""Messages between live processes: ZeroMQ, one inbox a process.
+"""Messages between live processes over ZeroMQ, with one inbox per process.
 
-A send is handed to ZeroMQ's own thread and never blocks; the death of a receiver loses its messages only.
-Chosen by measurement over Ray actor calls (7 to 10 times the round trip) and Ray channels (one slot, so a
-sender would wait for its receiver); `rayrdma bench` measures both again. Messages of an instance that this
-process has not started yet are kept for it, those of finished ones are dropped.
+A send hands the message to ZeroMQ's I/O thread and never blocks. If a receiver dies, only the messages to it are lost.
+ZeroMQ was chosen by measurement: a Ray actor call has 7 to 10 times the round-trip time, and a Ray channel has a single
+slot, so a sender would wait for its receiver. `rayrdma bench` repeats both measurements. Messages for a protocol
+instance that this process has not started yet are buffered, and messages for finished instances are dropped.
 
-On a network the sender of a message is who holds the key; what says that it is from somebody else is dropped. On one
-host, where all parties run under one user, the sender is who the message says.
+On a network, the sender is authenticated by its key, and a message that claims another sender is dropped. On one host,
+where all processes run as the same user, the sender that a message names is trusted.
 
-A flood can take so much and no more: of each peer `HIGH_WATER_MARK` messages that nobody has read yet, of at most
-`MESSAGE_BYTES` each (who sends a longer one is disconnected), and `EARLY` read ones of each sender's number for each of
-the next `AHEAD` instances.
+The memory that a flood of messages can use is bounded. ZeroMQ queues at most `HIGH_WATER_MARK` unread messages per
+peer, each of at most `MESSAGE_BYTES`; a peer that sends a longer one is disconnected. The inbox buffers at most `EARLY`
+messages per sender for each of the next `AHEAD` instances.
 """
 
 from __future__ import annotations
@@ -39,7 +39,7 @@ AHEAD = 16
 
 
 class Envelope(msgspec.Struct, frozen=True, array_like=True):
-    """A message under way."""
+    """A message in transit, with its protocol instance, its sender and its causal depth in delays."""
 
     instance: int
     sender: int
@@ -48,16 +48,16 @@ class Envelope(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Inbox:
-    """Where one process receives.
+    """The receiving socket of one process.
 
     Attributes:
-        address: that others send to.
+        address: the address to which other processes send.
     """
 
     def __init__(self, endpoint: str, n: int, key: str = "") -> None:
-        """Listen at ``endpoint`` (``ipc://...``, or ``tcp://host:*`` for a port of its own) to processes 0 to n - 1.
+        """Listen at ``endpoint`` for messages from the processes 0 to n - 1.
 
-        ``key`` is the process's private one.
+        ``endpoint`` is ``ipc://...``, or ``tcp://host:*`` for any free port. ``key`` is this process's private key.
         """
         self._n = n
         self._guarded = endpoint.startswith(TCP)
@@ -71,28 +71,29 @@ class Inbox:
             self.address = listen(self._socket, endpoint, key)
         except zmq.ZMQError as error:
             self._socket.close()
-            raise EnvironmentProblem(f"messages can not be received at {endpoint}: {error}") from error
+            raise EnvironmentProblem(f"messages cannot be received at {endpoint}: {error}") from error
         self._decode = msgspec.msgpack.Decoder(Envelope).decode
         self._early: dict[int, deque[Envelope]] = {}
         self._kept: Counter[tuple[int, int]] = Counter()
         self.instance = -1
-        # Once ZeroMQ has said that nothing is there, this descriptor tells of what comes. To ask it again takes longer.
+        # Once ZeroMQ has reported that no message is waiting, this descriptor signals new arrivals. Polling it is
+        # faster than asking ZeroMQ again.
         self._descriptor = self._socket.get(zmq.FD)
         self._news = select.poll()
         self._news.register(self._descriptor, select.POLLIN)
         self._empty = False
 
     def start(self, instance: int) -> None:
-        """From now on receive the messages of ``instance``."""
+        """Switch to the protocol instance ``instance``, and drop the messages of earlier instances."""
         self.instance = instance
         for old in [early for early in self._early if early < instance]:
             del self._early[old]
         self._kept = Counter({kept: count for kept, count in self._kept.items() if kept[0] > instance})
-        if (first := self._read()) is not None:  # what came too late for the last instance is out of the way now
+        if (first := self._read()) is not None:  # reading now discards the late messages of the previous instance
             self._early.setdefault(instance, deque()).append(first)
 
     def receive(self) -> Envelope | None:
-        """The next message of this instance, if one is there."""
+        """Return the next message of the current instance, or None if there is none."""
         early = self._early.get(self.instance)
         if early:
             return early.popleft()
@@ -102,11 +103,12 @@ class Inbox:
         self._empty = False
         while True:
             try:
-                frame = self._socket.recv(zmq.NOBLOCK, copy=not self._guarded)  # a copy does not tell its sender
+                # Only an uncopied frame carries the authenticated sender.
+                frame = self._socket.recv(zmq.NOBLOCK, copy=not self._guarded)
             except zmq.Again:
                 self._empty = True
                 return None
-            with contextlib.suppress(*UNREADABLE):  # what is no message of ours is nobody's
+            with contextlib.suppress(*UNREADABLE):  # drop anything that does not decode as an envelope
                 envelope = self._decode(frame)
                 if not 0 <= envelope.sender < self._n:
                     continue
@@ -117,21 +119,25 @@ class Inbox:
                 self._keep(envelope)
 
     def _keep(self, envelope: Envelope) -> None:
-        """Keep what comes for one of the next instances."""
-        mine = envelope.instance, envelope.sender
-        if self.instance < envelope.instance <= self.instance + AHEAD and self._kept[mine] < EARLY:
-            self._kept[mine] += 1
+        """Buffer a message for one of the next instances. Drop it if it is stale or exceeds the limits."""
+        source = envelope.instance, envelope.sender
+        if self.instance < envelope.instance <= self.instance + AHEAD and self._kept[source] < EARLY:
+            self._kept[source] += 1
             self._early.setdefault(envelope.instance, deque()).append(envelope)
 
     def wait(self, seconds: float, others: Iterable[int] = ()) -> frozenset[int]:
-        """Return when a message may be there, or after ``seconds``; or when one of ``others`` is readable: which."""
+        """Block until a message may be available, a descriptor in ``others`` is readable, or ``seconds`` have passed.
+
+        Returns:
+            The descriptors in ``others`` that are readable.
+        """
         if not self._empty:
             self._empty = not self._socket.get(zmq.EVENTS) & zmq.POLLIN
-        rests = self._empty and not self._early.get(self.instance)
+        may_block = self._empty and not self._early.get(self.instance)
         poller = select.poll()
         for descriptor in (self._descriptor, *others):
             poller.register(descriptor, select.POLLIN)
-        ready = dict(poller.poll(seconds * 1000 if rests else 0))
+        ready = dict(poller.poll(seconds * 1000 if may_block else 0))
         ready.pop(self._descriptor, None)
         return frozenset(ready)
 
@@ -141,31 +147,33 @@ class Inbox:
 
 
 class Outbox:
-    """Where one process sends. On a network it is believed if ``key`` is the private one of that process."""
+    """The sending sockets of one process. Receivers on a network accept its messages only if ``key`` is its private
+    key.
+    """
 
     def __init__(self, sender: int, addresses: Mapping[int, str], key: str = "") -> None:
         self._sender = sender
         self._sockets: dict[int, Any] = {}
         for receiver, address in addresses.items():
             socket: Any = context().socket(zmq.PUSH)
-            socket.set(zmq.LINGER, 200)  # what was sent just before an orderly end still goes out
+            socket.set(zmq.LINGER, 200)  # lets messages that were sent just before a clean shutdown go out
             socket.set(zmq.SNDHWM, HIGH_WATER_MARK)
             connect(socket, address, key)
             self._sockets[receiver] = socket
 
     def send(self, to: int, instance: int, depth: int, message: Record) -> None:
-        """Hand over a message. One to a process that has been dead for long is dropped.
+        """Queue a message without blocking. Drop it if the queue is full, as when the receiver has long been dead.
 
         Raises:
-            UsageError: it is longer than anybody takes.
+            UsageError: the encoded message is longer than `MESSAGE_BYTES`.
         """
         envelope = ENCODE((instance, self._sender, depth, message))
         if len(envelope) > MESSAGE_BYTES:
-            raise UsageError(f"a message of {len(envelope)} bytes is too long, {MESSAGE_BYTES} are the most")
+            raise UsageError(f"a message of {len(envelope)} bytes is too long; the limit is {MESSAGE_BYTES} bytes")
         with contextlib.suppress(zmq.Again):
             self._sockets[to].send(envelope, zmq.NOBLOCK)
 
     def close(self) -> None:
-        """Let all connections go."""
+        """Close the connections to all receivers."""
         for socket in self._sockets.values():
             socket.close()

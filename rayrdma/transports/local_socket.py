@@ -1,7 +1,8 @@
-"""The socket at which a process takes messages from others of its host. It learns who they are as they connect.
+"""The Unix socket on which a process receives messages from other processes of its host.
 
-A UNIX socket that keeps messages apart: no thread stands between the two ends, so an answer takes a fifth of the time
-that it takes over ZeroMQ.
+Clients are not known in advance; each gets a number when it connects. The socket preserves message boundaries
+(SOCK_SEQPACKET). No I/O thread sits between the two ends, so a round trip takes a fifth of the time that it takes over
+ZeroMQ.
 """
 
 from __future__ import annotations
@@ -25,24 +26,28 @@ from .links import Envelope
 from .ownership import UntrustedPath, check_peer, peer_credentials
 
 PIECE = 1 << 16
-"""Bytes that the kernel takes at once, whatever its limits are. What is longer goes in several pieces."""
+"""The packet size in bytes that the kernel accepts under any limits. A longer message is split into pieces of this
+size.
+"""
 MORE, LAST = b"\1", b"\0"
-"""What a piece begins with."""
+"""The first byte of a piece, which says whether more pieces of the message follow or this is the last."""
 EVENTS = 32
-"""So many connections are heard of at a time; the others come next."""
+"""The maximum number of events that one epoll call returns. The next call returns the rest."""
 HELD_UP, BUSY = 0.1, 2.0
-"""Seconds that a process waits for room for the next piece of a long answer, and a caller for that of a request."""
+"""Seconds to wait for buffer space for the next piece: the first for a server's long response, the second for a
+client's request.
+"""
 CONNECT_TIMEOUT_MS = 100
-"""How long a client waits for a place in the backlog of a process that is too busy to accept connections."""
+"""How long a client waits for space in the backlog of a process that is too busy to accept connections."""
 
 logger = logging.getLogger(__name__)
 
 
 class MessageStream:
-    """One end of the connection between a process and who has connected to it: whole messages of any length.
+    """One end of a connection between a process and a client. It carries complete messages of any length.
 
     Attributes:
-        unsent: the pieces that the kernel had no room for. `flush` sends them.
+        unsent: the pieces that did not fit in the kernel's buffer. `flush` sends them.
     """
 
     def __init__(self, end: socket.socket) -> None:
@@ -51,10 +56,10 @@ class MessageStream:
         self._begun: list[bytes] = []
 
     def send(self, data: bytes) -> bool:
-        """Send a message as far as there is room, and return whether all of it has left.
+        """Send as much of a message as fits without blocking, and queue the rest. Return whether all of it was sent.
 
         Raises:
-            OSError: the other end is gone.
+            OSError: the other end has closed the connection.
         """
         if len(data) <= PIECE and not self.unsent:
             try:
@@ -62,43 +67,44 @@ class MessageStream:
                 return True
             except BlockingIOError:
                 pass
-        whole, starts = memoryview(data), range(0, len(data), PIECE)
-        self.unsent += [(LAST if start == starts[-1] else MORE, whole[start : start + PIECE]) for start in starts]
+        view, starts = memoryview(data), range(0, len(data), PIECE)
+        self.unsent += [(LAST if start == starts[-1] else MORE, view[start : start + PIECE]) for start in starts]
         return self.flush()
 
     def flush(self) -> bool:
-        """Send what waits as far as there is room, and return whether nothing is left. It raises as `send` does."""
+        """Send queued pieces without blocking, and return whether none is left. Raise OSError if the peer is gone."""
         try:
             while self.unsent:
                 self.socket.sendmsg(self.unsent[0])
                 self.unsent.popleft()
         except BlockingIOError:
             return False
-        except BaseException:  # Ctrl-C, too, after which a piece might be sent twice
+        except BaseException:  # includes KeyboardInterrupt, after which a piece might be sent twice
             self.break_off()
             raise
         return True
 
     def drain(self, patience: float) -> bool:
-        """`flush`, but wait so many seconds for room for each piece."""
-        room = select.poll()
-        room.register(self.socket, select.POLLOUT)
+        """Send all queued pieces, waiting up to ``patience`` seconds for each. Return False on a timeout."""
+        writable = select.poll()
+        writable.register(self.socket, select.POLLOUT)
         while not self.flush():
-            if not room.poll(patience * 1000):
+            if not writable.poll(patience * 1000):
                 return False
         return True
 
     def break_off(self) -> None:
-        """End the connection, so that nobody takes half a message for a whole one."""
+        """Shut the connection down, so that the peer cannot mistake a partial message for a complete one."""
         self.unsent.clear()
         with contextlib.suppress(OSError):
             self.socket.shutdown(socket.SHUT_RDWR)
 
     def receive(self) -> bytes | None:
-        """A message; None: there is a part of it so far; empty: the other end is gone.
+        """Receive one piece. Return the message if it is now complete, None if not, and empty bytes if the peer is
+        gone.
 
         Raises:
-            OSError: nothing is there, or never will be.
+            OSError: no data is available (BlockingIOError), or the connection is broken.
         """
         piece = self.socket.recv(1 + PIECE)
         if piece[:1] == MORE:
@@ -111,16 +117,16 @@ class MessageStream:
 
 
 class LocalSocket:
-    """Inbox and outbox of one live process.
+    """The server socket of one live process, which acts as both its inbox and its outbox.
 
     Args:
-        path: of the socket; only trusted users may connect to it (see `ownership`).
-        first: the number of the first one who connects; the next one has the next, and so on.
+        path: the socket's path. Only trusted users may connect to it (see `ownership`).
+        first: the number that the first client gets. Later clients are numbered consecutively.
     """
 
     def __init__(self, path: str, first: int) -> None:
         self._listens = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
-        Path(path).unlink(missing_ok=True)  # of whoever lived here before
+        Path(path).unlink(missing_ok=True)  # a previous process may have left its socket file behind
         self._listens.bind(path)
         self._listens.listen()
         self._listens.setblocking(False)
@@ -129,22 +135,22 @@ class LocalSocket:
         self._bell = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
         self._events.register(self._bell, select.EPOLLIN)
         self._path, self._next = path, first
-        self._refusals: set[str] = set()  # already logged
+        self._refusals: set[str] = set()  # the rejection messages that were already logged
         self._callers: dict[int, MessageStream] = {}
-        self._numbers: dict[int, int] = {}  # of callers, by the descriptors of their sockets
-        self._ready: deque[tuple[int, int]] = deque()  # descriptors, with their events
+        self._numbers: dict[int, int] = {}  # maps a socket's descriptor to its client's number
+        self._ready: deque[tuple[int, int]] = deque()  # (descriptor, events) pairs that are not handled yet
         self._sending = threading.Lock()
 
     def start(self, instance: int) -> None:
-        """A process that is reached so has one instance only."""
+        """Do nothing: a process that uses this socket has only one protocol instance."""
 
     def receive(self) -> Envelope | None:
-        """The next message, if one is there."""
+        """Return the next message in an envelope, or None if there is none."""
         message = self.take()
         return None if message is None else Envelope(0, message[0], 0, msgspec.Raw(message[1]))
 
     def take(self) -> tuple[int, bytes] | None:
-        """The sender and the bytes of the next message, if one is there. Senders take turns."""
+        """Return the sender's number and the bytes of the next message, or None. Clients are served round-robin."""
         ready = self._ready
         if not ready:
             ready += self._events.poll(0, EVENTS)
@@ -167,7 +173,8 @@ class LocalSocket:
             if message:
                 return number, message
             with self._sending:
-                self._events.unregister(descriptor)  # a forked process may keep it open
+                # Closing alone would not unregister it if a forked child has it open.
+                self._events.unregister(descriptor)
                 self._callers.pop(number).socket.close()
             del self._numbers[descriptor]
         return None
@@ -178,7 +185,7 @@ class LocalSocket:
                 self._events.modify(caller.socket, select.EPOLLIN)
 
     def _hear(self, descriptor: int) -> None:
-        """Something that is no message. Another thread may have heard of it, too, and taken it."""
+        """Handle a wake-up or new connections. Another thread may already have handled the same event."""
         with contextlib.suppress(BlockingIOError):
             if descriptor == self._bell:
                 os.eventfd_read(self._bell)
@@ -201,44 +208,49 @@ class LocalSocket:
         self._events.register(caller, select.EPOLLIN)
 
     def send(self, to: int, instance: int, depth: int, message: Record) -> None:
-        """Answer somebody who has connected. The answer is kept for a caller that is busy."""
+        """Send a response to the client ``to``. Queue it if the client is not reading, and drop it if the client is
+        gone.
+        """
         with self._sending:
             try:
                 if (caller := self._callers.get(to)) is None:
                     return
-                data, listened = ENCODE(message), not caller.unsent
-                # A few pieces after each method that others call would take longer than a caller waits.
-                if not (caller.send(data) or (listened and len(data) > PIECE and caller.drain(HELD_UP))):
+                data, was_drained = ENCODE(message), not caller.unsent
+                # Wait briefly to send a long response in full. Sending only a few pieces between the methods that other
+                # clients call could take longer than this client's timeout.
+                if not (caller.send(data) or (was_drained and len(data) > PIECE and caller.drain(HELD_UP))):
                     self._events.modify(caller.socket, select.EPOLLIN | select.EPOLLOUT)
             except OSError:
-                pass  # it has gone
+                pass  # the client has disconnected
 
     def pid(self, caller: int) -> int | None:
-        """The process that has connected as this number; 0: it is not known here; None: it has gone."""
+        """Return a client's PID: 0 if it is in another PID namespace, and None if it has disconnected."""
         if caller not in self._callers:
             return None
         return peer_credentials(self._callers[caller].socket)[0]
 
     def watch(self, memory: int) -> None:
-        """Have `wait` return, too, when a memory on another machine answers: when this descriptor becomes readable."""
+        """Make `wait` also return when the descriptor ``memory`` becomes readable, that is, when a remote memory
+        responds.
+        """
         self._events.register(memory, select.EPOLLIN | select.EPOLLET)
 
     def ring(self) -> None:
-        """Have `wait` return, on whatever thread."""
+        """Wake up `wait`. Any thread may call this."""
         os.eventfd_write(self._bell, 1)
 
     def wait(self, seconds: float, others: Iterable[int] = ()) -> frozenset[int]:
-        """Return when a message is there, or somebody rings, or after ``seconds``: what has woken this."""
+        """Block until a message arrives, `ring` is called, or ``seconds`` have passed. Return the ready descriptors."""
         return frozenset(dict(self._ready.copy())) if self.is_ready(seconds) else frozenset()
 
     def is_ready(self, seconds: float) -> bool:
-        """Wait as `wait` does, and return whether anything has happened."""
+        """Wait up to ``seconds`` for a message or a wake-up, and return whether any event is ready."""
         if not self._ready:
             self._ready += self._events.poll(seconds, EVENTS)
         return bool(self._ready)
 
     def close(self) -> None:
-        """Let everybody go."""
+        """Disconnect all clients and stop listening."""
         for caller in self._callers.values():
             caller.socket.close()
         self._listens.close()
@@ -247,17 +259,18 @@ class LocalSocket:
 
 
 class LocalSocketClient:
-    """Connects to the `LocalSocket` of one process.
+    """A client of the `LocalSocket` of one process.
 
     Args:
         wait: whether to wait up to `CONNECT_TIMEOUT_MS` if the process's backlog is full.
+
     Raises:
         BlockingIOError: the backlog is full.
-        UntrustedPath: another user listens there.
-        OSError: no process listens there.
+        UntrustedPath: the socket belongs to an untrusted user.
+        OSError: no process listens on the socket.
     """
 
-    unreachable = False  # only another machine can be
+    unreachable = False  # only a process on another node can be unreachable
 
     def __init__(self, path: str, wait: bool = True) -> None:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
@@ -275,14 +288,14 @@ class LocalSocketClient:
         self._answer = select.poll()
         self._answer.register(self._socket, select.POLLIN)
         self._line = MessageStream(self._socket)
-        self._offered: Record | None = None  # which has not left yet, or only in part
+        self._offered: Record | None = None  # the message that `offer` has queued but not fully sent
 
     def fileno(self) -> int:
-        """Readable when an answer is there."""
+        """Return a descriptor that is readable when a response has arrived."""
         return self._socket.fileno()
 
     def send(self, message: Record | msgspec.Raw) -> None:
-        """Hand over a message. If nobody is there any more, or listens, nobody hears it."""
+        """Send a message. It is silently lost if the process has exited or stops reading for too long."""
         try:
             if not (self._line.send(ENCODE(message)) or self._line.drain(BUSY)):
                 self._line.break_off()
@@ -290,19 +303,21 @@ class LocalSocketClient:
             pass
 
     def enqueue(self, data: bytes) -> None:
-        """Send an encoded message without waiting. `flush` sends the part that the kernel has no room for."""
-        with contextlib.suppress(OSError):  # the process has ended, which `receive` reports
+        """Send an encoded message without waiting. `flush` sends the part that does not fit in the kernel's buffer."""
+        with contextlib.suppress(OSError):  # the process has exited, which `receive` reports
             self._line.send(data)
 
     def flush(self) -> bool:
         """Send enqueued data without waiting, and return whether none is left."""
         try:
             return self._line.flush()
-        except OSError:  # as in `enqueue`
+        except OSError:  # the process has exited, which `receive` reports
             return True
 
     def offer(self, message: Record) -> bool:
-        """Hand over a message without waiting: whether all of it has left. Else offer it again when there is room."""
+        """Send a message without blocking. If this returns False, offer the same message again when the socket is
+        writable.
+        """
         try:
             if not self._line.flush():
                 return False
@@ -310,12 +325,14 @@ class LocalSocketClient:
                 self._offered = message
                 return False
         except OSError:
-            pass  # nobody is there any more, as `receive` will tell
+            pass  # the process has exited, which `receive` reports
         self._offered = None
         return True
 
     def receive(self, seconds: float) -> bytes | None:
-        """The next answer; None: there is none after so many ``seconds``; empty: there will never be one."""
+        """Return the next response, None if none arrives within ``seconds``, or empty bytes if the connection is
+        closed.
+        """
         if not self._answer.poll(seconds * 1000):
             return None
         try:
@@ -328,7 +345,7 @@ class LocalSocketClient:
         return answer
 
     def close(self) -> None:
-        """Go."""
+        """Close the connection."""
         self._socket.close()
 
-    __del__ = close  # who calls need not say that it was the last time
+    __del__ = close  # callers need not close the client explicitly

@@ -1,13 +1,18 @@
-"""The ray-channel transport: operations as frames over Ray's object-store channels, on one node.
+"""The ray-channel transport: memory operations as frames over Ray's object-store channels, within one node.
 
-A pair of channels a (process, memory), so that the death of one party closes nothing else.
+Each (process, memory) pair has its own two channels, so that the death of one party closes no other connection.
 
-The channel API is experimental and all of it is in this file. What had to be found out: the writer's actor
-must make the channel; a read waits by spinning on a whole core, and after its peer's death does so for ever,
-so nothing here waits in Ray: both ends ask, and pause between two questions; every channel leaves
-semaphore files in /dev/shm that only an orderly exit removes, so both ends unlink them once both have them
-open; a stopped peer answers late, so frames carry numbers. What stays: a channel has a lock in shared memory, and
-who dies in the short time in which it holds it leaves the other end's next write waiting.
+Ray's channel API is experimental, and only this file uses it. The design works around these behaviours:
+
+- The actor that writes to a channel must create it.
+- A blocking read spins on a whole core, and does so forever once the peer has died. Both ends therefore poll, with
+  pauses, and never block in Ray.
+- Every channel leaves semaphore files in /dev/shm that only a clean exit removes. Both ends therefore unlink them as
+  soon as both have them open.
+- A peer that was paused responds late, so frames carry sequence numbers.
+
+One limitation remains. A channel has a lock in shared memory, and a process that dies in the short time in which it
+holds the lock blocks the other end's next write.
 """
 
 from __future__ import annotations
@@ -27,46 +32,47 @@ from ray.experimental.channel.shared_memory_channel import Channel
 from .service import Serves
 
 CHANNEL = "ray-channel"
-PATIENCE = 200  # polls without an answer before polling becomes rare
+PATIENCE = 200  # after this many polls without a reply, the client polls only every `RARELY` seconds
 RARELY = 0.001
 LONGEST_PAUSE = 0.002
-_BRIEF = 0.00005  # what the operating system adds to a sleep; a pause below it is a yield
+_BRIEF = 0.00005  # the seconds that the OS adds to any sleep; for a shorter pause, yield the CPU instead
 
 
 def this_actor() -> Any:
-    """The handle that this actor gives another one, which then makes the channel of the replies and returns it.
+    """Return this actor's handle, to pass to a peer that then creates the reply channel and returns it.
 
-    Ray does not count references to this handle. With a counted one in two answers, Ray 2.50.0 ends who gets them.
+    Ray does not count references to this handle. If a reference-counted handle appears in two results, Ray 2.50.0
+    crashes the process that receives them.
     """
     return ray.get_runtime_context().current_actor
 
 
 def make_channel(reader: Any, reader_node: str, frame_bytes: int) -> Channel:
-    """A channel from this actor to ``reader``; room for the largest frame, for resizing is slow."""
+    """Create a channel from this actor to ``reader``, sized for the largest frame, because resizing is slow."""
     return Channel(this_actor(), [(reader, reader_node)], channel_bytes(frame_bytes))
 
 
 def channel_bytes(frame_bytes: int) -> int:
-    """What a channel for such frames takes of Ray's object store."""
+    """Return how many bytes of Ray's object store a channel needs for frames of the given size."""
     return 2 * frame_bytes + 4096
 
 
 def forget_semaphores() -> None:
-    """Unlink the files of the channels that this process has open; the channels work on without."""
+    """Unlink the semaphore files of this process's open channels. The channels keep working without the files."""
     for file in set(re.findall(r"/dev/shm/sem\.(?:hdr|obj)\S+", Path("/proc/self/maps").read_text())):
         with contextlib.suppress(FileNotFoundError):
             os.unlink(file)
 
 
 class ChannelServer:
-    """The memory's end of one pair: a thread that reads, applies, and answers.
+    """The memory's end of a pair of channels: a thread that reads requests, applies them and writes the replies.
 
     Args:
-        service: the memory.
-        process: who is at the other end.
-        requests: the channel from there.
-        replies: the channel to there.
-        pause: seconds between two looks for a request, at least; for requests that are in no hurry.
+        service: applies the requests to the memory.
+        process: the id of the process at the other end.
+        requests: the channel from that process.
+        replies: the channel to that process.
+        pause: the minimum number of seconds between two polls for a request. Set it if requests are not urgent.
     """
 
     def __init__(self, service: Serves, process: int, requests: Channel, replies: Channel, pause: float = 0.0) -> None:
@@ -83,14 +89,14 @@ class ChannelServer:
         requests, replies = self._requests, self._replies
         requests.ensure_registered_as_reader()
         replies.ensure_registered_as_writer()
-        with contextlib.suppress(RayChannelError):  # closed
+        with contextlib.suppress(RayChannelError):  # a channel was closed
             while (frame := self._next()) is not None:
                 reply = self._service.apply(self._process, frame) if frame else frame
                 if reply is not None:
                     replies.write(reply)
 
     def _next(self) -> bytes | None:
-        """The next request; None when there will be none. The longer none came, the longer the pauses."""
+        """Wait for the next request, or return None once the server is closing. Polls slow down while it is idle."""
         since = time.monotonic()
         while not self._closing:
             try:
@@ -113,7 +119,7 @@ class ChannelServer:
 
 
 class ChannelEnd:
-    """The process's end of one pair. It outlives instances: an old answer may still be under way."""
+    """The process's end of a pair of channels. It outlives instances, so an old reply may still be in flight."""
 
     transport = CHANNEL
 
@@ -130,23 +136,23 @@ class ChannelEnd:
         replies.ensure_registered_as_reader()
 
     def greet(self) -> None:
-        """One empty round trip: afterwards both ends have the channels open."""
+        """Do one empty round trip, after which both ends have the channels open."""
         self._requests.write(b"", timeout=30)
         self._replies.read(timeout=30)
 
     def number(self) -> int:
-        """For the next frame."""
+        """Return the sequence number for the next request."""
         self._numbers += 1
         return self._numbers
 
     def submit(self, frame: bytes) -> None:
-        """Send a frame, after the answer to the one that is under way."""
+        """Send a request now, or, if an earlier request is in flight, as soon as its reply has arrived."""
         self._following = frame
         if not self._outstanding:
             self._send()
 
     def _send(self) -> None:
-        """Send what follows. If the memory has not let go of the last request yet, the next look tries again."""
+        """Send the queued request. If the memory has not released the previous one yet, the next poll tries again."""
         if self._following is None or self.lost is not None:
             return
         try:
@@ -159,7 +165,7 @@ class ChannelEnd:
         self._following, self._outstanding, self._misses = None, True, 0
 
     def take(self) -> bytes | None:
-        """An answer, if one is there."""
+        """Return the next reply, or None if none has arrived."""
         if not self._outstanding:
             self._send()
             return None

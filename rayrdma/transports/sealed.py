@@ -1,7 +1,7 @@
-"""An encrypted TCP connection of whole messages: each arrives once and in order, or the connection ends.
+"""An encrypted TCP connection for messages. Each message arrives once and in order, or the connection is closed.
 
-The client knows the server's long-term public key, as with CurveZMQ. (ZeroMQ itself hands every message from thread to
-thread, which takes several times as long as the network.) Each end makes an ephemeral key for each connection:
+The client knows the server's long-term public key, as with CurveZMQ. (ZeroMQ itself passes every message between
+threads, which takes several times as long as the network.) Each end generates an ephemeral key for each connection:
 
     hello     client: its ephemeral public key, and an empty box for the long-term key
     welcome   server: its ephemeral public key, in a box from the long-term key, under a random nonce
@@ -21,7 +21,7 @@ import select
 import socket
 from abc import ABC, abstractmethod
 
-# This is libsodium itself. PyNaCl's functions around it copy each message, and take three times as long.
+# Call libsodium directly. PyNaCl's wrappers copy each message and take three times as long.
 from nacl._sodium import ffi, lib  # type: ignore[import-not-found]
 from nacl.exceptions import CryptoError
 from nacl.public import Box, PrivateKey, PublicKey
@@ -29,32 +29,33 @@ from nacl.public import Box, PrivateKey, PublicKey
 from .endpoints import family
 
 ALIVE = 1
-"""Seconds without a sign of life from the other machine that end a connection."""
+"""The connection is closed if the peer's host acknowledges neither data nor keepalives for this many seconds."""
 LENGTH = 4
-"""Bytes that say how long the next message is."""
+"""The size in bytes of the length prefix of each frame."""
 MAX_HANDSHAKE_BYTES = 1024
 """The longest frame that is accepted from a peer that is not authenticated yet."""
 PIECE = 1 << 16
 NONCE, TAG = Box.NONCE_SIZE, lib.crypto_secretbox_macbytes()
-"""Bytes of a message's number, and those that a sealed message is longer by."""
+"""The size in bytes of a nonce, which holds the message's sequence number, and of the authentication tag."""
 CHARS = ffi.typeof("char[]")
 
 
 def new_key() -> str:
-    """A private key."""
+    """Generate a private key, as a hex string."""
     return bytes(PrivateKey.generate()).hex()
 
 
 def public(key: str) -> str:
-    """The public one that goes with it."""
+    """Return the public key for a private key. Both are hex strings."""
     return bytes(PrivateKey(bytes.fromhex(key)).public_key).hex()
 
 
 class Seal:
-    """Seals what one end says to the other, and opens what that says, by the keys of both.
+    """Authenticated encryption of one end's outgoing and incoming messages, with the key that both ends share.
 
     Args:
-        turn: 0 for who connects, 1 for who listens: no number is used twice.
+        turn: 0 for the client and 1 for the server. The client uses even nonces and the server odd ones, so that no
+            nonce is used twice.
     """
 
     def __init__(self, mine: PrivateKey, theirs: bytes, turn: int) -> None:
@@ -62,7 +63,7 @@ class Seal:
         self._next, self._expected = turn, 1 - turn
 
     def close(self, message: bytes) -> memoryview:
-        """Seal the next message."""
+        """Encrypt and authenticate the next outgoing message."""
         number, size = self._next, len(message)
         self._next = number + 2
         sealed = ffi.new(CHARS, TAG + size)
@@ -70,25 +71,26 @@ class Seal:
         return ffi.buffer(sealed)  # type: ignore[no-any-return]
 
     def open(self, data: bytes) -> bytes:
-        """The next message.
+        """Verify and decrypt the next incoming message.
 
         Raises:
-            ConnectionError: somebody has changed it, or it is another one.
+            ConnectionError: the message was modified, or is not the next one in sequence.
         """
         number, size = self._expected, len(data)
         self._expected = number + 2
         message = ffi.new(CHARS, size)
         if lib.crypto_secretbox_open_easy(message, data, size, number.to_bytes(NONCE, "little"), self._key):
-            raise ConnectionError("this message is not what was sent next")
+            raise ConnectionError("the message was modified or is out of sequence")
         return ffi.unpack(message, size - TAG)  # type: ignore[no-any-return]
 
 
 class Wire(ABC):
-    """One end of a connection. Nothing here waits.
+    """One end of an encrypted connection. No method blocks.
 
     Attributes:
-        events: to wait for, as `select.epoll` knows them.
-        come: what was received and is no message yet, or a further one. No event tells of it.
+        events: the `select.epoll` event mask that the caller must wait for.
+        come: received bytes that have not been returned yet: part of a message, or further messages. No epoll event
+            signals them, so the caller must check this buffer.
     """
 
     def __init__(self, end: socket.socket) -> None:
@@ -104,12 +106,12 @@ class Wire(ABC):
         self.events = select.EPOLLIN
 
     def send(self, message: bytes) -> None:
-        """Send a message, or as much of it as there is room for; `receive` sends the rest.
+        """Send as much of a message as fits in the kernel's buffer. Later calls of `receive` send the rest.
 
         Raises:
-            OSError: the connection has ended.
+            OSError: the connection is closed.
         """
-        assert self._seal is not None, "no keys are agreed on yet"
+        assert self._seal is not None, "the handshake has not finished"
         data = (TAG + len(message)).to_bytes(LENGTH, "little") + self._seal.close(message)
         try:
             sent = 0 if self._unsent else self.socket.send(data)
@@ -133,10 +135,10 @@ class Wire(ABC):
         self.events = select.EPOLLIN
 
     def receive(self) -> bytes | None:
-        """The next message, if all of it is there.
+        """Return the next message, or None if it has not fully arrived. Also send any queued data.
 
         Raises:
-            OSError: the connection has ended.
+            OSError: the connection is closed.
         """
         if self._unsent:
             self._flush()
@@ -147,14 +149,14 @@ class Wire(ABC):
             except BlockingIOError:
                 return None
             if not piece:
-                raise ConnectionError("the other end is gone")
+                raise ConnectionError("the peer has closed the connection")
             if seal and not self.come and len(piece) == LENGTH + int.from_bytes(piece[:LENGTH], "little"):
-                return seal.open(piece[LENGTH:])  # most pieces are one whole message
+                return seal.open(piece[LENGTH:])  # fast path: most reads return exactly one message
             self.come += piece
         if seal is not None:
             return seal.open(data)
         message = self._handshake(data)
-        return self.receive() if message is None else message  # the next frame may be in `come` already
+        return self.receive() if message is None else message  # the next frame may already be buffered
 
     def _take(self) -> bytes | None:
         come = self.come
@@ -169,19 +171,19 @@ class Wire(ABC):
 
     @abstractmethod
     def _handshake(self, data: bytes) -> bytes | None:
-        """Handle a message of the handshake. Return None if another one must follow; otherwise set the seal."""
+        """Handle a handshake frame. Return None if another must follow; otherwise set `_seal` and return a message."""
 
     def close(self) -> None:
-        """End the connection."""
+        """Close the connection."""
         self.socket.close()
 
 
 class ConnectingWire(Wire):
-    """The client's end. The first message that it receives is empty: from then on it may send.
+    """The client's end. The first message that it receives is empty, and signals that the client may now send.
 
     Args:
         host, port, key: the server's address and long-term public key.
-        identity: who the client is. Only the server can read it.
+        identity: the client's credentials, which only the server can decrypt.
     """
 
     def __init__(self, host: str, port: int, key: str, identity: bytes) -> None:
@@ -193,7 +195,7 @@ class ConnectingWire(Wire):
 
     @property
     def reached(self) -> bool:
-        """Whether the other machine has answered."""
+        """Whether the server's host has accepted the TCP connection."""
         return self._seal is not None or not self._unsent
 
     def _handshake(self, data: bytes) -> bytes:

@@ -1,8 +1,9 @@
-"""For a process that can not reach a memory by itself: its frames become operations on a connection here.
+"""A proxy that executes a process's request frames on a local connection to a memory.
 
-It is on another machine than a memory in shared memory, or goes over a Ray channel, or has no device while others reach
-the memory over verbs. The memory's own processor must not touch the registers while devices do: an atomic operation is
-atomic only towards others of the same device. So these frames, too, go through a device, over queue pairs that have the
+A process needs the proxy if it cannot access the memory directly: it is on another node than a shared-memory segment,
+it uses a Ray channel, or it has no RDMA device while other processes use verbs. In the last case, the CPU of the
+memory's host must not touch the registers while devices do, because an RDMA atomic is atomic only with respect to other
+operations of the same device. The proxied operations therefore go through a device too, over queue pairs that have the
 process's permissions.
 """
 
@@ -31,24 +32,25 @@ _NAP = 0.0002
 
 
 def as_bytes(regions: Sequence[Region]) -> list[Region]:
-    """The same regions, of whose values nothing is decoded."""
+    """Return copies of the regions whose values stay encoded as raw bytes."""
     return [replace(region, of=msgspec.Raw) for region in regions]
 
 
 class Serves(Protocol):
-    """What stands behind whoever carries frames."""
+    """The server side of a frame-based transport, which executes requests on a memory."""
 
     def apply(self, process: int, frame: bytes) -> bytes | None:
-        """Carry out an operation of ``process``; the reply, None after a crash."""
+        """Execute a request of ``process``. Return the reply frame, or None if the memory has crashed."""
 
 
 class MemoryService:
-    """One memory, for the frames of one process.
+    """An executor of one process's request frames on one memory.
 
     Args:
-        connection: the process's, over these regions.
-        regions: of the memory, `as_bytes`.
-        waits: whether an answer may come later; shared memory gives it at once, or never.
+        connection: a local connection to the memory, with that process's permissions.
+        regions: the memory's regions, converted by `as_bytes`.
+        waits: whether to poll for a response that is still pending. Shared memory responds at once or never, so it
+            needs no polling.
     """
 
     def __init__(self, connection: Connection, regions: Sequence[Region], waits: bool = False) -> None:
@@ -58,7 +60,7 @@ class MemoryService:
         self._waits = waits
 
     def apply(self, process: int, frame: bytes) -> bytes | None:
-        """Carry an operation out; the reply, None if the memory has crashed. Nonsense is refused."""
+        """Execute a request. Return the reply, or None if the memory has crashed. A malformed request gets a NAK."""
         try:
             request = decode_request(frame)
         except UNREADABLE:
@@ -73,7 +75,7 @@ class MemoryService:
         if response is PENDING:
             return None
         if request.kind == CHANGE_PERMISSION:
-            response = None  # it tells nothing, not even that the instance is over
+            response = None  # a permission change reveals nothing, not even that its instance is over
         if response is ACK:
             return ENCODE((request.number, ACKED, None))
         if response is NAK:
@@ -81,11 +83,15 @@ class MemoryService:
         return ENCODE((request.number, VALUE, _plain(response)))
 
     def close(self) -> None:
-        """Wait for no answer any more."""
+        """Stop waiting for pending responses."""
         self._waits = False
 
     def carry_out(self, request: FrameRequest) -> Any:
-        """The memory's answer; ``PENDING`` if there will be none. Nonsense is refused, or raises an error."""
+        """Execute a decoded request. Return the memory's response, or ``PENDING`` if there will never be one.
+
+        A request for registers outside the region gets NAK. Other malformed requests raise LookupError, TypeError or
+        ValueError.
+        """
         argument, count = request.argument, 1
         if request.kind == WRITE:
             argument = _raw(argument)
@@ -114,14 +120,14 @@ class MemoryService:
 
 
 def _raw(data: object) -> msgspec.Raw:
-    """An encoded value, as regions `as_bytes` take it."""
+    """Wrap an encoded value for a region that was converted by `as_bytes`. Raise TypeError if it is not bytes."""
     if not isinstance(data, bytes):
-        raise TypeError("a value is encoded")
+        raise TypeError("a register value must be encoded as bytes")
     return msgspec.Raw(data)
 
 
 def _plain(value: Any) -> Any:
-    """Values as bytes, as `FrameCodec` expects them."""
+    """Convert a raw value, or a tuple of them, to the plain bytes that `FrameCodec` expects in a reply."""
     if isinstance(value, tuple):
         return tuple(map(_plain, value))
     return bytes(value) if isinstance(value, msgspec.Raw) else value

@@ -1,8 +1,8 @@
-"""ZeroMQ's sockets. What leaves the host is encrypted, and only who was told the address gets in (CurveZMQ).
+"""ZeroMQ sockets. Network traffic is encrypted with CurveZMQ, so only a peer that knows the address can connect.
 
-An address on a network is ``tcp://host:port|key``, with the public key of who listens there. Who connects has one, too.
-A process that sends messages always has the same, and is known by it. Others have a new one each time, and say by a
-secret whom they speak for; nobody can overhear it.
+A network address is ``tcp://host:port|key``, where the key is the listener's public key. The connecting side has a key
+too. A process that sends messages always uses the same key and is identified by it. Other clients use a new key for
+each connection, and identify themselves with a secret, which the encryption protects.
 """
 
 from __future__ import annotations
@@ -15,28 +15,36 @@ import zmq
 from .endpoints import TCP, family, host_and_port
 
 ALIVE_MS, HANDSHAKE_MS = 1_000, 5_000
-"""Without a sign of life for so long, or without having agreed on keys, who connects tries again."""
+"""Milliseconds after which a client reconnects: the first if the peer does not respond, the second if the key handshake
+does not finish.
+"""
 
 
 def context() -> Any:
-    """ZeroMQ's own, with room for every pair of processes: many of them share an operating system's process."""
+    """Return the shared ZeroMQ context, with its socket limit raised to the maximum.
+
+    There is a socket for every pair of protocol processes, and many of those can share one OS process.
+    """
     shared: Any = zmq.Context.instance()
     shared.set(zmq.MAX_SOCKETS, shared.get(zmq.SOCKET_LIMIT))
     return shared
 
 
 def new_key() -> str:
-    """A private key."""
+    """Generate a private CurveZMQ key."""
     return zmq.curve_keypair()[1].decode()
 
 
 def listen(socket: Any, endpoint: str, key: str = "") -> str:
-    """Listen at ``ipc://...`` or ``tcp://host:port``; with ``*`` as the port, one that is free. Gives the address.
+    """Bind a socket to ``ipc://...`` or ``tcp://host:port``, and return its address. The port ``*`` means any free
+    port.
 
     Args:
-        key: the private one; it has to be the same again for those who know the address from before.
+        key: the private key; a new one is generated if it is empty. A restarted listener must reuse its key for its old
+            address to stay valid.
+
     Raises:
-        zmq.ZMQError: nobody can listen there.
+        zmq.ZMQError: the endpoint cannot be bound.
     """
     public = ""
     if endpoint.startswith(TCP):
@@ -44,21 +52,21 @@ def listen(socket: Any, endpoint: str, key: str = "") -> str:
         public = "|" + zmq.curve_public(key.encode()).decode()
         socket.set(zmq.CURVE_SERVER, 1)
         socket.set(zmq.CURVE_SECRETKEY, key.encode())
-        socket.set(zmq.ZAP_ENFORCE_DOMAIN, 1)  # only where there is a guard, he is asked
+        socket.set(zmq.ZAP_ENFORCE_DOMAIN, 1)  # consult the ZAP authenticator only for sockets that `guard` has set up
     _choose_family(socket, endpoint)
     socket.bind(endpoint)
     return f"{socket.get(zmq.LAST_ENDPOINT).decode()}{public}"
 
 
 def connect(socket: Any, address: str, key: str = "") -> None:
-    """Connect to who listens there, now or later, with this private key or a new one."""
+    """Connect to an address, whose listener may start later. Use the private ``key``, or a new one if it is empty."""
     endpoint, _, server = address.partition("|")
     if server:
         private = (key or new_key()).encode()
         socket.set(zmq.CURVE_SERVERKEY, server.encode())
         socket.set(zmq.CURVE_PUBLICKEY, zmq.curve_public(private))
         socket.set(zmq.CURVE_SECRETKEY, private)
-        # A cut may be over soon; the kernel itself would try again after ever longer pauses, of a minute in the end.
+        # Reconnect quickly, because a network partition may end soon. The kernel's own retries back off to a minute.
         socket.set(zmq.HEARTBEAT_IVL, ALIVE_MS)
         socket.set(zmq.CONNECT_TIMEOUT, ALIVE_MS)
         socket.set(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)
@@ -67,5 +75,5 @@ def connect(socket: Any, address: str, key: str = "") -> None:
 
 
 def _choose_family(socket: Any, endpoint: str) -> None:
-    """ZeroMQ knows IPv6 only if it is told to, and then would write an IPv4 address as one of IPv6."""
+    """Enable IPv6 only for an IPv6 endpoint. With it enabled, ZeroMQ reports IPv4 addresses in IPv6 form."""
     socket.set(zmq.IPV6, endpoint.startswith(TCP) and family(host_and_port(endpoint)[0]) == AF_INET6)

@@ -1,10 +1,11 @@
-"""The tcp transport: memories of another machine, and the sockets of its processes, all behind one port there.
+"""The tcp transport: access to another node's memories and to its processes' sockets, all through one port.
 
-No thread stands between a process and the network. What is under way when a connection ends is sent again over the next
-one. A server carries out each operation once, for it knows the number of the last one of each process. Only an
-operation whose answer was lost with its server takes effect a second time, while its process still waits for it; others
-may have come in between, so it can be refused though it had taken effect. The replicated log allows for that: who was
-refused knows nothing of the memory, and reads it anew.
+No I/O thread sits between a client process and the network. A request that is in flight when a connection breaks is
+resent over the next connection. The server executes each operation once, because it remembers the sequence number of
+each process's last operation. An operation takes effect twice only if the server died before its response arrived, and
+then only while its process is still waiting for it. Other operations may run between the two attempts, so the second
+can be rejected even though the first took effect. The replicated log allows for this: after a rejection, a process
+assumes nothing about the memory and reads it again.
 """
 
 from __future__ import annotations
@@ -34,13 +35,13 @@ from .service import Serves
 
 TCP = "tcp"
 AGAIN = 0.2
-"""Seconds that another machine has to answer who connects; then it tries again."""
+"""Seconds to wait for a remote host to accept a connection before trying again."""
 STRANGERS = 256
-"""The maximum number of unauthenticated connections. One more closes the oldest."""
+"""The maximum number of unauthenticated connections. Beyond it, the oldest is closed."""
 BACKLOG_RETRY_SECONDS = 0.01
 """How often the server retries connecting to a local process whose backlog is full."""
 ACCEPT_PAUSE_SECONDS = 0.1
-"""How long the server accepts nothing after it has failed to, for example for lack of file descriptors."""
+"""How long the server stops accepting connections after ``accept`` fails, for example for lack of file descriptors."""
 ACCEPT_JOB, SERVE_JOB = "accepting TCP connections", "serving a TCP connection"
 RECOVERY_SECONDS = 2.0
 """A job counts as working again after this long without an error. Clients retry much sooner.
@@ -48,11 +49,11 @@ RECOVERY_SECONDS = 2.0
 One success proves nothing, because the server may keep failing for another client.
 """
 EVENTS = 32
-"""So many connections are heard of at a time; the others come next."""
+"""The maximum number of events that one epoll call returns. The next call returns the rest."""
 
 
 class _Line:
-    """The operations of one process on one memory, in their order."""
+    """The sequence of one process's operations on one memory. Each executes at most once, even if it is resent."""
 
     def __init__(self, memory: Serves, process: int) -> None:
         self._memory, self._process = memory, process
@@ -60,7 +61,9 @@ class _Line:
         self._reply: bytes | None = None
 
     def apply(self, frame: bytes) -> bytes | None:
-        """The reply, also if the operation was carried out before; None if it is an older one."""
+        """Execute a new request and return its reply. Return the cached reply for a duplicate, and None for a stale
+        one.
+        """
         number = decode_numbered(frame).number
         if number > self._last:
             self._last, self._reply = number, self._memory.apply(self._process, frame)
@@ -68,12 +71,13 @@ class _Line:
 
 
 class _Guest:
-    """A remote process that is connected to one memory here, or to a local process.
+    """A remote client that is connected either to one local memory or to a local process.
 
     Attributes:
-        process: the local process that it calls, until that connection has ended.
+        process: the id of the local process that the client calls. None for a client of a memory, and once the
+            connection to the process is closed.
         caller: the connection to that process; None while the process's backlog is full.
-        requests: those that arrived while there was no connection.
+        requests: the requests that arrived while there was no connection to that process.
     """
 
     def __init__(self, wire: AcceptedWire) -> None:
@@ -87,21 +91,26 @@ class _Guest:
 
 
 class TcpServer(threading.Thread):
-    """One machine's memories and processes, for processes elsewhere.
+    """The server through which remote processes reach this node's memories and processes.
 
     One thread serves all connections, heartbeats included, so it must never block on a socket.
 
     Args:
-        endpoint: ``tcp://host:port``; with ``*`` as the port, one that is free.
-        secret: gives that of a process; only who knows it is served as that one.
-        memory: gives what carries out the operations of a process on a part of a memory.
-        socket_path: gives that of a process's `LocalSocket`, if there are any.
-        key: the server's private one; it has to be the same again for who knows the address from before.
-        report: called on the server's thread with a job and each of its errors, and with None when it works again.
+        endpoint: ``tcp://host:port``. The port ``*`` means any free port.
+        secret: maps a process id to its secret. A client must present that secret to be served under that id.
+        memory: maps (part, process id) to the service that executes that process's operations. The part is a memory's
+            number, or ``-1 - number`` for that memory's heartbeats.
+        socket_path: maps a local process's id to the path of its `LocalSocket`. It is needed only if clients call
+            processes.
+        key: the server's private key. A restarted server must reuse its key for its old address to stay valid.
+        report: called on the server's thread with a job's name and each of its errors, and with None when the job works
+            again.
+
     Attributes:
-        address: that others connect to, with the public key.
+        address: the address to which clients connect, including the server's public key.
+
     Raises:
-        EnvironmentProblem: somebody else listens there.
+        EnvironmentProblem: the server cannot listen at the endpoint, for example because the port is in use.
     """
 
     def __init__(
@@ -120,23 +129,23 @@ class TcpServer(threading.Thread):
         try:
             self._listens = socket.create_server((host, port), family=family(host), backlog=STRANGERS)
         except OSError as error:
-            raise EnvironmentProblem(f"memories can not be served at {endpoint}: {error}") from error
+            raise EnvironmentProblem(f"memories cannot be served at {endpoint}: {error}") from error
         self._listens.setblocking(False)
         self.address = f"{endpoint_of(host, self._listens.getsockname()[1])}|{public(self._key)}"
         self._lines: dict[bytes, _Line] = {}
-        self._guests: dict[int, _Guest] = {}  # by the descriptors of their connections
-        self._strangers: dict[int, _Guest] = {}  # not authenticated yet
-        self._callers: dict[int, _Guest] = {}  # by the descriptors of their callers
-        self._queued: dict[_Guest, int] = {}  # those that wait for a place in a backlog, with the process
+        self._guests: dict[int, _Guest] = {}  # all clients, by the descriptor of their TCP connection
+        self._strangers: dict[int, _Guest] = {}  # the clients that have not authenticated yet
+        self._callers: dict[int, _Guest] = {}  # clients, by the descriptor of their connection to a local process
+        self._queued: dict[_Guest, int] = {}  # clients that wait for space in a process's backlog, with its id
         self._accept_at: float | None = None  # set while accepting is paused
         self._report = report
-        self._failed_at: dict[str, float] = {}  # the latest error of each failing job
+        self._failed_at: dict[str, float] = {}  # the time of each failing job's latest error
         self._events = select.epoll()
         self._events.register(self._listens, select.EPOLLIN)
         self.start()
 
     def run(self) -> None:
-        """Serve, for as long as this process lives."""
+        """Serve connections until this process exits."""
         retry_at = 0.0
         while True:
             timeout = RECOVERY_SECONDS / 4 if self._failed_at else -1
@@ -163,7 +172,7 @@ class TcpServer(threading.Thread):
             wire = AcceptedWire(self._listens.accept()[0], self._key)
             guest, descriptor = _Guest(wire), wire.socket.fileno()
             self._events.register(descriptor, guest.waits_for)
-        except (BlockingIOError, ConnectionError):  # the client has already gone
+        except (BlockingIOError, ConnectionError):  # the client has already disconnected
             return
         except (OSError, MemoryError) as error:  # the listener stays readable, so polling it would spin
             self._report_failure(ACCEPT_JOB, error)
@@ -185,14 +194,14 @@ class TcpServer(threading.Thread):
                 self._report(job, None)
 
     def _serve(self, guest: _Guest, serve: Callable[[_Guest], None]) -> None:
-        """Handle one event of a guest. Any error closes only that guest's connection, and the guest reconnects."""
+        """Handle one event of a client. Any error closes only that client's connection, and the client reconnects."""
         try:
             serve(guest)
             if guest.waits_for != guest.wire.events:
                 guest.waits_for = guest.wire.events
                 self._events.modify(guest.wire.socket, guest.waits_for)
         except (LookupError, ValueError, TypeError, OSError, EnvironmentProblem, *UNREADABLE):
-            self._forget(guest)  # expected: it has gone, sent garbage, or wants a memory that is not here
+            self._forget(guest)  # expected: the client disconnected, sent garbage, or requested an unknown memory
         except Exception as error:
             self._report_failure(SERVE_JOB, error)
             self._forget(guest)
@@ -208,14 +217,14 @@ class TcpServer(threading.Thread):
             elif guest.wire.socket.fileno() in self._strangers:
                 self._introduce(guest, message)
             else:
-                raise ConnectionError("the process that it called has ended")
-            if not guest.wire.come:  # an event tells of what the kernel has
+                raise ConnectionError("the process that the client called has exited")
+            if not guest.wire.come:  # nothing is buffered, and epoll reports any data that the kernel still has
                 return
 
     def _introduce(self, guest: _Guest, identity: bytes) -> None:
         secret, part, process = msgspec.msgpack.decode(identity)
         if not hmac.compare_digest(secret, self._secret(process)):
-            raise ValueError("it does not know the secret")
+            raise ValueError("the client presented a wrong secret")
         del self._strangers[guest.wire.socket.fileno()]
         if part is None:
             guest.process = process
@@ -225,7 +234,7 @@ class TcpServer(threading.Thread):
             self._lines[identity] = guest.line
 
     def _connect_guest(self, guest: _Guest) -> None:
-        """Connect a guest to its process. Queue it if the backlog is full, as it can be during a long method."""
+        """Connect a client to the process that it calls. Queue it if the backlog is full, as during a long method."""
         assert guest.process is not None
         try:
             guest.caller = LocalSocketClient(self._socket_path(guest.process), wait=False)
@@ -242,7 +251,7 @@ class TcpServer(threading.Thread):
         self._forward(guest)
 
     def _connect_queued(self) -> None:
-        """Connect queued guests in order of arrival, up to the first failure for each process."""
+        """Connect queued clients in order of arrival, up to the first failure for each process."""
         full = set()
         for guest, process in list(self._queued.items()):
             if process not in full:
@@ -251,7 +260,7 @@ class TcpServer(threading.Thread):
                     full.add(process)
 
     def _forward(self, guest: _Guest) -> None:
-        """Pass a guest's requests to its process as far as there is room, and watch for room for the rest."""
+        """Forward a client's requests to its process without blocking. If some do not fit, wait for writability."""
         caller = guest.caller
         if caller is None:
             return
@@ -263,7 +272,7 @@ class TcpServer(threading.Thread):
             self._events.modify(caller.fileno(), events)
 
     def _relay(self, guest: _Guest) -> None:
-        """Handle an event on the connection to a guest's process: room for a request, or a response."""
+        """Handle an event on the connection to a client's process: it can take more requests, or it has responded."""
         assert guest.caller is not None
         if guest.caller_waits_for != select.EPOLLIN:
             self._forward(guest)
@@ -289,43 +298,43 @@ class TcpServer(threading.Thread):
         self._leave(guest)
 
     def forget(self, memory: int) -> None:
-        """Let go of a memory that has ended."""
-        for says in list(self._lines):
-            if msgspec.msgpack.decode(says)[1] in (memory, -1 - memory):
-                self._lines.pop(says, None)
+        """Drop the per-process state of a memory that has been removed, including that of its heartbeats."""
+        for identity in list(self._lines):
+            if msgspec.msgpack.decode(identity)[1] in (memory, -1 - memory):
+                self._lines.pop(identity, None)
 
 
 class _Client:
-    """One process here, and one thing on another machine. One message is under way at a time."""
+    """A reconnecting client of one memory or one process on another node. It has one request in flight at a time."""
 
     def __init__(self, address: str, part: int | None, process: int) -> None:
         endpoint, self._key, secret = address.split("|")
         self._host, self._port = host_and_port(endpoint)
         self._says = ENCODE((secret, part, process))
         self._wire: ConnectingWire | None = None
-        self._agreed = False  # on the keys of the present connection
+        self._agreed = False  # whether the current connection has finished its handshake
         self._waits_for = 0
         self._due = 0.0
-        self._tries = 0  # to connect, since both ends last agreed
+        self._tries = 0  # connection attempts since the last successful handshake
         self._frame: bytes | None = None
-        self._overtaken = False  # whether the message before it had no answer yet
+        self._overtaken = False  # whether the current request was submitted before the previous one had a reply
 
     @cached_property
     def _events(self) -> select.epoll:
-        """Of the present connection. Made at its first use: most processes of a graph never use most of theirs."""
+        """The epoll object for the current connection. It is lazy, because most clients in a graph are never used."""
         return select.epoll()
 
     def fileno(self) -> int:
-        """Readable when there may be an answer."""
+        """Return a descriptor that is readable when a reply may have arrived."""
         return self._events.fileno()
 
     def submit(self, frame: bytes) -> None:
-        """Send it, until it is answered."""
+        """Send a request, and resend it after every reconnection until its reply arrives."""
         self._overtaken, self._frame = self._frame is not None, frame
         wire = self._wire
         if wire is None:
             self._connect()
-        elif self._agreed:  # else it is sent as soon as they have
+        elif self._agreed:  # otherwise the request is sent when the handshake finishes
             try:
                 wire.send(frame)
             except OSError:
@@ -334,12 +343,12 @@ class _Client:
                 self._watch(wire)
 
     def take(self) -> bytes | None:
-        """An answer to what was sent last, if one is there."""
+        """Return the next reply, or None if none has arrived. Reconnect if necessary."""
         wire = self._wire
         if wire is None or not self._agreed:
             self._agree()
             return self.take() if self._agreed else None
-        if not (wire.come or self._events.poll(0, 1)):  # to receive nothing takes longer, for it raises an error
+        if not (wire.come or self._events.poll(0, 1)):  # poll first: a receive without data raises, which is slower
             return None
         try:
             answer = wire.receive()
@@ -354,11 +363,11 @@ class _Client:
         return answer
 
     def _is_late(self, answer: bytes) -> bool:
-        """Whether this is known to answer an earlier message, so that the last one may have to be sent again."""
+        """Return whether a reply is known to belong to an earlier request, so that the current one stays pending."""
         return False
 
     def _agree(self) -> None:
-        """Go on connecting; once both ends have agreed on keys, send what waits."""
+        """Advance the connection attempt. Once the handshake has finished, send the waiting request."""
         if self._wire is not None:
             try:
                 self._agreed = self._wire.receive() is not None
@@ -374,7 +383,7 @@ class _Client:
             self._watch(self._wire)
 
     def _connect(self) -> None:
-        """Connect, or do so again if the other machine has not answered for a while."""
+        """Start a new connection attempt, unless the previous attempt started less than `AGAIN` seconds ago."""
         if time.monotonic() < self._due:
             return
         self._lose()
@@ -395,21 +404,21 @@ class _Client:
             self._wire = None
 
     def close(self) -> None:
-        """Let the connection go."""
+        """Close the connection."""
         self._lose()
         if "_events" in vars(self):
             self._events.close()
 
-    __del__ = close  # who calls need not say that it was the last time
+    __del__ = close  # callers need not close the client explicitly
 
 
 class TcpEnd(_Client):
-    """The process's end of a `FrameConnection` to a memory on another machine.
+    """The client end of a `FrameConnection` to a memory on another node.
 
     Args:
-        address: of the machine's server, and behind a ``|`` the process's secret.
+        address: the address of that node's `TcpServer`, followed by ``|`` and the process's secret.
         part: the memory's number, or ``-1 - number`` for its heartbeats.
-        life: of the process; its operations are numbered on from there.
+        life: the process's incarnation. Each incarnation's sequence numbers start above those of the previous one.
     """
 
     transport = TCP
@@ -420,7 +429,7 @@ class TcpEnd(_Client):
         self._number = life * LIFE
 
     def number(self) -> int:
-        """For the next frame."""
+        """Return the sequence number for the next request."""
         self._number += 1
         return self._number
 
@@ -429,14 +438,17 @@ class TcpEnd(_Client):
 
 
 class TcpCaller(_Client):
-    """As `LocalSocketClient`, to a process on another machine; if it has ended, to any other one there."""
+    """A client of a process on another node, with the interface of `LocalSocketClient`.
+
+    If that process has exited, a reconnection reaches whichever process the node's server then provides.
+    """
 
     def __init__(self, address: str, process: int) -> None:
         super().__init__(address, None, process)
 
     @property
     def unreachable(self) -> bool:
-        """Whether the other machine has left a try to connect unanswered. Its kernel answers, however busy it is."""
+        """Whether a connection attempt has gone unanswered. A reachable node's kernel responds even if it is busy."""
         return self._tries > 1
 
     @property
@@ -446,19 +458,19 @@ class TcpCaller(_Client):
         return wire is not None and wire.reached and not any(fcntl.ioctl(wire.socket, termios.TIOCOUTQ, bytes(4)))
 
     def send(self, message: Record) -> None:
-        """Hand over a message."""
+        """Send a message without waiting for the response."""
         self.submit(ENCODE(message))
 
     def offer(self, message: Record) -> bool:
-        """Hand over a message, unless the last one has no answer yet: whether that was done."""
+        """Send a message and return True, or return False if the previous message has no response yet."""
         if self._frame is not None:
             return False
         self.send(message)
         return True
 
     def receive(self, seconds: float) -> bytes | None:
-        """The next answer; None: there is none after so many ``seconds``; empty: there will be none."""
-        until = time.monotonic() + seconds
-        while (answer := self.take()) is None and (left := until - time.monotonic()) > 0:
+        """Return the next response, None after ``seconds`` without one, or empty bytes if the process has exited."""
+        deadline = time.monotonic() + seconds
+        while (answer := self.take()) is None and (left := deadline - time.monotonic()) > 0:
             self._events.poll(min(left, AGAIN))
         return answer

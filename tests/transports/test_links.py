@@ -137,7 +137,7 @@ def test_a_message_that_is_too_long_is_never_taken_in(pair: tuple[Inbox, Outbox]
 
 def test_who_would_send_one_is_told(pair: tuple[Inbox, Outbox]) -> None:
     _, outbox = pair
-    with pytest.raises(UsageError, match=r"a message of \d+ bytes is too long, 65536 are the most"):
+    with pytest.raises(UsageError, match=r"a message of \d+ bytes is too long; the limit is 65536 bytes"):
         outbox.send(0, 1, 0, Note("x" * MESSAGE_BYTES))
 
 
@@ -149,5 +149,5 @@ def test_sending_to_one_that_does_not_listen_does_not_block(tmp_path: Path) -> N
 
 
 def test_a_place_where_nobody_can_listen_is_named(tmp_path: Path) -> None:
-    with pytest.raises(EnvironmentProblem, match=r"messages can not be received at ipc://.*/missing/inbox"):
+    with pytest.raises(EnvironmentProblem, match=r"messages cannot be received at ipc://.*/missing/inbox"):
         Inbox(f"ipc://{tmp_path}/missing/inbox", 2)

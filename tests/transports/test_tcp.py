@@ -110,7 +110,7 @@ def test_a_server_that_comes_back_is_found_by_its_address() -> None:
     assert end.take() is None
     TcpServer(f"tcp://127.0.0.1:{port}", lambda process: "secret", lambda part, process: slow, key=key)
     wait_for(end, frame(1))
-    with pytest.raises(EnvironmentProblem, match=f"can not be served at tcp://127.0.0.1:{port}: .*in use"):
+    with pytest.raises(EnvironmentProblem, match=f"cannot be served at tcp://127.0.0.1:{port}: .*in use"):
         TcpServer(f"tcp://127.0.0.1:{port}", lambda process: "secret", lambda part, process: slow)
     end.close()
 
@@ -195,7 +195,7 @@ def test_a_sealed_message_is_a_box_of_pynacl_and_opens_only_as_it_was_sent(messa
     assert Box(theirs, mine.public_key).decrypt(second, (2).to_bytes(Box.NONCE_SIZE, "little")) == message
     assert Seal(theirs, bytes(mine.public_key), 1).open(first) == message
     for other in (second, first[:-1], first + b"\0", first[:-1] + bytes([first[-1] ^ 1]), b""):
-        with pytest.raises(ConnectionError, match="not what was sent next"):
+        with pytest.raises(ConnectionError, match="modified or is out of sequence"):
             Seal(theirs, bytes(mine.public_key), 1).open(other)
 
 

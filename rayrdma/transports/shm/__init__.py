@@ -1,6 +1,6 @@
-"""The shm transport: memories as segments of shared memory, operated on one-sidedly by the processes of one host.
+"""The shm transport: each memory is a shared-memory segment, which the processes of one host access directly.
 
-`kernels.c` has the theory of operation; read it first.
+Read the theory of operation at the top of `kernels.c` first.
 """
 
 from importlib.util import find_spec
@@ -8,7 +8,7 @@ from importlib.util import find_spec
 from rayrdma.model.errors import EnvironmentProblem
 
 if find_spec(f"{__name__}.compiled") is None:
-    raise EnvironmentProblem("rayrdma is not built here; run make setup, or pip install .")
+    raise EnvironmentProblem("rayrdma's C extension is not built; run make setup, or pip install .")
 
 from .connection import ShmConnection
 from .endpoint import Endpoint, ShmFan

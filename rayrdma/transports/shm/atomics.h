@@ -1,6 +1,7 @@
-/* The accesses to memory that several processes share. An address is a number, as a word is.
+/* Atomic access to memory that several processes share. Addresses are passed as 64-bit integers, like the words.
 
-   Relaxed accesses are whole, and in no particular order: what orders them is a fence, or a word that changes by `swap`. */
+   The relaxed accesses (`peek`, `peek_byte`, `poke`) are never torn, but are not ordered. Only a `fence`, or a word
+   that changes by `swap`, orders them. */
 
 #include <stdatomic.h>
 #include <stdbool.h>
@@ -9,7 +10,7 @@
 
 typedef int64_t Word;
 
-/* The word at an address, in the one order of all atomics. */
+/* Load the word at an address, with sequential consistency. */
 static inline Word load(Word address) {
     return atomic_load_explicit((_Atomic Word *)address, memory_order_seq_cst);
 }
@@ -26,18 +27,18 @@ static inline void poke(Word address, Word word) {
     atomic_store_explicit((_Atomic Word *)address, word, memory_order_relaxed);
 }
 
-/* Compare-and-swap of the word at an address, in the one order of all atomics: whether it took place. */
+/* Compare-and-swap the word at an address, with sequential consistency. Return whether the swap succeeded. */
 static inline bool swap(Word address, Word expected, Word new) {
     return atomic_compare_exchange_strong_explicit(
         (_Atomic Word *)address, &expected, new, memory_order_seq_cst, memory_order_seq_cst);
 }
 
-/* What stands before it happens before what stands after it (costs nothing on x86, `dmb ish` on ARM). */
+/* Order the accesses before this acquire-release fence ahead of those after it (free on x86, `dmb ish` on ARM). */
 static inline void fence(void) {
     atomic_thread_fence(memory_order_acq_rel);
 }
 
-/* Copy bytes. The source may change meanwhile; the caller finds out. */
+/* Copy bytes. Another process may change the source during the copy, which the caller must detect. */
 static inline void copy(Word to, Word source, Word length) {
     memcpy((void *)to, (const void *)source, (size_t)length);
 }

@@ -1,7 +1,7 @@
-/* The Python module `compiled`: the functions of `kernels.c` as built-in ones. Its stub, `compiled.pyi`, documents them.
+/* The Python extension module `compiled`, which exposes the functions of `kernels.c`. `compiled.pyi` documents them.
 
-   The part of Python's stable ABI that it needs is declared here: so it builds where Python's headers are not installed,
-   and the result fits every Python from 3.11 on. */
+   This file declares the part of Python's stable ABI that it needs. It therefore builds without Python's headers,
+   and the result works with Python 3.11 and later. */
 
 #include <stddef.h>
 
@@ -47,7 +47,7 @@ static Word context_of(PyObject *const *arguments) {
     return (Word)PyByteArray_AsString(arguments[0]);
 }
 
-/* What was read, or else why nothing was. */
+/* Return the bytes that were read into the context or, if `length` is negative, the outcome code. */
 static PyObject *answer(Word context, Word length) {
     if (length < 0)
         return PyLong_FromLongLong(-length);

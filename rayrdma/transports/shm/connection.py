@@ -16,9 +16,10 @@ from .segment import Segment
 
 
 class ShmConnection:
-    """One process towards one memory, in one instance after the other; a `rayrdma.transports.connection.Connection`.
+    """A `rayrdma.transports.connection.Connection` from one process to one segment, reused across instances.
 
-    Shared memory is never lost: an operation completes, or the memory has crashed and it is pending for ever.
+    The connection is never lost. An operation either completes at once, or stays pending forever because the memory has
+    crashed.
     """
 
     transport = "shm"
@@ -34,12 +35,12 @@ class ShmConnection:
         self._views = {region.name: region for region in regions if region.covers}
 
     def start(self, instance: int) -> None:
-        """Operations belong to ``instance`` from now on."""
+        """Assign all further operations to the protocol instance ``instance``."""
         for endpoint in self._endpoints.values():
             endpoint.start(instance)
 
     def post(self, operation: Call) -> Any | Pending:
-        """Carry out an operation: its response, or ``PENDING`` if the memory has crashed."""
+        """Execute an operation. Return its response, or ``PENDING`` if the memory has crashed."""
         if operation.region in self._views:
             return self._read_view(operation)
         endpoint = self._endpoints[operation.region]
@@ -65,14 +66,17 @@ class ShmConnection:
         return self._compare_and_swap(endpoint, operation)
 
     def _read_view(self, operation: Call) -> Any | Pending:
-        """A region that lies over others can be read, by who may read all of them, and nothing else."""
+        """Execute an operation on a view, which is a region that covers other regions.
+
+        A view supports only reading all of it, and only by a process that may read every covered region.
+        """
         region = self._views[operation.region]
         region.check_register(operation.register)
         values: list[Any] = []
         for name in region.covers:
             endpoint = self._endpoints[name]
             answers = endpoint.read_region()
-            if not isinstance(answers, list):  # refused, or crashed: then it answers nothing, whatever was asked
+            if not isinstance(answers, list):  # NAK or crashed; a crashed memory responds to no operation at all
                 if answers is PENDING or operation.kind != CHANGE_PERMISSION:
                     return answers
                 continue
@@ -82,7 +86,9 @@ class ShmConnection:
         return tuple(values) if operation.kind == READ_REGION else NAK
 
     def _compare_and_swap(self, endpoint: Endpoint, operation: Call) -> Any | Pending:
-        """Compare values, where the memory compares bytes: an equal value of other bytes is tried as those bytes."""
+        """Compare-and-swap by value. The memory compares bytes, so retry if it holds an equal value in another
+        encoding.
+        """
         region = endpoint.region
         expected, new = operation.argument
         data = region.encode(new)
@@ -95,9 +101,9 @@ class ShmConnection:
             tried = held
 
     def poll(self) -> Pending:
-        """A crashed memory never answers, and nothing else is ever under way."""
+        """Return ``PENDING``: an operation is in flight only if the memory has crashed, and then it never completes."""
         return PENDING
 
     def close(self) -> None:
-        """Let the mapping go."""
+        """Drop this connection's references to the mapping."""
         self._endpoints.clear()

@@ -1,4 +1,4 @@
-"""A context: what the kernels need to know of who operates on what, and room for what they read."""
+"""The context: a buffer that tells the C functions who accesses which regions, and receives what they read."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .layout import RegionLayout
 
 
 def new_context(regions: Sequence[int], layout: RegionLayout, process: int, instance: int) -> bytearray:
-    """For one process of one instance, towards the same region of one or more memories, at these addresses."""
+    """Return a context for one process and instance. ``regions`` holds the region's address in each memory."""
     context = bytearray(words.RESULT + words.PERMISSION_HEADER + layout.buffer_stride)
     struct.pack_into(
         f"<{4 + len(regions)}q", context, 0, process, instance, layout.register_bytes, len(regions), *regions
@@ -20,23 +20,23 @@ def new_context(regions: Sequence[int], layout: RegionLayout, process: int, inst
 
 
 def start(context: bytearray, instance: int) -> None:
-    """Operations belong to ``instance`` from now on."""
+    """Assign all further operations that use this context to the protocol instance ``instance``."""
     struct.pack_into("<q", context, words.INSTANCE, instance)
 
 
 class PresentPermission(NamedTuple):
-    """The permission of a region, as one process has found it."""
+    """A region's permission, as one process has read it."""
 
     word: int
-    """By which it is known whether somebody has changed it since."""
+    """The permission's version word. Comparing it later shows whether the permission has changed."""
     instance: int
     answered: int
-    """0 if the memory has crashed."""
+    """1 if the memory is alive, and 0 if it has crashed."""
     rights: bytes
 
 
 def read_permission(context: bytearray) -> PresentPermission:
-    """The permission that is in force."""
+    """Return the permission that is currently in force in the context's first memory."""
     found = compiled.read_permission(context)
     word, instance, answered = struct.unpack_from("<qqq", found)
     return PresentPermission(word, instance, answered, found[words.PERMISSION_HEADER :])

@@ -1,4 +1,4 @@
-"""Endpoints: one process's end towards one region of a memory, or of several memories at once. Bytes in, bytes out."""
+"""Byte-level access by one process to one region, in one shared memory (`Endpoint`) or in several (`ShmFan`)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ _ANSWERS: dict[int, Outcome | Pending | None] = {
 
 
 def _context(segments: Sequence[Segment], region: Region, process: int, instance: int) -> bytearray:
-    """A context for the kernels, after a look at whether everything fits."""
+    """Check that the segments have this region and this process, and return a context for the C functions."""
     addresses = []
     for segment in segments:
         layout = segment.regions.get(region.name)
@@ -42,13 +42,13 @@ def _context(segments: Sequence[Segment], region: Region, process: int, instance
 
 
 class Endpoint:
-    """One process of one instance, towards one region of one memory.
+    """One process's access to one region of one memory, in one protocol instance at a time.
 
-    What a crashed memory would answer is ``PENDING``. Every other call completes within the call.
+    Every operation completes within the call. If the memory has crashed, the operation returns ``PENDING``.
 
     Raises:
         BadSegment: the segment has no such region.
-        UsageError: the segment was not made for that many processes.
+        UsageError: the process's number is out of range for the segment.
     """
 
     __slots__ = ("_context", "_segment", "_write", "instance", "process", "region")
@@ -62,7 +62,7 @@ class Endpoint:
         self._write = compiled.writer(self._context)
 
     def start(self, instance: int) -> None:
-        """Operations belong to ``instance`` from now on."""
+        """Assign all further operations to the protocol instance ``instance``."""
         self.instance = instance
         start(self._context, instance)
 
@@ -70,7 +70,7 @@ class Endpoint:
         """Write one register.
 
         Raises:
-            ValueTooLarge: more than ``register_bytes``.
+            ValueTooLarge: the payload is longer than the region's ``register_bytes``.
         """
         outcome = self._write(register, payload)
         if outcome < 0:
@@ -78,16 +78,17 @@ class Endpoint:
         return _ANSWERS[outcome]  # type: ignore[return-value]
 
     def read(self, register: int) -> bytes | Nak | Pending | None:
-        """Read one register; None if it was never written."""
+        """Read one register. Return None if it was never written."""
         held = compiled.read(self._context, register)
         return _ANSWERS[held] if isinstance(held, int) else held  # type: ignore[return-value]
 
     def write_range(self, first: int, payloads: Sequence[bytes]) -> Outcome | Pending:
-        """Write registers from ``first`` on, in order; NAK says that the last of them was not written.
+        """Write consecutive registers in order, starting at ``first``. After a NAK, only a prefix may have been
+        written.
 
         Raises:
-            ValueTooLarge: one has more than ``register_bytes``; nothing is written.
-            NoSuchRegister: there are not so many.
+            ValueTooLarge: a payload is longer than the region's ``register_bytes``. Nothing is written.
+            NoSuchRegister: the range extends beyond the region.
         """
         self.region.check_register(first)
         self.region.check_register(first + len(payloads) - 1)
@@ -101,11 +102,11 @@ class Endpoint:
         return ACK
 
     def read_region(self) -> list[bytes | None] | Nak | Pending:
-        """Read all registers, each at an instant of its own."""
+        """Read all registers. Each read is atomic, but together they are not a snapshot."""
         return self.read_range(0, self.region.registers)
 
     def read_range(self, first: int, count: int) -> list[bytes | None] | Nak | Pending:
-        """Read ``count`` registers from ``first`` on, as `read_region` does."""
+        """Read ``count`` registers, starting at ``first``. Each read is atomic, but the range is not a snapshot."""
         context, read = self._context, compiled.read
         values: list[bytes | None] = []
         for register in range(first, first + count):
@@ -119,10 +120,11 @@ class Endpoint:
         return values
 
     def compare_and_swap(self, register: int, expected: bytes | None, new: bytes) -> bytes | Nak | Pending | None:
-        """Write ``new`` if the register holds ``expected`` (None: was never written). Returns what it held.
+        """Write ``new`` if the register holds ``expected``, and return the old value. None stands for an empty
+        register.
 
         Raises:
-            ValueTooLarge: more than ``register_bytes``.
+            ValueTooLarge: ``new`` is longer than the region's ``register_bytes``.
         """
         values = (new,) if expected is None else (expected, new)
         held = compiled.compare_and_swap(self._context, register, *values)
@@ -133,9 +135,9 @@ class Endpoint:
         return _ANSWERS[held]  # type: ignore[return-value]
 
     def change_permission(self, new: Permission) -> Pending | None:
-        """Put ``new`` in force if the region's policy finds that legal, else do nothing; the answer does not tell.
+        """Install ``new`` if the region's policy allows it; otherwise do nothing. The response does not say which.
 
-        What names a process that there is not is never legal.
+        A permission that names a nonexistent process is never allowed.
         """
         outcome = words.OVERTAKEN
         while outcome == words.OVERTAKEN:
@@ -155,13 +157,16 @@ class Endpoint:
 
 
 class ShmFan:
-    """One process of one instance, towards the same region of several memories: one call writes to all.
+    """One process's access to the same region of several memories, so that one call writes to all of them.
 
     Attributes:
-        write: called with a register and a payload, writes that to it on every memory. It returns 0 if all acked, else
-            what `answers` is to be asked about. This is a function of C itself: each decision waits for it.
+        write: ``write(register, payload)`` writes to every memory. It returns 0 if all acknowledged, otherwise a code
+            that `answers` decodes. It is the C function itself, without a wrapper, because it is on the critical path
+            of every decision.
+
     Raises:
-        BadSegment, UsageError: as `Endpoint`; or more memories than one call can tell the outcomes of.
+        BadSegment: a segment has no such region.
+        UsageError: the process's number is out of range, or the number of memories is not between 1 and `MAX_BATCH`.
     """
 
     __slots__ = ("_context", "_instance", "_mappings", "_parts", "_process", "_segments", "region", "write")
@@ -178,14 +183,14 @@ class ShmFan:
         self.write = compiled.writer(self._context)
 
     def start(self, instance: int) -> None:
-        """Operations belong to ``instance`` from now on."""
+        """Assign all further operations to the protocol instance ``instance``."""
         self._instance = instance
         start(self._context, instance)
         for part in self._parts.values():
             part.start(instance)
 
     def to(self, memories: Sequence[int]) -> ShmFan:
-        """The same towards some of these memories, in this order; each choice is prepared once."""
+        """Return a fan that writes only to the given memories, in the given order. The result is cached."""
         part = self._parts.get(memories)
         if part is None:
             segments = [self._segments[memory] for memory in memories]
@@ -193,14 +198,14 @@ class ShmFan:
         return part
 
     def changes(self) -> int:
-        """A number that is another one after every write to the region on any of the memories."""
+        """Return a counter that changes with every write to the region on any of the memories."""
         return compiled.changes(self._context)
 
     def answers(self, outcomes: int) -> list[Outcome | Pending]:
-        """What each memory answered to a `write`.
+        """Decode the code that `write` returned into one response per memory.
 
         Raises:
-            ValueTooLarge: nothing was written, for the payload has more than ``register_bytes``.
+            ValueTooLarge: the payload was longer than the region's ``register_bytes``, so nothing was written.
         """
         if outcomes < 0:
             raise ValueTooLarge(self.region.name, -outcomes, self.region.register_bytes)

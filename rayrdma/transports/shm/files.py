@@ -1,7 +1,8 @@
-"""Registers whose values may be long: such a value lies in a file beside the segment, and its register names that.
+"""Registers with long values. A long value is stored in a file next to the segment, and the register holds its name.
 
-A value is in its file before its register names it, and the file goes after the register holds another one. So a value
-is there whole or not at all, whoever is killed. Memories of one host share the file of a value that all of them get.
+The file is complete before the register names it, and is removed only after the register has been overwritten. A value
+is therefore either fully present or absent, whichever process is killed. If the same value is written to several
+memories of one host, they share its file through hard links.
 """
 
 from __future__ import annotations
@@ -25,33 +26,33 @@ from .endpoint import Endpoint
 from .segment import FULL, NoRoom, Segment
 
 NAME = b"/"
-"""What the name of a file begins with, and no encoded value that is longer than a byte."""
+"""The first byte of a register that holds a file name. No encoded value longer than one byte starts with it."""
 
 
 class FileEndpoint(Endpoint):
-    """One process of one instance, towards a region that has long values."""
+    """An `Endpoint` for a region whose long values are stored in files."""
 
     __slots__ = ("_files", "_folder", "_name")
 
     _newest: tuple[Callable[[], Any], str] = lambda: None, ""
-    """What this operating system's process wrote last, as long as somebody has it, and where it lies."""
+    """A weak reference to the last long value that this OS process wrote, and the path of its file."""
 
     def __init__(self, segment: Segment, region: Region, process: int, instance: int) -> None:
         super().__init__(segment, region, process, instance)
         self._folder = str(segment.path.parent)
         self._name = f"value-{segment.path.name}-{region.name.replace(' ', '-')}-{process}"
-        self._files: dict[int, str] | None = None  # that this process has written, by their registers
+        self._files: dict[int, str] | None = None  # the files that this process has written, by register
 
     def write(self, register: int, payload: bytes) -> Outcome | Pending:
         """Write one register."""
         return self.write_values(register, [msgspec.Raw(payload)])
 
     def write_values(self, first: int, values: Sequence[Any]) -> Outcome | Pending:
-        """Write registers from ``first`` on, in order, up to the first one that is refused.
+        """Write consecutive registers in order, starting at ``first``, and stop at the first that is not acknowledged.
 
         Raises:
-            NoRoom: the file system has not enough space. What the register held is still there.
-            ValueTooLarge: more than ``register_bytes``.
+            NoRoom: the file system is full. The register keeps its old value.
+            ValueTooLarge: a value is longer than the region's ``register_bytes``.
         """
         self.region.check_register(first + len(values) - 1)
         outcome: Outcome | Pending = ACK
@@ -80,13 +81,13 @@ class FileEndpoint(Endpoint):
             return outcome
         if isinstance(before, bytes) and before[:1] == NAME:
             _remove(self._folder + before.decode())
-        if (mine := self._files.get(register)) is not None:  # a short value may have taken its place
+        if (mine := self._files.get(register)) is not None:  # our old file remains if a short value has replaced it
             _remove(mine)
         self._files[register] = file
         return ACK
 
     def _left(self) -> dict[int, str]:
-        """The files of an earlier process of this number. What no register names was left by its death."""
+        """Return the files of this process's previous incarnation, by register. Remove those that no register names."""
         files = {}
         for name in os.listdir(self._folder):
             if name.startswith(f"{self._name}-"):
@@ -98,11 +99,11 @@ class FileEndpoint(Endpoint):
         return files
 
     def _keep(self, value: Any, data: Sequence[bytes], file: str) -> None:
-        """Have a value in a file; ``data`` is empty if it was written last."""
+        """Store a value in ``file``. If ``data`` is empty, it is the last value written, so link to its file."""
         if not data:
             try:
                 return os.link(FileEndpoint._newest[1], file)
-            except FileNotFoundError:  # the other memory has something newer by now
+            except FileNotFoundError:  # the other memory has overwritten the value and removed its file
                 data = self.region.encode_pieces(value)
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
@@ -121,20 +122,20 @@ class FileEndpoint(Endpoint):
             FileEndpoint._newest = weakref.ref(value), file
 
     def read(self, register: int) -> bytes | Nak | Pending | None:
-        """Read one register; None if it was never written."""
+        """Read one register, from its file if the value is long. Return None if it was never written."""
         while isinstance(held := super().read(register), bytes) and held[:1] == NAME and len(held) > 1:
             try:
                 with open(self._folder + held.decode(), "rb", buffering=0, opener=open_trusted) as file:
                     return file.read()
             except UntrustedPath:  # the directory was removed, and another user has recreated it
                 return PENDING
-            except FileNotFoundError:  # it was written meanwhile; or all has ended
+            except FileNotFoundError:  # the register was overwritten meanwhile, or the whole directory was removed
                 if not os.path.exists(self._folder):
                     return PENDING
         return held
 
     def read_range(self, first: int, count: int) -> list[bytes | None] | Nak | Pending:
-        """Read ``count`` registers from ``first`` on, each at an instant of its own."""
+        """Read ``count`` registers, starting at ``first``. Each read is atomic, but the range is not a snapshot."""
         values: list[bytes | None] = []
         for register in range(first, first + count):
             value = self.read(register)

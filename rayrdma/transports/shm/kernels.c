@@ -1,72 +1,76 @@
-/* Memory operations on shared memory: atomic, revocable, and without locks.
+/* Memory operations on shared memory: atomic, revocable, and lock-free.
 
    Theory of operation. A *segment* (one file, mapped by every process of a host) is one memory of the model. No
-   code runs "at the memory": every party runs the functions below on the same bytes, and they agree through 64-bit
-   words that change by compare-and-swap alone (all atomics are sequentially consistent):
+   server runs at the memory. Every process runs the functions below on the same bytes, and the processes coordinate
+   through 64-bit words that change only by sequentially consistent compare-and-swap:
 
        sequence (40 bits) | buffer (24)
 
-   *Who holds which buffer.* A region has one buffer for each register, one for its permission, and one for each process;
-   the memory's owner counts as the last process. Each of these is a *holder*: a word that names the buffer it holds. No
-   buffer ever has two holders. A permission is a value like any other: one byte of rights a process.
+   *Buffer ownership.* A region has one buffer for each register, one for its permission, and one for each process.
+   The memory's owner counts as the last process. Each of these is a *holder*: it has a word that names the buffer
+   that it currently holds. No buffer ever has two holders. A permission is stored like any other value, with one
+   byte of rights per process.
 
-   *Writing* is an exchange. The writer fills the buffer that it holds itself, and says in its header which holder is to
-   have it, and what this and the writer hold now. Then it swaps the region's one *latest* word from (s, ...) to (s+1, its
-   buffer). This is the instant of effect, of every write to any register and of every change of permission. After it, the
-   register holds the writer's buffer, and the writer the register's old one. **Whoever** comes next first carries the
-   latest write out: it swaps the two holders' words for those of sequence s+1. So a writer that is killed or stopped
-   anywhere leaves a write that has happened or one that has not, and blocks nobody.
+   *Writing* exchanges two buffers. The writer fills its own buffer, and records in the buffer's header the target
+   holder and the current words of both the target and itself. It then swaps the region's single *latest* word from
+   (s, ...) to (s+1, its buffer). This swap is the linearization point of every register write and of every
+   permission change. From then on, the register holds the writer's buffer, and the writer holds the register's old
+   one. **Every** later operation, by any process, first completes the latest write: it swaps the two holders' words
+   to those with sequence s+1. A writer that is killed or paused at any point therefore leaves a write that either
+   took effect or did not, and blocks no other process.
 
-   *Why a stopped writer can do no harm.* It copies only into the buffer that it holds, which is no register's and no other
-   process's, however long it sleeps and whatever is written meanwhile. Its swap of the latest word fails if anything was.
-   What it carries out late fails as well: the sequences that it expects in the holders' words are past.
+   *Why a paused writer is harmless.* It copies only into its own buffer, which belongs to no register and no other
+   process, however long it is paused and whatever is written meanwhile. Its swap of the latest word fails if
+   anything was written in between. A late attempt to complete a write fails too, because the holders' words no
+   longer have the sequences that it expects.
 
-   *Why revocation is a barrier.* A change of permission swaps the latest word, however many registers there are, and is
-   done. A write checks its rights after it has read the latest word, and swaps that very word: so the permission that it
-   saw is in force at its effect. A stale writer, whenever it wakes up, fails its swap, looks at the permission again and
-   returns NAK with no effect.
+   *Why revocation is a barrier.* A permission change is a single swap of the latest word, however many registers the
+   region has. A write checks its rights after reading the latest word, and then swaps that same word. The permission
+   that it saw is therefore still in force when the write takes effect. Whenever a stale writer resumes, its swap
+   fails, it checks the permission again, and it returns NAK without any effect.
 
-   *Reading.* Carry out the latest write, look at the permission, then at the register, and copy the buffer that this
-   holds. It may be exchanged and filled anew meanwhile; but whoever fills it first writes into its header by which word it
-   holds it. If that is unchanged after the copy, the value is whole. If the permission is unchanged as well, there was an
-   instant, during the read, at which it was in force and the register held this value: for writes are carried out in their
-   order, and who sees one of them in its place sees all those before it. Of a block each register is read at an instant of
-   its own.
+   *Reading.* A reader completes the latest write, loads the permission, loads the register's word, and copies the
+   buffer that this word names. That buffer may be exchanged and refilled during the copy, but a writer first stores
+   in the header the word by which it holds the buffer. If that field is unchanged after the copy, the value is not
+   torn. If the permission is unchanged as well, there was an instant during the read at which that permission was in
+   force and the register held this value. This holds because writes are completed in order, so a reader that sees
+   one completed write sees all earlier ones. A read of several registers reads each one at a separate instant.
 
-   *Instances.* A value belongs to the instance of the protocol that stands in its buffer's header. The memory's owner
-   opens a new one by writing the initial permission, as of that instance. Then an operation of another instance finds a
-   permission that is not its own: NAK, no effect. And all registers are empty, for what they hold is of another instance.
-   Regions go over one after the other; start the new instance after.
+   *Instances.* A buffer's header records the protocol instance to which its value belongs. The memory's owner opens
+   a new instance by writing the initial permission, tagged with that instance. An operation of another instance then
+   finds a permission with the wrong tag, and returns NAK without any effect. All registers read as empty, because
+   their values belong to another instance. Regions switch one after the other, so start the new instance only after
+   all have switched.
 
-   *Crashes of a memory.* The crash word holds the last instance in which this memory crashed (-1: never). Every
-   operation looks at it after its effect and before it answers. So an answer was given for an effect before the crash,
-   and a write that slips in later is seen by nobody: no read that could see it answers. The word is never reset: the
-   next instance has a higher number.
+   *Memory crashes.* The crash word holds the last instance in which this memory crashed (-1 if it never has). Every
+   operation checks it after taking effect and before responding. A response therefore implies that the operation
+   took effect before the crash. A write that slips in after the crash is never observed, because no read that could
+   see it responds. The word is never reset, since the next instance has a higher number.
 
-   *Progress.* A swap fails only because another party's succeeded, and nobody ever waits. Who has to try again does not
-   copy its value again. A reader starts again only when the permission was changed during its copy, or its register was
-   written and whoever did that began to write once more.
+   *Progress.* A swap fails only because another process's swap succeeded, and no process ever waits. A writer that
+   retries does not copy its value again. A reader retries only if the permission changed during its copy, or if the
+   register was written and that writer has already started its next write.
 
-   *Wrap-around.* No word may come back to an earlier value while somebody sleeps between reading and swapping it. The
-   sequences wrap after 2**40, about 10**12, writes: a process would have to be stopped between two given instructions for
-   exactly that many, which take more than 15 hours at 50 ns each.
+   *Wrap-around.* A word must not return to an earlier value while a process is paused between reading and swapping
+   it (the ABA problem). Sequences wrap after 2**40, about 10**12, writes. A process would have to be paused between
+   two particular instructions for exactly that many writes, which take more than 15 hours at 50 ns each.
 
-   *What is assumed.* A process number is used by one operating-system process at a time (the kernels hold the GIL, so
-   its threads may share it). Any party can scribble over the bytes if it wants to: this isolates crashes, bugs
-   and injected Byzantine behaviour, not hostile native code of the same user.
+   *Assumptions.* Only one OS process uses a process number at a time. Its threads may share the number, because
+   these functions hold the GIL. Any process can overwrite the bytes directly, so the design isolates crashes, bugs
+   and injected Byzantine behaviour, but not hostile native code that runs as the same user.
 
-   Numbers with names in capitals are those of `words.py`; the build hands them to the compiler. */
+   The upper-case constants are defined in `words.py`, and the build passes them to the compiler. */
 
 #include "atomics.h"
 
 enum { STALE = -4 };
 
-/* The address of the buffer that a word names. */
+/* Return the address of the buffer that a word names. */
 static Word buffer_of(Word region, Word word) {
     return region + peek(region + FIRST_BUFFER) + (word & BUFFER_MASK) * peek(region + BUFFER_STRIDE);
 }
 
-/* The latest word, after its write was carried out: its writer and the register exchange their buffers. */
+/* Complete the latest write, so that its writer and its target have exchanged buffers. Return the latest word. */
 static Word carry_out_latest(Word region) {
     Word latest = load(region + LATEST);
     Word buffer = buffer_of(region, latest);
@@ -76,7 +80,7 @@ static Word carry_out_latest(Word region) {
         Word writer = region + peek(buffer + COMES_FROM);
         Word held_as = peek(buffer + HELD_AS);
         fence();
-        if (load(region + LATEST) == latest) { /* else it was carried out, and the header may be of another write */
+        if (load(region + LATEST) == latest) { /* otherwise it is complete, and the header may be reused */
             swap(writer, held_as, (latest & SEQUENCE_MASK) | (instead_of & BUFFER_MASK));
             swap(holder, instead_of, latest);
         }
@@ -84,15 +88,15 @@ static Word carry_out_latest(Word region) {
     return latest;
 }
 
-/* Fill the buffer that a process holds: the address of the word by which it holds it. */
+/* Copy a value into the process's own buffer. Return the address of the process's holder word. */
 static Word fill(Word region, Word process, Word instance, Word source, Word length) {
-    carry_out_latest(region); /* which may be its own */
+    carry_out_latest(region); /* the latest write may be this process's own */
     Word writer = region + peek(region + FIRST_PROCESS) + 8 * process;
     Word held_as = load(writer);
     Word buffer = buffer_of(region, held_as);
-    fence(); /* whoever sees anything of what follows sees that the buffer was exchanged */
+    fence(); /* a reader that sees any store below also sees that the buffer was exchanged */
     poke(buffer + HELD_AS, held_as);
-    fence(); /* ... and whoever sees anything of what follows sees this */
+    fence(); /* a reader that sees any store below also sees the new HELD_AS */
     poke(buffer + COMES_FROM, writer - region);
     poke(buffer + LENGTH, length);
     poke(buffer + WRITTEN_IN, ~instance);
@@ -100,12 +104,12 @@ static Word fill(Word region, Word process, Word instance, Word source, Word len
     return writer;
 }
 
-/* The word of the write after this one, without its buffer. It wraps around, as only unsigned numbers may in C. */
+/* Return the next write's word, without its buffer. The sum is unsigned, because signed overflow is undefined in C. */
 static Word next_sequence(Word latest) {
     return (Word)((uint64_t)(latest & SEQUENCE_MASK) + SEQUENCE_ONE);
 }
 
-/* Exchange the filled buffer for that of `holder`, if nothing was written since `latest`: whether. */
+/* Exchange the writer's filled buffer with that of `holder`. Return false if anything was written since `latest`. */
 static bool take_effect(Word region, Word latest, Word writer, Word holder) {
     Word held_as = load(writer);
     Word buffer = buffer_of(region, held_as);
@@ -114,7 +118,8 @@ static bool take_effect(Word region, Word latest, Word writer, Word holder) {
     return swap(region + LATEST, latest, next_sequence(latest) | (held_as & BUFFER_MASK));
 }
 
-/* The word of the permission, and in `rights` what it gives to this process; to be trusted if it is `in_force`. */
+/* Return the permission's word, and store this process's rights in `rights`. The rights are valid only if the
+   permission is still in force afterwards, which `in_force` checks. */
 static Word authority(Word region, Word process, Word instance, Word *rights) {
     Word permission = load(region + peek(region + PERMISSION));
     Word buffer = buffer_of(region, permission);
@@ -124,31 +129,31 @@ static Word authority(Word region, Word process, Word instance, Word *rights) {
     return permission;
 }
 
-/* Whether no other permission came into force up to now. */
+/* Return whether `permission` is still the region's current permission word. */
 static bool in_force(Word region, Word permission) {
-    fence(); /* what was read under it was read before */
+    fence(); /* orders the reads made under this permission before the check */
     return load(region + peek(region + PERMISSION)) == permission;
 }
 
-/* Copy out the value that `held` names: its length, or -NEVER_WRITTEN, or STALE if it was overwritten. */
+/* Copy the value that `held` names to `to`. Return its length, -NEVER_WRITTEN, or STALE if it was overwritten. */
 static Word fetch(Word region, Word instance, Word holder, Word held, Word to) {
     Word buffer = buffer_of(region, held);
     Word held_as = peek(buffer + HELD_AS);
     Word written_in = peek(buffer + WRITTEN_IN);
     Word length = peek(buffer + LENGTH);
-    fence(); /* the header was read before the register is looked at again */
+    fence(); /* finish reading the header before checking the register again */
     if (load(holder) != held)
         return STALE;
     if (written_in != ~instance)
         return -NEVER_WRITTEN;
     copy(to, buffer + BUFFER_HEADER, length);
-    fence(); /* the copy was complete before the header is looked at again */
+    fence(); /* finish the copy before checking the header again */
     if (peek(buffer + HELD_AS) != held_as)
         return STALE;
     return length;
 }
 
-/* Whether this memory may still answer. To be asked after the effect. */
+/* Return whether the memory has not crashed in this instance. Call this after the operation has taken effect. */
 static bool alive(Word region, Word instance) {
     return load(region + peek(region + CRASH_WORD)) < instance;
 }
@@ -173,8 +178,8 @@ static Word write_one(Word region, Word process, Word instance, Word number, Wor
     }
 }
 
-/* Write to one register of every memory of the context. The outcomes (DONE, REFUSED or CRASHED), OUTCOME_BITS each,
-   memory 0 lowest: 0 if all were done. */
+/* Write to one register of every memory in the context. Return the outcomes (DONE, REFUSED or CRASHED) packed into
+   OUTCOME_BITS each, with memory 0 in the lowest bits. The result is 0 if all writes succeeded. */
 static Word write_all(Word context, Word number, Word source, Word length) {
     Word process = peek(context + PROCESS), instance = peek(context + INSTANCE), memories = peek(context + MEMORIES);
     Word outcomes = 0;
@@ -188,7 +193,7 @@ static Word write_all(Word context, Word number, Word source, Word length) {
     return outcomes;
 }
 
-/* A number that is another one after every write to any of the context's regions, and change of permission. */
+/* Return a counter that changes with every write and every permission change in any of the context's regions. */
 static Word count_changes(Word context) {
     Word memories = peek(context + MEMORIES), writes = 0;
     for (Word memory = 0; memory < memories; memory++)
@@ -211,7 +216,8 @@ static Word read_one(Word region, Word process, Word instance, Word number, Word
     }
 }
 
-/* Read a register of the context's first memory into its result: the length, or -NEVER_WRITTEN, -REFUSED, -CRASHED. */
+/* Read a register of the context's first memory into the context's result area. Return the value's length, or
+   -NEVER_WRITTEN, -REFUSED or -CRASHED. */
 static Word read_first(Word context, Word number) {
     Word region = peek(context + REGIONS), instance = peek(context + INSTANCE);
     Word length = read_one(region, peek(context + PROCESS), instance, number, context + RESULT);
@@ -225,7 +231,7 @@ static Word swap_one(Word context, Word region, Word instance, Word number, Word
     Word holder = region + REGION_HEADER + 8 * number;
     Word process = peek(context + PROCESS), result = context + RESULT;
     Word writer = fill(region, process, instance, source, length);
-    Word compared = -1; /* no register ever holds this */
+    Word compared = -1; /* not a valid holder word, so the first pass always compares */
     Word old_length = 0;
     bool equal = false;
     while (true) {
@@ -254,8 +260,9 @@ static Word swap_one(Word context, Word region, Word instance, Word number, Word
     }
 }
 
-/* Write if a register of the context's first memory holds the expected bytes (length -NEVER_WRITTEN: nothing). What it
-   held comes into the result: its length, or -NEVER_WRITTEN, -REFUSED, -CRASHED. It took place if that is as expected. */
+/* Write to a register of the context's first memory if it holds the expected bytes. An expected length of
+   -NEVER_WRITTEN stands for an empty register. Copy the old value into the context's result area, and return its
+   length, or -NEVER_WRITTEN, -REFUSED or -CRASHED. The write took effect if the old value is the expected one. */
 static Word compare_and_swap_first(Word context, Word number, Word expected, Word expected_length, Word source,
                                    Word length) {
     Word region = peek(context + REGIONS), instance = peek(context + INSTANCE);
@@ -263,8 +270,8 @@ static Word compare_and_swap_first(Word context, Word number, Word expected, Wor
     return alive(region, instance) ? old_length : -CRASHED;
 }
 
-/* Read the permission into the result: its word, its instance, whether the memory may answer, the rights of each
-   process. Returns the length of all this. */
+/* Read the permission into the context's result area: its word, its instance, whether the memory is alive, and each
+   process's rights. Return the total length. */
 static Word read_permission_first(Word context) {
     Word region = peek(context + REGIONS), instance = peek(context + INSTANCE), result = context + RESULT;
     Word rights, permission, written_in, length;
@@ -282,7 +289,7 @@ static Word read_permission_first(Word context) {
     return PERMISSION_HEADER + length;
 }
 
-/* Put rights in force if the permission's word is still `seen`: DONE, OVERTAKEN or CRASHED. */
+/* Install new rights if the permission's word is still `seen`. Return DONE, OVERTAKEN or CRASHED. */
 static Word change_permission_first(Word context, Word seen, Word source, Word length) {
     Word region = peek(context + REGIONS), instance = peek(context + INSTANCE);
     Word holder = region + peek(region + PERMISSION);
@@ -298,7 +305,7 @@ static Word change_permission_first(Word context, Word seen, Word source, Word l
     return alive(region, instance) ? outcome : CRASHED;
 }
 
-/* From now on no operation of this instance or an earlier one is answered. */
+/* Crash the memory: from now on, no operation of this instance or an earlier one gets a response. */
 static void crash_memory(Word crash_word, Word instance) {
     Word last = load(crash_word);
     while (last < instance && !swap(crash_word, last, instance))

@@ -1,8 +1,8 @@
-"""Where everything lies in a segment: computed from its description, which stands in the segment itself.
+"""The byte layout of a segment. It is computed from a description that is stored in the segment itself.
 
-A segment is a header (magic, layout version, size, the crash word, the description) and then its regions. A
-region is a header with its latest word, the words of its holders, and their buffers; see `kernels.c` for what
-they mean. All words are little-endian and aligned; the latest word stands in a cache line of its own.
+A segment consists of a header (magic, layout version, size, crash word, description) and its regions. A region consists
+of a header with its latest word, the words of its holders, and their buffers; `kernels.c` explains these. All words are
+little-endian and aligned, and the latest word has its own cache line.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _LINE = 64
 
 
 def buffer_bytes(region: Region) -> int:
-    """What a register of a region takes in the segment."""
+    """Return the size of a register's buffer in the segment. Longer values, if allowed, are stored in files."""
     return region.short_bytes or region.register_bytes
 
 
@@ -41,10 +41,10 @@ def _round_up(size: int) -> int:
 
 @lru_cache(maxsize=4096)
 def encode_rights(permission: Permission, processes: int) -> bytes:
-    """One byte of rights a process.
+    """Encode a permission as one byte of rights per process.
 
     Raises:
-        UsageError: the permission names a process that there is not.
+        UsageError: the permission names a nonexistent process.
     """
     rights = bytearray(processes)
     for members, right in (
@@ -59,7 +59,7 @@ def encode_rights(permission: Permission, processes: int) -> bytes:
 
 @lru_cache(maxsize=4096)
 def decode_rights(rights: bytes) -> Permission:
-    """The permission that `encode_rights` made these bytes of."""
+    """Decode the result of `encode_rights` into a permission."""
 
     def having(right: int) -> list[int]:
         return [process for process, rights_of_it in enumerate(rights) if rights_of_it == right]
@@ -68,7 +68,7 @@ def decode_rights(rights: bytes) -> Permission:
 
 
 class RegionLayout(msgspec.Struct, frozen=True, array_like=True, dict=True):
-    """One region of a segment; sizes in bytes, and the rights that each process has in a new instance."""
+    """The layout of one region of a segment. ``rights`` holds each process's initial rights in a new instance."""
 
     name: str
     registers: int
@@ -77,12 +77,14 @@ class RegionLayout(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @property
     def processes(self) -> int:
-        """For how many it was made."""
+        """The number of processes that the region was created for."""
         return len(self.rights)
 
     @property
     def holders(self) -> int:
-        """The registers, the permission, the processes and the memory's owner: each has a word and a buffer."""
+        """The number of holder words, and of buffers: one for each register, the permission, each process and the
+        owner.
+        """
         return self.registers + 1 + self.processes + 1
 
     @cached_property
@@ -98,20 +100,20 @@ class RegionLayout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         return self.first_buffer + self.holders * self.buffer_stride
 
     def holder(self, number: int) -> int:
-        """Where the word of a register is; after them come the permission's and the processes'."""
+        """Return the offset of a holder's word. The registers come first, then the permission, then the processes."""
         return words.REGION_HEADER + 8 * number
 
     def buffer(self, holder: int) -> int:
-        """Where the first buffer of a holder is."""
+        """Return the offset of the buffer that a holder owns initially."""
         return self.first_buffer + holder * self.buffer_stride
 
     def written_by(self, process: int) -> Iterator[tuple[int, int]]:
-        """Start and length of what one process writes: registers, and its own buffer, which goes to one of them."""
+        """Yield (offset, length) of the areas that a process writes: the registers' buffers and its own buffer."""
         yield self.first_buffer, self.registers * self.buffer_stride
         yield self.buffer(self.registers + 1 + process), self.buffer_stride
 
     def beginning(self, offset: int, instance: int) -> Iterator[tuple[int, bytes]]:
-        """What a new region at ``offset`` of its segment has instead of zeros, and where."""
+        """Yield (offset, bytes) for the non-zero initial contents of a new region at ``offset`` in its segment."""
         fields = {
             words.REGISTERS: self.registers,
             words.PERMISSION: self.holder(self.registers),
@@ -132,7 +134,8 @@ class SegmentLayout:
     """The regions of a segment and their offsets.
 
     Raises:
-        UsageError: no process, two regions of one name, or one with more registers than words can name buffers.
+        UsageError: there is no process, two regions have the same name, or a region needs more buffers than a word can
+            index.
     """
 
     def __init__(self, process_count: int, regions: Iterable[RegionLayout]) -> None:
@@ -157,7 +160,7 @@ class SegmentLayout:
             self.size += region.size
 
     def pieces(self, later: Container[str]) -> Iterator[tuple[int, int]]:
-        """Start and length of all that takes room from the start; of regions that come ``later`` no register does."""
+        """Yield (offset, length) of the areas to allocate at creation, omitting the values of ``later`` regions."""
         yield 0, min(self.offsets.values(), default=self.size)
         for name, region in self.regions.items():
             start = self.offsets[name]
@@ -169,7 +172,7 @@ class SegmentLayout:
 
     @classmethod
     def of(cls, process_count: int, regions: Iterable[Region]) -> SegmentLayout:
-        """The layout for these regions of the model."""
+        """Return the layout of a segment that holds the given regions of the model."""
         return cls(
             process_count,
             (
@@ -185,9 +188,9 @@ class SegmentLayout:
 
     @classmethod
     def from_description(cls, description: bytes) -> SegmentLayout:
-        """The layout that a segment's own header describes.
+        """Return the layout that the description in a segment's header specifies.
 
         Raises:
-            msgspec.DecodeError: the bytes describe none.
+            msgspec.DecodeError: the bytes are not a valid description.
         """
         return cls(*msgspec.msgpack.decode(description, type=tuple[int, tuple[RegionLayout, ...]]))

@@ -1,4 +1,4 @@
-"""A segment: one memory of the model as a file on a memory file system, mapped by every process of a host."""
+"""A segment: one memory of the model, as a file on a RAM-backed file system that every process of a host maps."""
 
 from __future__ import annotations
 
@@ -25,21 +25,21 @@ from .layout import CRASH_WORD, DESCRIPTION, MAGIC, PREAMBLE, VERSION, SegmentLa
 
 FULL = (errno.ENOSPC, errno.ENOMEM, errno.EDQUOT, errno.EFBIG)
 POPULATE = 22
-"""MADV_POPULATE_READ of Linux 5.14 and later: no page fault in an operation."""
+"""MADV_POPULATE_READ (Linux 5.14 and later). It maps pages in advance, so that operations cause no page faults."""
 
 
 def _free(directory: Path) -> float:
-    """Bytes that a new file may take."""
+    """Return the number of bytes that are available for a new file in the directory."""
     status = os.statvfs(directory)
-    return status.f_bavail * status.f_frsize if status.f_blocks else math.inf  # no blocks: a tmpfs without a limit
+    return status.f_bavail * status.f_frsize if status.f_blocks else math.inf  # an unlimited tmpfs reports 0 blocks
 
 
 class NoRoom(EnvironmentProblem):
-    """The file system can not hold a segment.
+    """The file system does not have enough space for a segment.
 
     Attributes:
-        host: the name of the machine.
-        lack: what is needed, and how to get it.
+        host: the name of the host.
+        lack: the part of the message that says how much space is needed and how to get it.
     """
 
     def __init__(self, directory: Path, needed: int) -> None:
@@ -52,18 +52,18 @@ class NoRoom(EnvironmentProblem):
 
 
 class BadSegment(EnvironmentProblem):
-    """A file is not a segment that this version can use."""
+    """A file is not a segment that this version of rayrdma can use."""
 
 
 class Segment:
-    """One memory, mapped into this process. Made by `create` and `attach`.
+    """One memory, mapped into this process. Use `create` or `attach` to get one.
 
-    A mapping lives until its segment is closed *and* the last endpoint on it is gone.
+    The mapping stays valid until the segment is closed *and* the last endpoint that uses it is gone.
 
     Attributes:
-        path: the file.
-        process_count: how many processes may operate on it, 0 to n - 1.
-        regions: their layouts, by name.
+        path: the segment's file.
+        process_count: the number of processes that may access the memory. They are numbered from 0.
+        regions: the layout of each region, by name.
     """
 
     def __init__(self, path: Path, memory: mmap.mmap, layout: SegmentLayout) -> None:
@@ -83,16 +83,17 @@ class Segment:
         instance: int = 0,
         later: Container[str] = (),
     ) -> Segment:
-        """Make a new memory with empty registers, open to operations of ``instance`` (0 or more).
+        """Create a memory with empty registers that accepts operations of ``instance`` (0 or higher).
 
         Args:
-            later: names of regions whose registers take no room before somebody claims them.
+            later: the names of regions whose registers are not allocated until a process calls `claim`.
+
         Raises:
-            NoRoom: the file system has not enough space; nothing is left behind.
-            UsageError: there is such a file, or the numbers make no sense.
+            NoRoom: the file system does not have enough space. No file is left behind.
+            UsageError: the file already exists, or the process count or the regions are invalid.
         """
         path = Path(path)
-        regions = [region for region in regions if not region.covers]  # the others have no registers of their own
+        regions = [region for region in regions if not region.covers]  # a view of other regions has no registers
         layout = SegmentLayout.of(process_count, regions)
         pieces = list(layout.pieces(later))
         needed = sum(length for _, length in pieces)
@@ -101,9 +102,10 @@ class Segment:
         try:
             descriptor = os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         except FileExistsError:
-            raise UsageError(f"{path} is there already; a new memory needs a path of its own") from None
+            raise UsageError(f"{path} already exists; a new memory needs its own path") from None
         try:
-            # Every page is there from now on: lack of room is an error here, never a SIGBUS in an operation.
+            # Allocate the pages now, so that a full file system raises an error here and never a SIGBUS in an
+            # operation.
             os.truncate(descriptor, layout.size)
             for piece in pieces:
                 os.posix_fallocate(descriptor, *piece)
@@ -120,7 +122,7 @@ class Segment:
         for name, region in layout.regions.items():
             for where, what in region.beginning(layout.offsets[name], instance):
                 memory[where : where + len(what)] = what
-        # The magic comes last: a segment whose maker was killed half-way is not one.
+        # Write the magic last, so that a file whose creator was killed halfway is not taken for a segment.
         preamble = struct.pack(PREAMBLE, MAGIC, VERSION, layout.size, len(layout.description))
         memory[len(MAGIC) : len(preamble)] = preamble[len(MAGIC) :]
         memory[: len(MAGIC)] = MAGIC
@@ -128,10 +130,10 @@ class Segment:
 
     @classmethod
     def attach(cls, path: str | Path) -> Segment:
-        """Map a memory that somebody else made.
+        """Map an existing memory.
 
         Raises:
-            BadSegment: there is no such file, it belongs to another user, or it is not a whole segment of this version.
+            BadSegment: the file is missing, belongs to another user, or is not a complete segment of this version.
         """
         path = Path(path)
         try:
@@ -139,18 +141,19 @@ class Segment:
         except UntrustedPath as error:
             raise BadSegment(str(error)) from None
         except OSError as error:
-            raise BadSegment(f"{path} can not be opened as a memory: {error.strerror}; has its run ended?") from None
+            raise BadSegment(f"{path} cannot be opened as a memory: {error.strerror}; has its run ended?") from None
         try:
             size = os.fstat(descriptor).st_size
             if size < DESCRIPTION:
                 raise BadSegment(f"{path} is not a memory of rayrdma: {size} bytes are less than its header")
-            whole = os.fstat(descriptor).st_blocks * 512 >= size  # else what nobody has claimed yet would be made here
+            # Prefault the file only if it is fully allocated. Otherwise that would allocate the unclaimed parts.
+            whole = os.fstat(descriptor).st_blocks * 512 >= size
             memory = mmap.mmap(descriptor, size, flags=mmap.MAP_SHARED | (mmap.MAP_POPULATE if whole else 0))
         finally:
             os.close(descriptor)
         magic, version, whole, described = struct.unpack_from(PREAMBLE, memory)
         if magic != MAGIC:
-            raise BadSegment(f"{path} is not a memory of rayrdma, or whoever made it did not finish")
+            raise BadSegment(f"{path} is not a memory of rayrdma, or its creator did not finish it")
         if version != VERSION:
             raise BadSegment(f"{path} has layout version {version}, this is {VERSION}; run one version of rayrdma")
         try:
@@ -163,7 +166,7 @@ class Segment:
 
     @property
     def mapping(self) -> ctypes.Array[ctypes.c_char]:
-        """The mapped bytes; whoever keeps an address into them keeps this too.
+        """The mapped bytes. Code that keeps an address into them must also keep a reference to this object.
 
         Raises:
             UsageError: the segment is closed.
@@ -173,14 +176,14 @@ class Segment:
         return self._export
 
     def address(self, region: str) -> int:
-        """Where a region lies in this process."""
+        """Return the address of a region in this process."""
         return ctypes.addressof(self.mapping) + self._offsets[region]
 
     def claim(self, region: str, process: int) -> None:
-        """Make room for what one process writes to a region, unless it is there, and have it at hand here.
+        """Allocate the pages that a process writes in a region, if necessary, and map them in advance.
 
         Raises:
-            NoRoom: the file system has not enough space.
+            NoRoom: the file system does not have enough space.
         """
         layout, start = self.regions[region], self._offsets[region]
         descriptor = open_trusted(self.path, os.O_RDWR)
@@ -189,7 +192,7 @@ class Segment:
                 os.posix_fallocate(descriptor, start + offset, length)
                 if self._memory is not None:
                     first = (start + offset) // mmap.PAGESIZE * mmap.PAGESIZE
-                    with suppress(OSError):  # an older kernel
+                    with suppress(OSError):  # kernels before 5.14 lack this advice
                         self._memory.madvise(POPULATE, first, start + offset + length - first)
         except OSError as error:
             if error.errno in FULL:
@@ -199,16 +202,17 @@ class Segment:
             os.close(descriptor)
 
     def crash(self, instance: int) -> None:
-        """Crash this memory: operations of ``instance`` and earlier ones are never answered from now on."""
+        """Crash this memory: from now on, operations of ``instance`` and earlier instances get no response."""
         compiled.crash(ctypes.addressof(self.mapping) + CRASH_WORD, instance)
 
     def reset(self, instance: int) -> None:
-        """Open the next instance: the initial permissions, all registers empty. For the memory's owner alone.
+        """Open a new instance, with the initial permissions and empty registers. Only the memory's owner may call this.
 
-        No operation of an earlier instance takes effect after this returns. Killed half-way, it can be done again.
+        No operation of an earlier instance takes effect after this returns. If the caller is killed halfway, the call
+        can be repeated.
 
         Raises:
-            UsageError: ``instance`` is not higher than the present one.
+            UsageError: ``instance`` is not higher than the current instance.
         """
         openings = [Opening(self, name, instance) for name in self.regions]
         present = min((opening.present() for opening in openings), default=instance - 1)
@@ -218,11 +222,11 @@ class Segment:
             opening.run()
 
     def close(self) -> None:
-        """Give the mapping back, as soon as no endpoint uses it."""
+        """Release the mapping. It is unmapped as soon as no endpoint uses it."""
         self._export = self._memory = None
 
     def unlink(self) -> None:
-        """Remove the file; those who have it mapped may go on."""
+        """Remove the file. Processes that have it mapped can keep using it."""
         self.path.unlink(missing_ok=True)
 
     def __enter__(self) -> Segment:
@@ -235,7 +239,7 @@ class Segment:
 
 
 class Opening:
-    """The owner's change of one region to a new instance."""
+    """The switch of one region to a new instance, which the memory's owner performs."""
 
     def __init__(self, segment: Segment, region: str, instance: int) -> None:
         layout = segment.regions[region]
@@ -244,10 +248,10 @@ class Opening:
         self._rights = layout.rights
 
     def present(self) -> int:
-        """The instance that the region is open to."""
+        """Return the instance whose operations the region currently accepts."""
         return read_permission(self.context).instance
 
     def run(self) -> None:
-        """Open the instance, unless that is done."""
+        """Switch the region to the new instance, unless it has already been switched."""
         while (old := read_permission(self.context)).instance < self.instance:
             compiled.change_permission(self.context, old.word, self._rights)

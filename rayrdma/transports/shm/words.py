@@ -1,57 +1,58 @@
-"""The words that `kernels.c` works with: where they are, what their bits are, and what its functions return.
+"""The constants of `kernels.c`: field offsets, bit masks and return codes.
 
-`setup.py` hands all of these to the C compiler.
+`setup.py` passes all of them to the C compiler as macros.
 """
 
 from __future__ import annotations
 
-# The latest word and those of holders.
+# The bits of a region's latest word and of its holder words: a sequence number above a buffer index.
 BUFFER_MASK = 0xFFFFFF
 SEQUENCE_MASK = -0x1000000
 SEQUENCE_ONE = 0x1000000
 
-# Fields of a region, in bytes from its start. The latest word has a cache line of its own.
+# The fields of a region's header, as byte offsets from its start. The latest word has its own cache line.
 LATEST = 0
 REGISTERS = 64
-PERMISSION = 72  # where the permission's word is, the first process's, the first buffer, and the crash word: all
-FIRST_PROCESS = 80  # from the start of the region
+PERMISSION = 72  # holds the offset of the permission's word from the start of the region
+FIRST_PROCESS = 80  # this field and the next two: offsets of the first process's word, first buffer and crash word
 FIRST_BUFFER = 88
 CRASH_WORD = 96
 BUFFER_STRIDE = 104
-REGION_HEADER = 128  # here begin the words of the holders: the registers, the permission, the processes
+REGION_HEADER = 128  # the holder words start here: first the registers', then the permission's, then the processes'
 
-# A buffer is a header and a value. Zeros are a buffer to which nothing was written.
+# The fields of a buffer's header, which the value follows. A buffer of zeros has never been written.
 LENGTH = 0
-WRITTEN_IN = 8  # the instance, inverted
-HELD_AS = 16  # the word by which its writer held it when it was filled, and where that is
+WRITTEN_IN = 8  # the instance in which the value was written, with its bits inverted
+HELD_AS = 16  # the writer's holder word when it filled the buffer; the next field is that word's offset
 COMES_FROM = 24
-GOES_TO = 32  # the same of the holder that is to have it: where its word is, and what that was before
+GOES_TO = 32  # the offset of the target holder's word; the next field is that word's value before the write
 INSTEAD_OF = 40
 BUFFER_HEADER = 48
 
-# Rights of a process.
+# The bits of a process's rights.
 READ = 1
 WRITE = 2
 READ_WRITE = READ | WRITE
 
-# Most memories that one call writes to.
+# The maximum number of memories that one call can write to.
 MAX_BATCH = 31
 
-# Fields of a context: who operates, and on what. It lies in memory of the process that operates.
+# The fields of a context, which says which process accesses which regions. It lives in that process's private memory.
 PROCESS = 0
 INSTANCE = 8
-LIMIT = 16  # the most bytes that a register holds
+LIMIT = 16  # the maximum size of a register's value in bytes
 MEMORIES = 24
-REGIONS = 32  # the address of the region in each of the memories
-RESULT = REGIONS + 8 * MAX_BATCH  # here begins what was read
+REGIONS = 32  # the region's address in each of the memories
+RESULT = REGIONS + 8 * MAX_BATCH  # the start of the area that receives what was read
 
-# A permission that was read: its word, its instance, whether the memory may answer; then the rights of each process.
+# A permission that was read starts with three words: its version word, its instance, and whether the memory is alive.
+# Each process's rights follow.
 PERMISSION_HEADER = 24
 
-# Outcomes. Where there can be a length they are negated.
+# Outcome codes. A function that can also return a length negates them.
 DONE = 0
 NEVER_WRITTEN = 1
 REFUSED = 2
 CRASHED = 3
 OUTCOME_BITS = 2
-OVERTAKEN = 1  # of a permission change: somebody else's came first
+OVERTAKEN = 1  # a permission change lost the race against another one

@@ -1,5 +1,5 @@
-"""The verbs transport: memories that processes operate on through an RDMA device, hardware or software.
+"""The verbs transport: processes access memories through an RDMA device, in hardware or in software.
 
-`agent` has how queue pairs are split and what revokes a permission, `layout` how registers stay whole, `lines` what a
-completion means. Importing this package imports no pyverbs; `here.open_device` does.
+`agent` explains how queue pairs are assigned and how a permission is revoked, `layout` how torn registers are avoided,
+and `lines` what each work completion means. Importing this package does not import pyverbs; `here.open_device` does.
 """

@@ -1,19 +1,20 @@
-"""The memory's side: registered regions, and the trusted agent that changes what the device allows.
+"""The memory's side of the verbs transport: its registered regions, and the trusted agent that controls access.
 
-The device answers reads, writes and swaps by itself. The agent is asked to connect queue pairs, and to change
-permissions: it evaluates the legal-change policy, tells the device, and answers when no operation of a process that
-lost its permission can take effect any more.
+The device serves reads, writes and swaps without the CPU. Processes contact the agent to connect queue pairs and to
+change permissions. For a permission change, the agent evaluates the region's policy, reconfigures the device, and
+responds once no operation of a process that lost its permission can still take effect.
 
-**How queue pairs are split.** After a refusal both ends of a queue pair are of no use until they are connected anew. So
-what is revoked must share none with what survives: a process has one queue pair for its reads of all regions, and one
-for its writes and swaps in each region that it may ever write: 1 + w per (process, memory).
+**Queue pairs.** After the device rejects an operation, both ends of the queue pair are unusable until they are
+reconnected. An access that can be revoked must therefore not share a queue pair with one that remains valid. A process
+has one queue pair for its reads of all regions, and one for its writes and swaps in each of the w regions that it may
+ever write. That makes 1 + w queue pairs per (process, memory).
 
-**What a process can reach.** The reads of a process have a protection domain of their own, with a registration of each
-region that it may read; so have its writes to each region. A key that somebody else was given is of no use in it.
+**Isolation.** A process's reads have their own protection domain, with a registration of each region that it may read.
+So do its writes to each region. A key that was given to another process is not valid in these domains.
 
-**How permission to write is revoked**, see `Revocation`. Permission to read is revoked by deregistration.
+**Revocation.** Read permission is revoked by deregistration. For write permission, see `Revocation`.
 
-**Instances.** A new instance has new keys: who still has the old ones is refused by the device.
+**Instances.** Each protocol instance has new keys, so the device rejects a process that still uses the old ones.
 """
 
 from __future__ import annotations
@@ -44,20 +45,25 @@ from .handshake import (
 from .layout import TORN, Committed, InPlace, layout_of
 
 _HEARTBEAT_MS = 100
-"""How often the agent looks whether it is to end."""
+"""How often the agent's thread checks whether it should exit."""
 _LIFE = 1 << 32
-"""More requests than a process makes in its life: it begins to count anywhere."""
+"""An upper bound on the requests of one incarnation of a process.
+
+Each incarnation numbers its requests from a random start. A number that is lower than the last one by less than this
+bound is therefore a late request, and any other comes from a new incarnation.
+"""
 
 
 class Revocation(Enum):
-    """How permission to write is taken from a process.
+    """The mechanism that revokes a process's write permission.
 
-    ``FLAGS``: the access flags of its queue pair are changed, which goes on working: one command to the device, the
-    fast path of Mu (section 5.2). A barrier where the device ends what it has begun before it reports the change.
+    ``FLAGS`` changes the access flags of the process's queue pair, which stays usable. That takes one command to the
+    device, and is the fast path of Mu (section 5.2). It is a barrier only if the device finishes the operations that it
+    has started before it reports the change.
 
-    ``REGISTRATION``: its registration is removed, and a new one made when it gets the permission again. A barrier
-    everywhere. The kernel's software devices need it: they look at the flags when a packet comes in, and copy it
-    afterwards, and change the flags in between without waiting.
+    ``REGISTRATION`` removes the process's memory registration, and creates a new one when the process regains the
+    permission. It is a barrier on every device. The kernel's software devices need it: they check the flags when a
+    packet arrives and copy the data later, and a change of the flags does not wait for that copy.
     """
 
     FLAGS = "queue-pair access flags"
@@ -65,13 +71,13 @@ class Revocation(Enum):
 
     @classmethod
     def of(cls, device: Device) -> Revocation:
-        """What this device supports."""
+        """Return the fastest mechanism that is a barrier on this device."""
         return cls.REGISTRATION if device.soft else cls.FLAGS
 
 
 @dataclass
 class Reading:
-    """What one process has for reading: a queue pair, and a registration of each region that it may read."""
+    """One process's resources for reading: a queue pair, and a registration of each region that it may read."""
 
     domain: Any
     pair: QueuePair | None = None
@@ -80,9 +86,13 @@ class Reading:
 
 @dataclass
 class Writing:
-    """What one process has for writing to one region. It may write exactly if ``allowed``: that takes ``access``.
+    """One process's resources for writing to one region.
 
-    ``left`` is, of a region that it wrote in place, what was there when it lost the permission, and its key until then.
+    Attributes:
+        access: the access flags that the process needs in order to write.
+        allowed: whether the process currently has write permission.
+        left: for a region that is written in place, the process's last key and a copy of the region from the moment
+            when it lost its permission. The copy shows whether a write with an unknown outcome took effect.
     """
 
     domain: Any
@@ -94,7 +104,7 @@ class Writing:
 
 
 class _Part:
-    """A region of the memory: its bytes, and its present permission."""
+    """One region of the memory: its bytes, its layout and its current permission."""
 
     def __init__(self, region: Region, layout: InPlace | Committed) -> None:
         self.region = region
@@ -104,23 +114,25 @@ class _Part:
 
     @property
     def access(self) -> int:
-        """What a writer needs. A swap tells what was there: only where registers are committed by one."""
+        """A writer's access flags. Only a committed region allows atomics, because a swap reveals the old word."""
         return MAY_WRITE if isinstance(self.layout, InPlace) else MAY_SWAP
 
 
 class VerbsMemory:
-    """A memory that processes operate on through a device.
+    """A memory that processes access through an RDMA device, with the agent thread that manages it.
 
     Args:
-        host: the address at which the agent listens.
-        regions: what the memory has; those that lie over others have nothing of their own.
-        secrets: of the processes that may come near, by which the agent knows who asks.
-        revocation: how permission to write is revoked; None: as the device supports it.
-        n: how many processes the run has; None: as many as have secrets.
+        host: the address on which the agent listens.
+        regions: the memory's regions. A view that covers other regions gets no storage.
+        secrets: maps each authorised process's secret to its id. The agent identifies requesters by their secrets.
+        revocation: the mechanism that revokes write permission; None selects it by the device.
+        n: the number of processes in the run; None derives it from the highest id in ``secrets``.
+
     Attributes:
-        address: where the agent is to be asked.
+        address: the address to which processes send requests for the agent.
+
     Raises:
-        EnvironmentProblem: the device lacks something, or too little memory may be locked.
+        EnvironmentProblem: the device lacks a required feature, or the limit on locked memory is too low.
     """
 
     def __init__(
@@ -137,7 +149,7 @@ class VerbsMemory:
         n = n or self._processes[-1] + 1
         if n > 256:
             raise EnvironmentProblem(
-                f"over verbs a memory has room for 256 processes, not for {n}; use another transport"
+                f"over verbs a memory supports at most 256 processes, not {n}; use another transport"
             )
         self.revocation = revocation or Revocation.of(device)
         self._parts = {region.name: _Part(region, layout_of(region, n)) for region in regions if not region.covers}
@@ -161,23 +173,23 @@ class VerbsMemory:
     # Instances
 
     def reset(self, instance: int) -> None:
-        """Empty registers, initial permissions; operations of other instances are refused from now on."""
+        """Open ``instance``, with empty registers and the initial permissions. Other instances are now rejected."""
         with self._lock:
             for name, part in self._parts.items():
-                self._give(name, Permission())  # nobody reaches anything while it is emptied
+                self._give(name, Permission())  # revoke all access while the region is cleared
                 part.memory.bytes[:] = bytes(part.memory.size)
                 self._give(name, part.region.permission)
             self._renew()
             self._instance = instance
 
     def crash(self) -> None:
-        """Answer nothing any more: as if its host had died, and its device with it."""
+        """Stop responding, as if the memory's host and its device had died."""
         with self._lock:
             self._crashed = True
             self._drop_pairs()
 
     def close(self) -> None:
-        """Give everything back."""
+        """Stop the agent and release all device resources."""
         self._closing = True
         self._thread.join()
         self._counter.close()
@@ -205,20 +217,20 @@ class VerbsMemory:
 
     @property
     def queue_pairs(self) -> int:
-        """How many it has, towards all processes."""
+        """The number of queue pairs that the memory has, to all processes."""
         return sum(held.pair is not None for held in self._all_held())
 
     # Permissions
 
     def _give(self, name: str, new: Permission) -> None:
-        """Tell the device. First the losers lose, then the others gain: never more than the two permissions allow."""
+        """Apply a permission on the device. Revoke before granting, so that access never exceeds what is allowed."""
         part = self._parts[name]
         old, part.permission = part.permission, new
         for process in self._processes:
             reading, writing = self._reading[process], self._writing[process, name]
             reads = process in new.readers
             if writing.allowed and (process not in new.writers or reads != (process in old.readers)):
-                self._revoke(writing, part)  # who may swap must also read: with either right the key changes
+                self._revoke(writing, part)  # a swap needs both rights, so changing either changes the key
             if name in reading.registrations and not reads:
                 reading.registrations.pop(name).close()
         for process in self._processes:
@@ -229,7 +241,7 @@ class VerbsMemory:
                 self._allow(writing, part.memory)
 
     def _revoke(self, writing: Writing, part: _Part) -> None:
-        """Return when nothing that this process writes here takes effect any more."""
+        """Revoke a process's write permission. When this returns, none of its writes to the region can take effect."""
         writing.allowed = False
         key = writing.registration.key if writing.registration is not None else 0
         if self.revocation is Revocation.FLAGS:
@@ -242,7 +254,7 @@ class VerbsMemory:
             writing.left = key, bytes(part.memory.bytes)
 
     def _allow(self, writing: Writing, memory: DeviceMemory) -> None:
-        """A new key each time, so that the process knows whether it lost the permission meanwhile."""
+        """Grant write permission under a new key, so that the process can detect that it was revoked in between."""
         if writing in self._stale:
             self._renew()
         if writing.registration is None:
@@ -251,7 +263,7 @@ class VerbsMemory:
         writing.allowed = True
 
     def _renew(self) -> None:
-        """The keys of those whose flags were changed have had their time; nobody waits for this."""
+        """Deregister the keys of writers that were revoked by flags. This runs after the reply, to save latency."""
         for writing in self._stale:
             if writing.registration is not None:
                 writing.registration.close()
@@ -259,7 +271,7 @@ class VerbsMemory:
         self._stale.clear()
 
     def _set_flags(self, writing: Writing, access: int) -> None:
-        """On a queue pair that failed they are set when it is connected again."""
+        """Set the access flags of a writer's queue pair. A failed queue pair gets them when it is reconnected."""
         if writing.pair is not None and writing.pair.access != access:
             if writing.pair.working:
                 writing.pair.allow(access)
@@ -279,9 +291,9 @@ class VerbsMemory:
                     continue
                 answered = self._answered.get(process)
                 if answered is not None and 0 <= (late := answered.number - request.number) < _LIFE:
-                    if not late:  # asked again: do it once
+                    if not late:  # a retransmission: repeat the reply, but do not execute it again
                         self._counter.answer(to, answered)
-                    continue  # if late, it was sent again over a link that was cut, and overtaken over a new one
+                    continue  # an older request was delayed on a broken connection and overtaken, so drop it
                 try:
                     reply = self._reply(process, request)
                 except RayrdmaError as error:
@@ -312,7 +324,7 @@ class VerbsMemory:
         return self._tell(process, request, (what.region,), value=value)
 
     def _tell(self, process: int, request: HandshakeRequest, names: Iterable[str], **more: Any) -> HandshakeReply:
-        """A reply with the keys that this process has now, if it is in the present instance."""
+        """Build a reply that has the process's current keys for these regions, unless it is in another instance."""
         keys = {}
         if request.instance == self._instance:
             for name in names:
@@ -324,7 +336,7 @@ class VerbsMemory:
         return HandshakeReply(request.number, self._instance, keys, **more)
 
     def _connect(self, process: int, what: Connect) -> Address:
-        """(Re)connect a queue pair. What came through it before and is not done yet never will be."""
+        """Connect or reconnect a queue pair. Unfinished operations of its previous connection never take effect."""
         held: Reading | Writing = self._reading[process]
         access = MAY_READ
         if what.region is not None:
@@ -353,7 +365,7 @@ class VerbsMemory:
             self._give(what.region, new)
 
     def _settle(self, what: Settle) -> bytes | None:
-        """What a register holds, if need be while nobody writes: who does then gets a new key, and asks for it."""
+        """Return a register's value. If it is torn, revoke all writers while reading it; they then fetch new keys."""
         part = self._parts[what.region]
         memory = memoryview(part.memory.bytes)
         if not 0 <= what.register < part.layout.registers:
@@ -366,7 +378,7 @@ class VerbsMemory:
         for writing in allowed:
             self._revoke(writing, part)
         value = part.layout.look(memory, what.register)
-        if value is TORN:  # and nobody is at it: it is nonsense, and counts as never written
+        if value is TORN:  # no write is in progress, so it is garbage and counts as never written
             part.layout.clear(memory, what.register)
             value = None
         for writing in allowed:
@@ -374,14 +386,14 @@ class VerbsMemory:
         return value
 
     def _recall(self, process: int, what: Recall) -> bytes | None:
-        """The record in a register of a region that is written in place when a process lost the permission.
+        """Return the record that an in-place register held when the process lost its write permission.
 
         Raises:
-            EnvironmentProblem: it has got and lost the permission again since.
+            EnvironmentProblem: the process has regained and lost the permission since, so that copy is gone.
         """
         layout, (key, left) = self._parts[what.region].layout, self._writing[process, what.region].left
         if not left or key != what.key or not 0 <= what.register < layout.registers or isinstance(layout, Committed):
             raise EnvironmentProblem(
-                "whether a write took effect can not be told any more: its permission is long gone"
+                "whether a write took effect can no longer be determined: its permission was revoked too long ago"
             )
         return layout.written(memoryview(left), what.register)

@@ -1,4 +1,4 @@
-"""Operations on registers that are committed by swapping a word."""
+"""Operations on registers in the committed layout: a write fills a private slot, then swaps the register's word."""
 
 from __future__ import annotations
 
@@ -18,14 +18,14 @@ from .lines import DONE, OutcomeUnknown, Requests, Side
 
 
 def _no_word() -> int:
-    """A word that no register holds, and that nobody can guess: a swap that expects it only tells what is there."""
+    """Return a random word with an invalid checksum. No register holds it, so a swap that expects it only reads."""
     while whole_word(word := secrets.randbits(64)):
         pass
     return word
 
 
 class CommittedOperations:
-    """Of one process on one region."""
+    """One process's operations on one region in the committed layout."""
 
     def __init__(self, exchange: VerbsExchange, side: Side, layout: Committed, process: int) -> None:
         self._exchange = exchange
@@ -37,14 +37,14 @@ class CommittedOperations:
         self._found = exchange.local(exchange.word, WORD_BYTES)
 
     def read(self, register: int) -> Any | Pending:
-        """One register's value."""
+        """Start reading a register. Return its value, or ``PENDING`` while the read is in flight."""
         return self._exchange.begin(self._read_value(register))
 
     def _read_value(self, register: int) -> Steps:
         return self._side.region.value_of((yield from self.look(register)))
 
     def look(self, register: int) -> Read:
-        """What a register holds."""
+        """Read a register's bytes. Retry a torn read, and finally ask the memory's agent for the value."""
         for _ in range(LOOKS):
             if not (yield from self._exchange.get(self._side, register * WORD_BYTES, WORD_BYTES)):
                 return NAK
@@ -54,7 +54,7 @@ class CommittedOperations:
         return (yield from settle(self._exchange, self._side, register))
 
     def _follow(self, register: int, word: int) -> Generator[None, Any, bytes | Torn | Nak | None]:
-        """The value that a word stands for; TORN if its slot was filled anew meanwhile."""
+        """Return the value that a word holds or points to, or TORN if its slot has been refilled meanwhile."""
         layout = self._layout
         where = layout.slot_of(register, word)
         if where is None:
@@ -64,7 +64,7 @@ class CommittedOperations:
         return layout.slot_value(self._exchange.got(layout.stride), word)
 
     def read_range(self, first: int, count: int) -> Generator[None, Any, list[bytes | None] | Nak]:
-        """Registers from ``first`` on, each at an instant of its own: their words, and then slots by lists of READs."""
+        """Read a range of registers: first all their words, then their slots in batches. This is not a snapshot."""
         exchange, side, layout, stride = self._exchange, self._side, self._layout, self._layout.stride
         if not (yield from exchange.get(side, first * WORD_BYTES, count * WORD_BYTES)):
             return NAK
@@ -88,20 +88,20 @@ class CommittedOperations:
         return values
 
     def write(self, register: int, data: bytes) -> Outcome | Pending:
-        """Write one register."""
+        """Start writing a register. Return the outcome, or ``PENDING`` while the write is in flight."""
         return self._exchange.begin(self._write(register, data))
 
     def write_range(self, first: int, values: Sequence[bytes]) -> Generator[None, Any, Outcome]:
-        """Write registers from ``first`` on. One after the other: a swap may find that somebody else was faster."""
+        """Write consecutive registers one at a time, because each swap may lose a race and need a retry."""
         for register, data in enumerate(values, first):
             if (yield from self._write(register, data)) is NAK:
                 return NAK
         return ACK
 
     def _write(self, register: int, data: bytes) -> Generator[None, Any, Outcome]:
-        """Swap the word, whatever it was, for one that stands for the value."""
+        """Write a value by swapping the register's word, and retry with the word that was found until that succeeds."""
         side = self._side
-        # With the first key comes what `_fill` has to know.
+        # Get the key before calling `_fill`, because the agent's reply also says which of our slots are in use.
         if (side.line.broken or not side.keys.write) and not (
             yield from self._exchange.ready(side.line, side, "write")
         ):
@@ -118,10 +118,10 @@ class CommittedOperations:
             expected = held
 
     def _fill(self, register: int, data: bytes) -> tuple[int, int | None]:
-        """The word for a value, and to which of our slots it goes from the staging, if to any."""
+        """Stage a value for sending. Return its word and the index of our slot for it (None if it is inline)."""
         if len(data) <= INLINE_BYTES:
             return inline_word(data), None
-        which = 1 - self._side.slots.get(register, 1)  # never the one that the word may point to
+        which = 1 - self._side.slots.get(register, 1)  # never the slot that the word may point to
         self._nonce = (self._nonce + 1) % 2**32
         word = slot_word(self._process, which, self._nonce)
         self._exchange.bytes[: self._layout.header + len(data)] = self._layout.heading(word, data) + data
@@ -137,10 +137,10 @@ class CommittedOperations:
         length: int,
         outcome: int | None = None,
     ) -> Generator[None, Any, int | Nak]:
-        """What the word was; it is ``mine`` now if it was ``expected``. First the slot is filled, if there is one.
+        """Fill our slot, if any, and swap the word to ``mine`` if it equals ``expected``. Return the old word, or NAK.
 
         Args:
-            outcome: of a first attempt that was not done.
+            outcome: the outcome of an unsuccessful first attempt, if the caller has made one.
         """
         exchange, side, layout = self._exchange, self._side, self._layout
         found, word = self._found, register * WORD_BYTES
@@ -162,14 +162,14 @@ class CommittedOperations:
             except OutcomeUnknown as unknown:
                 outcome = None
                 if expected == self._no_word:
-                    continue  # that changes nothing
+                    continue  # such a swap changes nothing, so retrying is safe
                 if not (yield from exchange.get(side, word, WORD_BYTES)):
                     raise
                 held = int.from_bytes(exchange.got(WORD_BYTES), "little")
                 if held == mine and (which is not None or (right == "write" and side.keys.write == unknown.key)):
-                    return expected  # a word for a small value is not ours alone, but then somebody's write will do
+                    return expected  # another process may write the same inline word, but that is as good
                 if held != expected or inline_value(expected) not in (None, TORN):
-                    raise  # it may have been ours, and gone again
+                    raise  # our swap may have succeeded and been overwritten since
                 continue
             if outcome != DONE:
                 return NAK
@@ -180,7 +180,7 @@ class CommittedOperations:
         return int.from_bytes(exchange.bytes[exchange.word : exchange.word + WORD_BYTES], "little")
 
     def compare_and_swap(self, register: int, expected: Any, new: Any) -> Any | Pending:
-        """Swap the word if it stands for a value equal to ``expected``; the value that it stood for."""
+        """Start a compare-and-swap by value. Return the register's old value, or ``PENDING`` while it is in flight."""
         side = self._side
         data = side.region.encode(new)
         guess = self._guess(None if expected is None else side.region.encode(expected))
@@ -204,7 +204,7 @@ class CommittedOperations:
         return self._exchange.begin(steps)
 
     def _guess(self, data: bytes | None) -> int:
-        """The word that stands for a value, if that can be told."""
+        """Return the word that represents a value, or the impossible word if the value needs a slot."""
         if data is None:
             return 0
         return inline_word(data) if len(data) <= INLINE_BYTES else self._no_word
@@ -212,9 +212,9 @@ class CommittedOperations:
     def _compare_and_swap(
         self, register: int, expected: Any, guess: int, data: bytes, outcome: int | None = None
     ) -> Steps:
-        """Go on after a first attempt with ``guess`` that was not done, if there was one."""
+        """Compare-and-swap, starting from the word ``guess``. ``outcome`` is that of a failed first attempt, if any."""
         side = self._side
-        # With the first key comes what `_fill` has to know.
+        # Get the key before calling `_fill`, because the agent's reply also says which of our slots are in use.
         if (side.line.broken or not side.keys.swap) and not (yield from self._exchange.ready(side.line, side, "swap")):
             return NAK
         mine, which = self._fill(register, data)
@@ -238,6 +238,6 @@ class CommittedOperations:
                 if looks % LOOKS:
                     continue
                 found = yield from settle(self._exchange, side, register)
-            # An equal value of other bytes, as 1 and True are, is swapped as those bytes.
-            if (value := side.region.value_of(found)) != expected:  # so is NAK
+            # If the value is equal but encoded differently, as 1 and True are, the next pass swaps the actual word.
+            if (value := side.region.value_of(found)) != expected:  # a NAK is also returned here
                 return value

@@ -21,13 +21,13 @@ from .lines import Port, Side
 
 
 class VerbsConnection(VerbsExchange):
-    """One process towards one memory, in one instance after the other; a `rayrdma.transports.connection.Connection`.
+    """A `rayrdma.transports.connection.Connection` from one process to one memory, reused across instances.
 
     Args:
-        port: the process's own.
-        endpoint: where the memory's agent is asked.
-        secret: by which the agent knows the process.
-        n: how many processes the memory was made for.
+        port: the process's completion queue and protection domain on its device.
+        endpoint: the address of the memory's agent.
+        secret: identifies the process to the agent.
+        n: the number of processes that the memory was created for.
     """
 
     transport = "verbs"
@@ -47,10 +47,10 @@ class VerbsConnection(VerbsExchange):
         }
 
     def open(self, seconds: float) -> None:
-        """Connect the queue pairs that will surely be used.
+        """Connect the queue pairs for reading and for every region that the process may ever write.
 
         Raises:
-            EnvironmentProblem: the memory's agent refused, or does not answer for so long.
+            EnvironmentProblem: the memory's agent rejected the request, or did not respond within ``seconds``.
         """
         deadline = time.monotonic() + seconds
         answer = self.begin(self._open())
@@ -69,23 +69,26 @@ class VerbsConnection(VerbsExchange):
                 yield from self.connect(line)
 
     def operations(self, region: str) -> InPlaceOperations | CommittedOperations:
-        """What can be done with the registers of a region that lies over no others."""
+        """Return the object that operates on a region's registers. The region must not be a view of other regions."""
         return self._operations[region]
 
     def start(self, instance: int) -> None:
-        """Operations belong to ``instance`` from now on. `poll` until there is an answer, and they need no agent."""
+        """Assign all further operations to ``instance``, and start fetching its keys from the memory's agent.
+
+        If the caller polls until that has finished, later operations need no round trip to the agent.
+        """
         self.abandon(instance)
         self.begin(self._prepare())
 
     def _prepare(self) -> Steps:
-        """Have the keys, and connect anew what failed or was abandoned. An operation may come at any time."""
+        """Fetch the keys, and reconnect failed or abandoned queue pairs. A new operation may interrupt this."""
         yield from self.ask(Learn())
         for line in self._lines:
             if line.broken and line.pair is not None:
                 yield from self.connect(line)
 
     def post(self, operation: Call) -> Any | Pending:
-        """Begin an operation: its response, or ``PENDING`` while it is under way."""
+        """Issue an operation. Return its response, or ``PENDING`` while it is in flight."""
         kind, register = operation.kind, operation.register
         operations = self._operations.get(operation.region)
         if operations is None:
@@ -115,9 +118,12 @@ class VerbsConnection(VerbsExchange):
         return tuple(map(region.value_of, values)) if isinstance(values, list) else values
 
     def _read_view(self, view: Region, kind: int) -> Steps:
-        """A region that lies over others can be read, by who may read all of them, and nothing else."""
+        """Execute an operation on a view, which is a region that covers other regions.
+
+        A view supports only reading all of it, and only by a process that may read every covered region.
+        """
         if kind != READ_REGION:
-            yield from self.ask(Learn())  # a memory that has crashed answers nothing
+            yield from self.ask(Learn())  # contact the memory, because a crashed one must not respond at all
             return None if kind == CHANGE_PERMISSION else NAK
         values: list[Any] = []
         for name in view.covers:

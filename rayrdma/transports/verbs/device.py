@@ -1,6 +1,6 @@
-"""A device that speaks verbs: what of pyverbs we use, in the field's words. No other file imports pyverbs.
+"""A thin wrapper around the parts of pyverbs that the transport uses. No other file imports pyverbs.
 
-Hardware, or Soft-RoCE (rdma_rxe) over any network card. rdma-core 44 (Debian 12) and later.
+It supports RDMA hardware, and Soft-RoCE (rdma_rxe) over any network card, with rdma-core 44 (Debian 12) or later.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from .layout import PACKET
 
 try:
     import pyverbs.enums as _e
-except ImportError:  # from rdma-core 59 on
+except ImportError:  # the module was renamed in rdma-core 59
     import pyverbs.libibverbs_enums as _e
 
 T = TypeVar("T")
@@ -46,7 +46,9 @@ NOTHING = 0
 
 SUCCESS = _e.IBV_WC_SUCCESS
 DENIED = frozenset((_e.IBV_WC_REM_ACCESS_ERR, _e.IBV_WC_REM_INV_REQ_ERR))
-"""The other side's device did not allow it: by a region's key, or by the queue pair's flags. It had no effect."""
+"""The completion statuses for an operation that the remote device rejected, because of a region's key or the queue
+pair's access flags. Such an operation had no effect.
+"""
 STATUS = {
     getattr(_e, name): name for name in dir(_e) if name.startswith("IBV_WC_") and name.endswith(("_ERR", "SUCCESS"))
 }
@@ -54,9 +56,10 @@ STATUS = {
 _MTU = {getattr(_e, f"IBV_MTU_{size}"): size for size in (256, 512, 1024, 2048, 4096)}
 _SEND_QUEUE = 128
 _TIMEOUT, _RETRIES = 15, 6
-"""An unanswered packet is sent anew after 4.096 us x 2^15 = 134 ms, six times; then the peer's fate is unknown.
+"""An unacknowledged packet is resent after 4.096 us x 2^15 = 134 ms, up to six times. Then the outcome is unknown.
 
-Not seven times: rxe takes that for 'always', as it stands for in the number of retries of receivers that are not ready.
+The count is not seven, because rxe treats 7 as "retry forever", which is its meaning in the receiver-not-ready retry
+count.
 """
 _GIDS = 16
 _IPV4 = "0000:0000:0000:0000:0000:ffff:"
@@ -67,7 +70,7 @@ _CHOICE = re.compile(r"([^:]*)(?::(\d{0,9})(?::(\d{0,9}))?)?", re.ASCII)
 
 @dataclass(frozen=True)
 class Choice:
-    """Which device: ``name[:port[:gid]]``; what is left out is chosen."""
+    """A selection of a device, written ``name[:port[:gid]]``. Omitted parts are chosen automatically."""
 
     name: str = ""
     port: int | None = None
@@ -75,21 +78,19 @@ class Choice:
 
     @classmethod
     def parse(cls, text: str) -> Choice:
-        """Raises EnvironmentProblem if it is none."""
+        """Parse ``name[:port[:gid]]``. Raise EnvironmentProblem if the text does not have that form."""
         found = _CHOICE.fullmatch(text)
         if found is None:
-            raise EnvironmentProblem(
-                f"{text!r} names no device; give its name, and then, if need be, port and GID: rxe0, or rxe0:1:1"
-            )
+            raise EnvironmentProblem(f"{text!r} names no device; use NAME[:PORT[:GID]], for example rxe0 or rxe0:1:1")
         name, port, gid = found.groups()
         return cls(name, int(port) if port else None, int(gid) if gid else None)
 
 
 def device_names() -> list[str]:
-    """All devices of this host, also those that are down."""
+    """Return the names of all RDMA devices of this host, including those that are down."""
     try:
         return sorted(device.name.decode() for device in _device.get_device_list())
-    except PyverbsError:  # a kernel without RDMA
+    except PyverbsError:  # the kernel has no RDMA support
         return []
 
 
@@ -98,7 +99,7 @@ def _said(error: Exception) -> str:
 
 
 def _try(what: str, function: Callable[..., T], *arguments: Any, **more: Any) -> T:
-    """``function(...)``; the device's refusals as one line."""
+    """Call ``function``, and convert a pyverbs error to a one-line EnvironmentProblem that says ``what`` failed."""
     try:
         return function(*arguments, **more)
     except PyverbsError as error:
@@ -106,13 +107,14 @@ def _try(what: str, function: Callable[..., T], *arguments: Any, **more: Any) ->
 
 
 class Device:
-    """One open port of a device.
+    """One open port of an RDMA device.
 
     Attributes:
-        name, driver: as the kernel calls them.
-        soft: whether it is emulated by the kernel.
+        name, driver: the kernel's names for the device and for its driver.
+        soft: whether the kernel emulates the device in software.
+
     Raises:
-        EnvironmentProblem: there is no such device, port or GID, or it is down.
+        EnvironmentProblem: there is no such device, port or GID, or the device is down.
     """
 
     def __init__(self, choice: Choice | None = None) -> None:
@@ -120,11 +122,11 @@ class Device:
         names = device_names()
         if not names:
             raise EnvironmentProblem(
-                "there is no RDMA device here; with any network card a software one can be had: "
+                "there is no RDMA device here; create a software device on any network card: "
                 "modprobe rdma_rxe && rdma link add rxe0 type rxe netdev eth0"
             )
         if choice.name and choice.name not in names:
-            raise EnvironmentProblem(f"there is no RDMA device {choice.name!r}; here are {', '.join(names)}")
+            raise EnvironmentProblem(f"there is no RDMA device {choice.name!r}; this host has {', '.join(names)}")
         problem = ""
         for name in [choice.name] if choice.name else names:
             try:
@@ -144,7 +146,7 @@ class Device:
             raise
 
     def _look(self, name: str, choice: Choice) -> None:
-        """Whether it can be used, and what of it."""
+        """Check that the open device is usable, choose its port and GID, and record its limits."""
         self.name = name
         self.driver = _driver(name)
         self.soft = self.driver in _SOFT
@@ -159,7 +161,7 @@ class Device:
         self._global = port.link_layer == _e.IBV_LINK_LAYER_ETHERNET
         if _MTU[port.active_mtu] < PACKET:
             raise EnvironmentProblem(
-                f"port {self.port} of {name} sends {_MTU[port.active_mtu]} bytes a packet, {PACKET} are needed; "
+                f"port {self.port} of {name} sends {_MTU[port.active_mtu]} bytes per packet, but {PACKET} are needed; "
                 "raise its MTU"
             )
         self._mtu = getattr(_e, f"IBV_MTU_{PACKET}")
@@ -181,7 +183,7 @@ class Device:
         )
 
     def _find_gid(self, count: int, wanted: int | None) -> int:
-        """The GID that was asked for, else one made of an IPv4 address, and of RoCE v2, if there is one."""
+        """Return the index of the requested GID or, if there is no request, prefer an IPv4-based GID, then RoCE v2."""
         gids: dict[int, str] = {}
         for index in range(min(count, max(_GIDS, (wanted or 0) + 1))):
             try:
@@ -203,7 +205,7 @@ class Device:
         return min(gids, key=lambda index: (not gids[index].startswith(_IPV4), self._gid_type(index) != _ROCE_V2))
 
     def _gid_type(self, index: int) -> str:
-        """A network card lists an address twice, for both versions of RoCE; only the second is routed."""
+        """Return a GID's RoCE version. A card lists each address once per version, and only v2 is routable."""
         try:
             folder = Path("/sys/class/infiniband") / self.name / "ports" / str(self.port) / "gid_attrs/types"
             return (folder / str(index)).read_text().strip()
@@ -214,22 +216,22 @@ class Device:
         return f"{self.name}:{self.port}:{self._gid_index} ({self.driver})"
 
     def domain(self) -> Any:
-        """A protection domain: its queue pairs reach its registrations and no others."""
+        """Allocate a protection domain. Its queue pairs can access only the memory that is registered in it."""
         return _try("allocating a protection domain", PD, self._context)
 
     def completions(self) -> Completions:
-        """A completion queue of one's own."""
+        """Create a completion queue."""
         return Completions(self._context, self._completions)
 
     def queue_pair(self, domain: Any, completions: Completions, access: int = NOTHING) -> QueuePair:
-        """A reliable-connected queue pair, not yet connected; ``access`` is what its peer may do through it."""
+        """Create a reliable-connected (RC) queue pair, still unconnected. ``access`` is what its peer may do."""
         return QueuePair(self, domain, completions, access)
 
     def close(self) -> None:
-        """Close it, and with it everything made of it that is still open."""
+        """Close the device, and with it all of its resources that are still open."""
         self._context.close()
 
-    # For QueuePair
+    # Helpers for QueuePair
 
     def _attributes(self, access: int, peer: Address | None = None, first_packet: int = 0) -> Any:
         attributes = QPAttr(port_num=self.port)
@@ -250,7 +252,7 @@ class Device:
 
 
 def _driver(name: str) -> str:
-    """rxe has no parent device whose driver the kernel would name."""
+    """Return the name of a device's driver. Software devices have no driver link, so sysfs must distinguish them."""
     try:
         return os.path.basename(os.readlink(f"/sys/class/infiniband/{name}/device/driver"))
     except OSError:
@@ -258,7 +260,7 @@ def _driver(name: str) -> str:
 
 
 class DeviceMemory:
-    """Bytes that devices may reach, page by page, where they are registered. Never moved; private."""
+    """A private, page-aligned buffer with a fixed address, which devices can access once it is registered."""
 
     def __init__(self, size: int) -> None:
         self.bytes = mmap.mmap(-1, max(1, size), flags=mmap.MAP_PRIVATE | mmap.MAP_ANONYMOUS)
@@ -268,13 +270,14 @@ class DeviceMemory:
 
 
 class Registration:
-    """A memory that was registered in a protection domain, with what peers may do there: a *memory region* of verbs.
+    """A buffer's registration in a protection domain, with the access that peers get. Verbs calls it a *memory region*.
 
     Attributes:
-        key: what a peer must know to use it (rkey).
-        local_key: what a work request of our own names it by (lkey).
+        key: the key that a peer needs to access the buffer (rkey).
+        local_key: the key by which local work requests refer to the buffer (lkey).
+
     Raises:
-        EnvironmentProblem: most often, more memory would be locked than may be.
+        EnvironmentProblem: registration failed, most often because it would exceed the limit on locked memory.
     """
 
     def __init__(self, domain: Any, memory: DeviceMemory, access: int) -> None:
@@ -285,54 +288,54 @@ class Registration:
             limit = "unlimited" if soft == resource.RLIM_INFINITY else f"{soft >> 10} KiB"
             raise EnvironmentProblem(
                 f"registering {memory.size} bytes failed ({_said(error)}); {limit} may be locked: "
-                "ulimit -l unlimited, or memlock in /etc/security/limits.conf, allows more"
+                "raise the limit with ulimit -l unlimited, or with memlock in /etc/security/limits.conf"
             ) from error
         self.key: int = self._registration.rkey
         self.local_key: int = self._registration.lkey
 
     def close(self) -> None:
-        """Nobody reaches the memory by this key any more, and what was under way has ended: a barrier.
+        """Deregister the buffer. This is a barrier: the key is invalid, and operations in flight have finished.
 
-        A device may not report the end of a deregistration while it still works with the region (IBTA 1.4, 10.6.6).
+        A device must not report a deregistration as complete while it is still accessing the region (IBTA 1.4, 10.6.6).
         """
         _try("deregistering a memory region", self._registration.close)
 
 
 class Completions:
-    """A completion queue: polled, or slept on.
+    """A completion queue, which can be polled or waited on.
 
     Attributes:
-        queue: pyverbs' own.
-        descriptor: readable when something has completed, once it was `arm`ed.
+        queue: the underlying pyverbs queue.
+        descriptor: a file descriptor that becomes readable at the first completion after a call of `arm`.
     """
 
     def __init__(self, context: Any, depth: int) -> None:
         before = _event_files()
-        self._channel = _try("making a completion channel", CompChannel, context)
+        self._channel = _try("creating a completion channel", CompChannel, context)
         (self.descriptor,) = _event_files() - before
-        self.queue = _try("making a completion queue", CQ, context, depth, None, self._channel, 0)
+        self.queue = _try("creating a completion queue", CQ, context, depth, None, self._channel, 0)
         self._armed = False
 
     def arm(self) -> None:
-        """Have the descriptor become readable at the next completion. Poll once more before sleeping."""
+        """Make the descriptor readable at the next completion. The caller must poll once more before it sleeps."""
         if not self._armed:
             self.queue.req_notify()
             self._armed = True
 
     def awake(self) -> None:
-        """The descriptor was readable."""
+        """Consume the completion event. Call this after the descriptor has become readable."""
         self._channel.get_cq_event(self.queue)
         self.queue.ack_events(1)
         self._armed = False
 
     def close(self) -> None:
-        """Give it back; its queue pairs must have gone before."""
+        """Destroy the completion queue. Its queue pairs must be closed first."""
         self.queue.close()
         self._channel.close()
 
 
 def _event_files() -> set[int]:
-    """pyverbs keeps the descriptor of a completion channel to itself."""
+    """Return the descriptors of this process's completion channels, from /proc, because pyverbs hides them."""
     found = set()
     for entry in os.listdir("/proc/self/fd"):
         try:
@@ -344,10 +347,10 @@ def _event_files() -> set[int]:
 
 
 class QueuePair:
-    """One end of a reliable connection.
+    """One end of a reliable RDMA connection.
 
     Attributes:
-        peer: the other end's address, once it is connected.
+        access: the access flags that say what the peer may do through this queue pair.
     """
 
     def __init__(self, device: Device, domain: Any, completions: Completions, access: int) -> None:
@@ -357,32 +360,34 @@ class QueuePair:
         wanted = QPInitAttr(
             qp_type=_e.IBV_QPT_RC, scq=completions.queue, rcq=completions.queue, cap=capabilities, sq_sig_all=0
         )
-        self._pair = _try("making a queue pair", QP, domain, wanted, device._attributes(access))
+        self._pair = _try("creating a queue pair", QP, domain, wanted, device._attributes(access))
         self._first_packet = secrets.randbits(24)
         self.post: Callable[[Any], None] = self._pair.post_send
-        """Hand over a work request, and those chained to it."""
+        """Posts a work request, together with those that are chained to it."""
 
     @property
     def number(self) -> int:
-        """Unique on its device."""
+        """The queue pair's number, which is unique on its device."""
         return int(self._pair.qp_num)
 
     def address(self) -> Address:
-        """Where the other end finds it. A new sequence of packets each time: old ones can not be taken for new."""
+        """Return the address that the peer connects to. Its packet number is new after each reset, to reject old
+        packets.
+        """
         return Address(self._device.gid, self._device._lid, self.number, self._first_packet)
 
     def reset(self) -> None:
-        """Forget the connection. What came through it and was not done yet never will be: a barrier."""
+        """Reset the connection. This is a barrier: its unfinished operations never take effect."""
         _try("resetting a queue pair", self._pair.modify, QPAttr(qp_state=_e.IBV_QPS_RESET), _e.IBV_QP_STATE)
         self._first_packet = secrets.randbits(24)
 
     def connect(self, peer: Address) -> None:
-        """Through RESET, INIT and RTR to RTS, towards a peer that may do what `access` says."""
+        """Connect to a peer, through the states RESET, INIT, RTR and RTS. The peer gets the rights in `access`."""
         attributes = self._device._attributes(self.access, peer, self._first_packet)
         _try("connecting a queue pair", self._pair.to_rts, attributes)
 
     def allow(self, access: int) -> None:
-        """Change what the peer may do through it, while it works on (Mu, section 5.2)."""
+        """Change what the peer may do, without interrupting the connection (Mu, section 5.2)."""
         self.access = access
         attributes = QPAttr()
         attributes.qp_access_flags = access
@@ -390,23 +395,23 @@ class QueuePair:
 
     @property
     def working(self) -> bool:
-        """Whether it is connected and nothing was refused on it."""
+        """Whether the queue pair is connected and has not entered the error state, as it does after a rejection."""
         state, _ = self._pair.query(_e.IBV_QP_STATE)
         return bool(state.qp_state == _e.IBV_QPS_RTS)
 
     def close(self) -> None:
-        """Give it back."""
+        """Destroy the queue pair."""
         self._pair.close()
 
 
 def request(opcode: int, local: tuple[int, int, int], signalled: bool = True, then: Any = None) -> Any:
-    """A work request, to be posted as often as one likes; `set_target` or `set_swap` says where to.
+    """Create a work request that can be posted repeatedly. `set_target` or `set_swap` sets its remote address.
 
     Args:
         opcode: `GET`, `PUT` or `SWAP`.
-        local: address, bytes and local key of what is sent, or of where the answer goes.
-        signalled: whether its success is to be reported.
-        then: the work request that follows in the same list.
+        local: the address, length and local key of the buffer that is sent or that receives the response.
+        signalled: whether a success generates a completion.
+        then: the next work request in the same list.
     """
     return SendWR(
         opcode=opcode,
@@ -417,11 +422,11 @@ def request(opcode: int, local: tuple[int, int, int], signalled: bool = True, th
     )
 
 
-def set_target(made: Any, address: int, key: int) -> None:
-    """Where at the peer a `GET` or a `PUT` is to go."""
-    made.set_wr_rdma(key, address)
+def set_target(work_request: Any, address: int, key: int) -> None:
+    """Set the remote address and key of a `GET` or `PUT` work request."""
+    work_request.set_wr_rdma(key, address)
 
 
-def set_swap(made: Any, address: int, key: int, expected: int, new: int) -> None:
-    """Where a `SWAP` is to go, what it compares with, and what it puts there."""
-    made.set_wr_atomic(key, address, expected, new)
+def set_swap(work_request: Any, address: int, key: int, expected: int, new: int) -> None:
+    """Set the remote address and key of a `SWAP` work request, and its expected and new values."""
+    work_request.set_wr_atomic(key, address, expected, new)

@@ -1,8 +1,8 @@
-"""One process's dealings with one memory: work requests to the device, questions to the agent, and what goes wrong.
+"""One process's traffic with one memory: work requests to the device, requests to the agent, and error recovery.
 
-Everything that takes time is a generator. It yields whenever it waits, for the completion of what it posted or for the
-reply to what it asked, and is sent the outcome by `VerbsExchange.poll`; so the happy path and every repair read from
-top to bottom. Only what is one work request does without, until something goes wrong. `lines` says what a completion
+Every operation that has to wait is a generator. It yields when it waits for a work completion or for the agent's reply,
+and `VerbsExchange.poll` sends it the result. The normal path and every recovery path therefore read from top to bottom.
+An operation that needs a single work request skips the generator unless it fails. `lines` explains what each completion
 means.
 """
 
@@ -21,20 +21,21 @@ from .layout import WORD_BYTES
 from .lines import DONE, REFUSED, Line, OutcomeUnknown, Port, Requests, Side, Stretch
 
 _AGAIN_SECONDS = 1.0
-"""An unanswered question is asked again, lest a lost link had taken it along."""
+"""An unanswered request to the agent is resent after this long, in case a broken connection has lost it."""
 _POLLS = 512
-"""So many polls from one look at the clock to the next."""
+"""The number of polls between two reads of the clock."""
 Steps = Generator[None, Any, Any]
 
 
 class VerbsExchange:
-    """What a connection's operations are made of.
+    """The building blocks of a connection's operations, and the driver that runs their generators.
 
     Attributes:
-        lost: why nothing will ever be answered any more, if that is known.
-        refused: how often the memory's device refused an operation.
-        reconnected: how often a queue pair was connected anew.
-        bytes: what is sent begins here at 0; the word that a swap found comes to ``word``, what is read to ``room``.
+        lost: the reason why the connection is permanently lost, or None if it is not known to be lost.
+        refused: how many operations the memory's device has rejected.
+        reconnected: how many times a queue pair has been reconnected.
+        bytes: the registered staging buffer. Outgoing data starts at offset 0, the word that a swap returns is stored
+            at offset ``word``, and data that is read is stored at offset ``room``.
     """
 
     def __init__(self, port: Port, endpoint: str, secret: str, sides: Sequence[Side], instance: int) -> None:
@@ -61,7 +62,7 @@ class VerbsExchange:
         self._due = 0.0
 
     def abandon(self, instance: int) -> None:
-        """Go over to another instance. What is under way may have any end, but none that counts."""
+        """Switch to another instance. An operation in flight may or may not take effect, and its outcome is ignored."""
         under_way = self._attempt is not None or (self._steps is not None and not self._asked)
         if under_way and self._line is not None:
             self._line.end()
@@ -71,15 +72,15 @@ class VerbsExchange:
         for side in self._sides.values():
             side.empty()
 
-    # What drives the generators
+    # Running the generators
 
     def begin(self, steps: Steps) -> Any | Pending:
-        """Go as far as it goes: what it returned, or ``PENDING``."""
+        """Run a generator until it first waits. Return its result if it finishes, and ``PENDING`` otherwise."""
         self._steps, self._asked = steps, False
         return self._go_on(None)
 
     def attempt(self, line: Line, requests: Requests, then: Callable[[int], Any]) -> Pending:
-        """Post a list; what ``then`` makes of its outcome is the response, or begins the steps that lead to it."""
+        """Post work requests without a generator. ``then`` maps the outcome to the response, or starts one."""
         self._steps, self._asked = None, False
         self._attempt = then
         self._line = line
@@ -87,7 +88,7 @@ class VerbsExchange:
         return PENDING
 
     def poll(self) -> Any | Pending:
-        """The response to the operation under way, or ``PENDING``."""
+        """Return the response to the operation in flight, or ``PENDING`` if there is none yet."""
         if self._asked:
             return self._poll_agent()
         if self.outcome is None:
@@ -133,10 +134,10 @@ class VerbsExchange:
             raise
         return PENDING
 
-    # The agent
+    # Requests to the agent
 
     def ask(self, what: Question) -> Generator[None, Any, HandshakeReply]:
-        """The agent's reply; the keys in it are used from now on."""
+        """Send a request to the agent and return its reply. The keys in the reply replace the current ones."""
         self._asked = True
         self._due = time.monotonic() + _AGAIN_SECONDS
         self._caller.ask(self._instance, what)
@@ -148,11 +149,11 @@ class VerbsExchange:
 
     @property
     def current(self) -> bool:
-        """Whether the memory was in our instance when its agent last answered."""
+        """Whether the memory was in this connection's instance when its agent last responded."""
         return self._known == self._instance
 
     def connect(self, line: Line) -> Steps:
-        """(Re)connect a queue pair; what was under way on it has ended then. The keys come along."""
+        """Connect or reconnect a queue pair, which ends any operation in flight on it. This also refreshes the keys."""
         line.broken = True
         if line.pair is None:
             line.take(self.port.queue_pair())
@@ -167,17 +168,19 @@ class VerbsExchange:
         pair.connect(reply.address)
         line.broken = False
 
-    # The device
+    # Work requests to the device
 
     def hand_over(self, line: Line, requests: Requests) -> None:
-        """Post a list; what it yields next is the outcome."""
+        """Post a list of work requests. The caller's next ``yield`` receives the outcome."""
         self._line = line
         self.port.post(self, line.post, requests)
 
     def ready(self, line: Line, side: Side, right: str) -> Generator[None, Any, int]:
-        """Be connected, and ask for the key if there is none: the key, 0 if the process has no permission."""
+        """Fetch the key for ``right`` and connect the queue pair, if necessary. Return the key, or 0 without
+        permission.
+        """
         if not getattr(side.keys, right) or not self.current:
-            yield from self.ask(Learn())  # somebody may have given it to us
+            yield from self.ask(Learn())  # another process may have granted us the permission
         if line.broken and getattr(side.keys, right):
             yield from self.connect(line)
         return getattr(side.keys, right) if self.current else 0
@@ -191,15 +194,17 @@ class VerbsExchange:
         outcome: int | None = None,
         pinned: bool = False,
     ) -> Generator[None, Any, int | None]:
-        """Post a list until it took effect or the process has no permission: `DONE`, or `REFUSED`.
+        """Post work requests until they take effect (`DONE`) or the process has no permission (`REFUSED`).
 
         Args:
-            right: "read", "write" or "swap".
-            make: the list, for a key.
-            outcome: of a first attempt that was not done.
-            pinned: return None rather than go on with another key than at first.
+            right: the permission that is needed: "read", "write" or "swap".
+            make: builds the list of work requests for a given key.
+            outcome: the outcome of an unsuccessful first attempt, if the caller has made one.
+            pinned: whether to return None instead of retrying if the key has changed.
+
         Raises:
-            Unknown: the device can not tell. The queue pair is connected again, nothing is under way.
+            OutcomeUnknown: the device cannot say whether the requests took effect. The queue pair has been reconnected,
+                and nothing is in flight.
         """
         first = key = getattr(side.keys, right)
         while True:
@@ -225,10 +230,10 @@ class VerbsExchange:
             outcome = None
 
     def get(self, side: Side, offset: int, length: int, outcome: int | None = None) -> Generator[None, Any, bool]:
-        """READ into the room for it; whether that was allowed. Reading once more does no harm.
+        """READ into the staging buffer, and return whether that was permitted. A read is safe to retry.
 
         Args:
-            outcome: of a first attempt that was not done.
+            outcome: the outcome of an unsuccessful first attempt, if the caller has made one.
         """
         local = self.local(self.room, length)
         if outcome is None and side.keys.read and not self.reading.broken:
@@ -239,7 +244,7 @@ class VerbsExchange:
         return (yield from self._read(side, lambda key: side.get(local, offset, key), outcome))
 
     def get_all(self, side: Side, offsets: Sequence[int], length: int) -> Generator[None, Any, bool]:
-        """READ as many bytes from each offset, in one list, into the room for it; whether that was allowed."""
+        """READ ``length`` bytes from each offset into the staging buffer. Return whether that was permitted."""
         parts = [(self.local(self.room + length * turn, length), offset) for turn, offset in enumerate(offsets)]
         return (yield from self._read(side, lambda key: side.chain(GET, parts, key)))
 
@@ -253,24 +258,24 @@ class VerbsExchange:
                 outcome = None
 
     def local(self, offset: int, length: int) -> Stretch:
-        """A stretch of the staging, as a work request names it."""
+        """Return a range of the staging buffer as (address, length, local key), for a work request."""
         return self._address + offset, length, self._local_key
 
     def got(self, length: int) -> bytes:
-        """What was read last."""
+        """Return the first ``length`` bytes of the most recent read."""
         return self.bytes[self.room : self.room + length]
 
     def side(self, region: str) -> Side:
-        """What we know of a region."""
+        """Return this process's state for a region."""
         return self._sides[region]
 
     @property
     def queue_pairs(self) -> int:
-        """How many it has to this memory."""
+        """The number of queue pairs that the process has to this memory."""
         return sum(line.pair is not None for line in self._lines)
 
     def close(self) -> None:
-        """Give everything back."""
+        """Release the queue pairs, the staging buffer and the connection to the agent."""
         self.port.forget(self)
         self._caller.close()
         for line in self._lines:

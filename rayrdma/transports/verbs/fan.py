@@ -1,4 +1,4 @@
-"""One write to all memories of a process at once, as every decision in the common case is one."""
+"""A write to all of a process's memories at once. In the common case, a decision takes exactly one such write."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from rayrdma.transports.connection import PENDING, Pending
 from .connection import VerbsConnection
 
 _POLLS = 64
-"""A memory that a device has not reached within so many polls (tens of microseconds) is not waited for here."""
+"""The number of polls (tens of microseconds in all) after which `VerbsFan.write` leaves slow memories pending."""
 
 
 class VerbsFan:
-    """One process, towards the same region of several memories: posts to all of them, and polls for a short while."""
+    """One process's writer for the same region of several memories. It posts to all of them, then polls briefly."""
 
     def __init__(self, connections: Sequence[VerbsConnection], region: str) -> None:
         self._connections = connections
@@ -27,10 +27,10 @@ class VerbsFan:
         self._parts: dict[Sequence[int], VerbsFan] = {}
 
     def start(self, instance: int) -> None:
-        """Its connections know."""
+        """Do nothing: the connections track the instance themselves."""
 
     def to(self, memories: Sequence[int]) -> VerbsFan:
-        """The same towards some of these memories, in this order."""
+        """Return a fan that writes only to the given memories, in the given order. The result is cached."""
         part = self._parts.get(memories)
         if part is None:
             part = self._parts[memories] = VerbsFan(
@@ -39,12 +39,13 @@ class VerbsFan:
         return part
 
     def write(self, register: int, payload: bytes) -> int:
-        """Write the same to one register of every memory.
+        """Write the same payload to one register of every memory.
 
         Returns:
-            0 if all acked; else how many did not (see `answers`).
+            The number of memories that have not acknowledged, so 0 if all have. `answers` gives the details.
+
         Raises:
-            ValueTooLarge: more than ``register_bytes``.
+            ValueTooLarge: the payload is longer than the region's ``register_bytes``.
         """
         if len(payload) > self._limit:
             raise ValueTooLarge(self.region.name, len(payload), self._limit)
@@ -59,5 +60,5 @@ class VerbsFan:
         return len(answers) - answers.count(ACK)
 
     def answers(self, outcomes: int) -> list[Outcome | Pending]:
-        """What each memory answered to the last `write`."""
+        """Return each memory's response to the last `write`."""
         return self._answers

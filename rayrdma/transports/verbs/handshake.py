@@ -1,8 +1,8 @@
-"""What a process and a memory's agent tell each other beside the reads and writes: requests over ZeroMQ.
+"""The control channel between a process and a memory's agent: requests over ZeroMQ, separate from RDMA traffic.
 
-Connecting queue pairs, changing permissions, learning the keys of an instance. A request says who asks by a secret
-that its run gave to that process alone, so that no process can ask in another's name, and strangers get nothing.
-ZeroMQ connects again by itself after a link was repaired; a memory that has died never answers.
+Requests connect queue pairs, change permissions, and fetch an instance's keys. Each request carries a secret that the
+run gave only to that process, so no process can impersonate another, and outsiders get nothing. ZeroMQ reconnects by
+itself after a network failure. A memory that has died never responds.
 """
 
 from __future__ import annotations
@@ -21,14 +21,16 @@ from rayrdma.transports.sockets import connect, listen
 VERSION = 1
 REQUEST_BYTES = 1 << 20
 _CUT_MS = 3000
-"""A link that takes nothing for so long is cut; it is tried anew as often, where TCP would wait longer each time."""
+"""A TCP connection that makes no progress for this long is dropped. Reconnection attempts use the same fixed timeout,
+instead of TCP's growing backoff.
+"""
 
 
 _Of24Bits = Annotated[int, msgspec.Meta(ge=0, lt=1 << 24)]
 
 
 class Address(msgspec.Struct, frozen=True, array_like=True):
-    """Where a queue pair is to be found: what its peer needs to know. None other is taken from a wire."""
+    """The information that a peer needs to connect to a queue pair. Decoding rejects fields that are out of range."""
 
     gid: Annotated[str, msgspec.Meta(pattern=r"^[0-9a-f]{4}(:[0-9a-f]{4}){7}\Z")]
     lid: Annotated[int, msgspec.Meta(ge=0, lt=1 << 16)]
@@ -37,10 +39,10 @@ class Address(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Keys(msgspec.Struct, frozen=True, array_like=True):
-    """What one process may do with one region, as its device has to be told: 0 where it has no key.
+    """One process's remote keys for one region. A key is 0 if the process lacks that permission.
 
-    ``base`` is the region's address on the memory's side. ``slots`` are, of registers whose word points to a slot of
-    the process, which of its two that is: also one that it committed in a life before this one.
+    ``base`` is the region's address on the memory's side. ``slots`` maps each register whose word points to one of the
+    process's two slots to that slot's index. It includes slots that an earlier incarnation of the process committed.
     """
 
     base: int
@@ -50,23 +52,23 @@ class Keys(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def swap(self) -> int:
-        """For compare-and-swap one must be allowed to read and to write."""
+        """The key for compare-and-swap, or 0 unless the process may both read and write."""
         return self.write if self.read else 0
 
 
 class Learn(msgspec.Struct, frozen=True, tag=True, array_like=True):
-    """Which keys do I have in this instance?"""
+    """A request for the sender's keys in its current instance."""
 
 
 class Connect(msgspec.Struct, frozen=True, tag=True, array_like=True):
-    """(Re)connect the queue pair for writes to a region, or the one for reads (None), to mine."""
+    """A request to (re)connect the sender's queue pair for writes to ``region``, or for reads if that is None."""
 
     region: str | None
     address: Address
 
 
 class ChangeAccess(msgspec.Struct, frozen=True, tag=True, array_like=True):
-    """Change a region's permission, if that is legal."""
+    """A request to change a region's permission, if the region's policy allows it."""
 
     region: str
     read: list[int]
@@ -75,14 +77,14 @@ class ChangeAccess(msgspec.Struct, frozen=True, tag=True, array_like=True):
 
 
 class Settle(msgspec.Struct, frozen=True, tag=True, array_like=True):
-    """This register can not be read: let nobody write for a moment, and say what it holds."""
+    """A request for the value of a register that stays torn. The agent briefly blocks all writers to read it."""
 
     region: str
     register: int
 
 
 class Recall(msgspec.Struct, frozen=True, tag=True, array_like=True):
-    """This key of mine is of no use any more: what did a register hold at the end of its time?"""
+    """A request for the record that a register held at the moment when the sender's ``key`` was revoked."""
 
     region: str
     register: int
@@ -93,7 +95,7 @@ Question = Learn | Connect | ChangeAccess | Settle | Recall
 
 
 class HandshakeRequest(msgspec.Struct, frozen=True, array_like=True):
-    """What is asked, in which instance, and under which number; ``secret`` says by whom."""
+    """A request to the agent, with its sequence number and its protocol instance. ``secret`` identifies the sender."""
 
     version: int
     secret: str
@@ -103,10 +105,10 @@ class HandshakeRequest(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HandshakeReply(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to request ``number``.
+    """The agent's reply to the request with the same ``number``.
 
-    ``instance`` is the memory's; ``keys`` are the caller's in it, of all regions or of the one that it asked about;
-    ``problem``, if not empty, is why nothing was done.
+    ``instance`` is the memory's current instance. ``keys`` holds the requester's keys in that instance, for all regions
+    or for the one that the request named. If ``problem`` is not empty, it says why the request was rejected.
     """
 
     number: int
@@ -123,11 +125,11 @@ _decode_any = msgspec.msgpack.Decoder(list[Any]).decode
 
 
 class HandshakeClient:
-    """The process's end: one request at a time."""
+    """The process's end of the control channel. It has one request in flight at a time."""
 
     def __init__(self, address: str, secret: str) -> None:
         self._secret = secret
-        self._number = random_bits(62)  # the agent must not take the first for one that it has answered already
+        self._number = random_bits(62)  # random, so that the agent does not take a restart's requests for duplicates
         self._frame = b""
         self._socket: Any = zmq.Context.instance().socket(zmq.DEALER)
         self._socket.set(zmq.LINGER, 0)
@@ -137,21 +139,21 @@ class HandshakeClient:
         self.descriptor: int = self._socket.get(zmq.FD)
 
     def ask(self, instance: int, what: Question) -> None:
-        """Send a request; the reply to an earlier one is not waited for any more."""
+        """Send a request. A reply to any earlier request is ignored from now on."""
         self._number += 1
         self._frame = ENCODE(HandshakeRequest(VERSION, self._secret, self._number, instance, what))
         self.repeat()
 
     def repeat(self) -> None:
-        """Send the same once more: the agent does it once."""
+        """Resend the latest request. The agent executes it only once."""
         with contextlib.suppress(zmq.Again):
             self._socket.send(self._frame, zmq.NOBLOCK)
 
     def take(self) -> HandshakeReply | None:
-        """The reply to the latest request, if it is there.
+        """Return the reply to the latest request, or None if it has not arrived.
 
         Raises:
-            EnvironmentProblem: the memory wants nothing to do with us.
+            EnvironmentProblem: the agent rejected the request, or its reply cannot be decoded.
         """
         while True:
             try:
@@ -161,22 +163,22 @@ class HandshakeClient:
             try:
                 reply = _decode_reply(frame)
             except UNREADABLE as error:
-                raise EnvironmentProblem("what answers as a memory is none of this version of rayrdma") from error
+                raise EnvironmentProblem("the reply is not from a memory of this version of rayrdma") from error
             if reply.problem:
                 raise EnvironmentProblem(reply.problem)
             if reply.number == self._number:
                 return reply
 
     def close(self) -> None:
-        """Stop asking."""
+        """Close the socket."""
         self._socket.close()
 
 
 class HandshakeServer:
-    """The memory's end: requests come in at one endpoint, each known by who asks."""
+    """The memory's end of the control channel. It receives all processes' requests and authenticates each."""
 
     def __init__(self, host: str, secrets: dict[str, int]) -> None:
-        """Listen at a port of its own on ``host``; ``secrets`` says which process has which."""
+        """Listen on a free port of ``host``. ``secrets`` maps each secret to the id of its process."""
         self._secrets = secrets
         self._socket: Any = zmq.Context.instance().socket(zmq.ROUTER)
         self._socket.set(zmq.LINGER, 200)
@@ -186,7 +188,10 @@ class HandshakeServer:
         self._poller.register(self._socket, zmq.POLLIN)
 
     def next(self, milliseconds: int) -> tuple[bytes, int, HandshakeRequest] | None:
-        """A request, with where the reply goes and which process asks; what is none was answered already."""
+        """Wait for a request, and return (reply address, process id, request).
+
+        Return None after a timeout or an invalid request. An invalid request has already been rejected or dropped.
+        """
         if not self._poller.poll(milliseconds):
             return None
         to, frame = self._socket.recv_multipart()[:2]
@@ -202,16 +207,16 @@ class HandshakeServer:
             return None
         process = self._secrets.get(request.secret)
         if process is None:
-            self.refuse(to, request.number, "this memory belongs to another run: whoever asks must be part of it")
+            self.refuse(to, request.number, "this memory belongs to another run, and this process is not part of it")
             return None
         return to, process, request
 
     def refuse(self, to: bytes, number: int, problem: str) -> None:
-        """Say why nothing was done."""
+        """Send a reply that says why a request was rejected."""
         self.answer(to, HandshakeReply(number, -1, {}, problem=problem))
 
     def answer(self, to: bytes, reply: HandshakeReply) -> None:
-        """Send a reply; whoever asked and is gone misses it."""
+        """Send a reply. It is dropped if the requester has disconnected."""
         self._socket.send_multipart([to, ENCODE(reply)])
 
     def close(self) -> None:

@@ -1,4 +1,4 @@
-"""The device of this host, if it has one: chosen by itself, or by ``RAYRDMA_DEVICE``."""
+"""Selection of this host's RDMA device, automatically or through ``RAYRDMA_DEVICE``."""
 
 from __future__ import annotations
 
@@ -12,21 +12,22 @@ if TYPE_CHECKING:
     from .device import Device
 
 VARIABLE = "RAYRDMA_DEVICE"
-"""``NAME[:PORT[:GID]]``, each host its own; ``none`` where verbs are not to be used."""
+"""The environment variable that selects a host's device, as ``NAME[:PORT[:GID]]``. The value ``none`` disables verbs.
+"""
 
 
 def open_device() -> Device:
-    """The device of this host.
+    """Open this host's RDMA device.
 
     Raises:
-        EnvironmentProblem: there is none, it can not be used, or it is not to be.
+        EnvironmentProblem: there is no usable device, or verbs are disabled.
     """
     wanted = os.environ.get(VARIABLE, "")
     if wanted == "none":
-        raise EnvironmentProblem(f"{VARIABLE}=none says that verbs are not to be used here")
+        raise EnvironmentProblem(f"{VARIABLE}=none disables verbs on this host")
     try:
         from .device import Choice, Device
     except ImportError as error:
         check(DEBIAN)
-        raise EnvironmentProblem(f"pyverbs can not be imported here ({error}): make verbs links Debian's") from None
+        raise EnvironmentProblem(f"pyverbs cannot be imported here ({error}); run make verbs") from None
     return Device(Choice.parse(wanted))

@@ -1,4 +1,4 @@
-"""Operations on registers that are laid out in place: one READ, or one WRITE."""
+"""Operations on registers in the in-place layout, where a read is one RDMA READ and a write is one RDMA WRITE."""
 
 from __future__ import annotations
 
@@ -16,20 +16,20 @@ from .layout import PACKET, TORN, WORD_BYTES, InPlace
 from .lines import DONE, LIST, REFUSED, OutcomeUnknown, Requests, Side, Stretch
 
 LOOKS = 8
-"""So often a register that can not be read is looked at again before the memory itself is asked."""
+"""How many times a torn register is read before the process asks the memory's agent for its value."""
 Read = Generator[None, Any, bytes | Nak | None]
 Make = Callable[[int], Requests]
-"""A list of work requests, for a key."""
+"""A function that builds a list of work requests for a given remote key."""
 
 
 def settle(exchange: VerbsExchange, side: Side, register: int) -> Read:
-    """What the memory itself says that a register holds, which can not be read."""
+    """Ask the memory's agent for the value of a register that stays torn. Return NAK without read permission."""
     reply = yield from exchange.ask(Settle(side.region.name, register))
     return reply.value if exchange.current and side.keys.read else NAK
 
 
 class InPlaceOperations:
-    """Of one process on one region."""
+    """One process's operations on one region in the in-place layout."""
 
     def __init__(self, exchange: VerbsExchange, side: Side, layout: InPlace) -> None:
         self._exchange = exchange
@@ -38,12 +38,12 @@ class InPlaceOperations:
         self._number = exchange.port.first_number
 
     def _record(self, data: bytes) -> bytes:
-        """For a value that is written now: unlike any that stands there, lest an old one be taken for it."""
+        """Encode a value as a record with a new number, to distinguish it from older records of that value."""
         self._number = self._number + 1 & 0xFFFF_FFFF
         return self._layout.record(data, self._number)
 
     def read(self, register: int) -> Any | Pending:
-        """One register's value. As with `write`."""
+        """Start reading a register, and return its value or ``PENDING``. The fast path needs no generator."""
         exchange, side = self._exchange, self._side
         key = side.keys.read
         if key and not exchange.reading.broken:
@@ -64,7 +64,7 @@ class InPlaceOperations:
         return self._side.region.value_of((yield from self.look(register, outcome)))
 
     def look(self, register: int, outcome: int | None = None) -> Read:
-        """What a register holds; ``outcome`` is that of a first attempt that was not done."""
+        """Read a register's bytes, retrying if they are torn. ``outcome`` is that of a failed first attempt, if any."""
         exchange, side, layout = self._exchange, self._side, self._layout
         for _ in range(LOOKS):
             if not (yield from exchange.get(side, register * layout.stride, layout.stride, outcome)):
@@ -76,7 +76,7 @@ class InPlaceOperations:
         return (yield from settle(exchange, side, register))
 
     def read_range(self, first: int, count: int) -> Generator[None, Any, list[bytes | None] | Nak]:
-        """Registers from ``first`` on, each at an instant of its own, by one READ."""
+        """Read a range of registers with one READ, and reread those that are torn. This is not a snapshot."""
         layout, stride = self._layout, self._layout.stride
         if not (yield from self._exchange.get(self._side, first * stride, count * stride)):
             return NAK
@@ -91,7 +91,7 @@ class InPlaceOperations:
         return values
 
     def write(self, register: int, data: bytes) -> Outcome | Pending:
-        """Write one register. Where nothing goes wrong there is nothing to remember but the answer."""
+        """Start writing a register, and return the outcome or ``PENDING``. The fast path needs no generator."""
         exchange, side, line = self._exchange, self._side, self._side.line
         record = self._record(data)
         length = len(record)
@@ -113,9 +113,9 @@ class InPlaceOperations:
         return self._exchange.begin(self._write(register, [record], self._make(local, offset), key, outcome))
 
     def write_range(self, first: int, values: Sequence[bytes]) -> Generator[None, Any, Outcome]:
-        """Write registers from ``first`` on by lists of WRITEs, each of as many whole records as a packet takes.
+        """Write consecutive registers with lists of WRITEs, each of which holds as many records as fit in a packet.
 
-        The queue pair keeps their order, so the end of the last one is the end of all.
+        The queue pair preserves their order, so the completion of the last WRITE implies that of all.
         """
         exchange, stride = self._exchange, self._layout.stride
         together = PACKET // stride
@@ -136,10 +136,11 @@ class InPlaceOperations:
     def _write(
         self, first: int, records: Sequence[bytes], make: Make, key: int, outcome: int | None
     ) -> Generator[None, Any, Outcome]:
-        """Go on after a first attempt with ``key`` that was not done, if there was one.
+        """Write records, retrying until the write is known to have taken effect (ACK) or to be forbidden (NAK).
 
         Args:
-            first, records: what ``make``'s list writes, and from which register on.
+            first, records: the first register and the records that the work requests from ``make`` write.
+            key, outcome: the key and the outcome of a failed first attempt. ``outcome`` is None if there was none.
         """
         exchange, side = self._exchange, self._side
         while True:
@@ -153,10 +154,14 @@ class InPlaceOperations:
             outcome = None
 
     def _put(self, make: Make, key: int, outcome: int | None = None) -> Generator[None, Any, tuple[int | None, bool]]:
-        """WRITE with this key and no other: `DONE`, `REFUSED`, or None if the process has another one by now.
+        """Post a WRITE, and retry it only while the process's key is still ``key``.
 
-        As long as it is the same, nobody else can have written, and what may have taken effect can be done again. If it
-        was not done in the end, the second value says whether one attempt may have taken effect all the same.
+        While the key is unchanged, no other process can have written, so repeating a write that may have taken effect
+        is safe.
+
+        Returns:
+            The outcome, which is `DONE`, `REFUSED`, or None if the key has changed; and whether an attempt with an
+            unknown outcome may have taken effect.
         """
         side, doubtful = self._side, False
         while True:
@@ -170,23 +175,23 @@ class InPlaceOperations:
                 return done, doubtful
 
     def _stood(self, first: int, records: Sequence[bytes], key: int) -> Generator[None, Any, bool]:
-        """Whether registers held all this at the end of the time in which ``key`` was ours."""
+        """Return whether the registers held exactly these records at the moment when ``key`` was revoked."""
         for register, record in enumerate(records, first):
             if (yield from self._left(register, key)) != record:
                 return False
         return True
 
     def _left(self, register: int, key: int) -> Generator[None, Any, bytes | None]:
-        """The record in a register at the end of the time in which ``key`` was ours, and so nobody else could write."""
+        """Ask the agent for the record that a register held when ``key`` was revoked, before others could write."""
         reply = yield from self._exchange.ask(Recall(self._side.region.name, register, key))
         return reply.value
 
     def compare_and_swap(self, register: int, expected: Any, new: Any) -> Any | Pending:
-        """Write a register if its value equals ``expected``; the value that it had."""
+        """Start writing a register if its value equals ``expected``. Return the old value, or ``PENDING``."""
         return self._exchange.begin(self._compare_and_swap(register, expected, self._side.region.encode(new)))
 
     def _compare_and_swap(self, register: int, expected: Any, data: bytes) -> Steps:
-        """Nobody else may write as long as we may: read, compare and write, all under one key."""
+        """Read, compare and write under one key. That is atomic: no other process can write while the key is valid."""
         exchange, side, layout = self._exchange, self._side, self._layout
         while True:
             key = yield from exchange.ready(side.line, side, "swap")
@@ -200,7 +205,7 @@ class InPlaceOperations:
             if held == expected:
                 record, offset = self._record(data), register * layout.stride
             else:
-                record, offset = bytes(WORD_BYTES), layout.spare  # may we?
+                record, offset = bytes(WORD_BYTES), layout.spare  # write the spare word, to verify our permission
             exchange.bytes[: len(record)] = record
             done, doubtful = yield from self._put(self._make(exchange.local(0, len(record)), offset), key)
             if done == DONE or (doubtful and held == expected and (yield from self._left(register, key)) == record):

@@ -1,16 +1,17 @@
-"""How the registers of a region lie in the memory that a device reads and writes. No I/O.
+"""The layout of a region's registers in the memory that an RDMA device reads and writes. No I/O.
 
-A device moves bytes, not registers: of a READ, or of a WRITE that runs at the same time, it promises no order of the
-bytes within a message (IBTA 1.4, 9.5 and 10.8.3.3: only *operations* of one queue pair are ordered, a READ or an atomic
-after a WRITE sees what that wrote). Only an atomic operation is atomic, and only towards others of the same device. So
-every register says of itself whether it is whole, and there are two ways to lay it out:
+A device moves bytes, not registers. It guarantees no order among the bytes of a READ, or of a concurrent WRITE. Only
+the *operations* of one queue pair are ordered, so that a READ or an atomic after a WRITE sees what that wrote (IBTA
+1.4, 9.5 and 10.8.3.3). Only atomic operations are atomic, and only with respect to other operations of the same device.
+Every register therefore carries checksums that show whether it is torn. There are two layouts:
 
-* *in place*, where permissions let at most one process write at a time: a record with its length and two sums, written
-  by one WRITE of one packet. A writer that dies sends a packet or does not send it; nobody else writes meanwhile.
-* *committed*, where several may write, or where a record takes more than a packet: each process has two slots of its
-  own a register, and a *word* says which slot is valid. A writer fills its idle slot, and then swaps the word: the
-  queue pair keeps this order. A process that dies in between leaves the register as it was. Nobody waits for anybody.
-  Values of up to five bytes lie in the word itself.
+* *In place*, if permissions allow at most one writer at a time. A register is a record with its length and two
+  checksums, written by one WRITE that fits in one packet. A dying writer either sends the packet or does not, and no
+  other process writes meanwhile.
+* *Committed*, if several processes may write, or if a record needs more than one packet. Each process has two private
+  slots per register, and the register's *word* says which slot is valid. A writer fills its idle slot and then swaps
+  the word; the queue pair preserves this order. A process that dies in between leaves the register unchanged, and no
+  process waits for another. Values of up to five bytes are stored in the word itself.
 """
 
 from __future__ import annotations
@@ -30,11 +31,11 @@ class _Torn(Enum):
 
 
 TORN: Final = _Torn.TORN
-"""Bytes that nobody wrote as a whole: a write is under way, or they are nonsense."""
+"""Marks bytes that fail their checksum, because a write is in progress or because they are garbage."""
 Torn = Literal[_Torn.TORN]
 
 PACKET = 1024
-"""Bytes of data that every port that we use sends in one packet, at least."""
+"""The payload size in bytes that every supported port can send in a single packet."""
 _HEADER = struct.Struct("<QII")
 WORD_BYTES = 8
 INLINE_BYTES = 5
@@ -43,16 +44,17 @@ _sum, _other_sum, _check = zlib.crc32, zlib.adler32, binascii.crc_hqx
 
 
 def _whole(size: int) -> int:
-    """Up to the next multiple of 8."""
+    """Round a size up to a multiple of 8."""
     return -(-size // 8) * 8
 
 
 class InPlace:
-    """One record a register: 16 bytes of header and the value. The header has a number that tells a write from others.
+    """The layout with one record per register: a 16-byte header and the value. The header numbers each write.
 
     Attributes:
-        size: bytes of the region; its last eight are written by who only asks whether it may.
-        stride: from one record to the next.
+        size: the region's size in bytes. Its last eight bytes are a spare word, which a process writes only to test
+            whether it has write permission.
+        stride: the distance in bytes from one record to the next.
     """
 
     header = _HEADER.size
@@ -65,17 +67,17 @@ class InPlace:
         self.size = self.spare + WORD_BYTES
 
     def offset(self, register: int) -> int:
-        """Where the register's record begins."""
+        """Return the offset of a register's record."""
         return register * self.stride
 
     @staticmethod
-    @lru_cache(maxsize=8)  # mostly one value goes to all memories
+    @lru_cache(maxsize=8)  # the same value is usually written to all memories
     def record(data: bytes, number: int) -> bytes:
-        """What is written for a value; ``number`` has 32 bits."""
+        """Encode a value as a record. ``number`` is a 32-bit number that distinguishes this write from others."""
         return _HEADER.pack(number << 32 | len(data) + 1, _sum(data), _other_sum(data)) + data
 
     def value(self, record: bytes) -> bytes | Torn | None:
-        """The value of these bytes of a register; None if it was never written."""
+        """Decode a record. Return None if the register was never written, and TORN if the checksums do not match."""
         length, one, other = _HEADER.unpack_from(record)
         if not length and not one and not other:
             return None
@@ -86,32 +88,32 @@ class InPlace:
         return data if _sum(data) == one and _other_sum(data) == other else TORN
 
     def look(self, memory: memoryview, register: int) -> bytes | Torn | None:
-        """The register's value, for the memory itself."""
+        """Read a register from local memory, as the memory's agent does. Return its value, None or TORN."""
         start = self.offset(register)
         return self.value(bytes(memory[start : start + self.stride]))
 
     def written(self, memory: memoryview, register: int) -> bytes | None:
-        """The register's record, if there is a whole one."""
+        """Return a register's record, including the header, or None if it is empty or torn."""
         start, value = self.offset(register), self.look(memory, register)
         return bytes(memory[start : start + self.header + len(value)]) if isinstance(value, bytes) else None
 
     def clear(self, memory: memoryview, register: int) -> None:
-        """As if it had never been written."""
+        """Reset a register to the never-written state."""
         start = self.offset(register)
         memory[start : start + self.header] = bytes(self.header)
 
 
 def _sums(word: int, data: bytes) -> tuple[int, int]:
-    """Of a value in a slot: they start from the word, lest the word of one be read with the value of another."""
+    """Return a slot value's checksums. They are seeded with its word, so the value matches no other write's word."""
     return _sum(data, word & 0xFFFF_FFFF), _other_sum(data, word >> 32)
 
 
 class Committed:
-    """A word a register, and two slots for each process and register.
+    """The layout with one word per register, and two slots for each process and register.
 
     Attributes:
-        size: bytes of the region.
-        stride: from one slot to the next.
+        size: the region's size in bytes.
+        stride: the distance in bytes from one slot to the next.
     """
 
     header = _HEADER.size
@@ -126,21 +128,21 @@ class Committed:
 
     @staticmethod
     def offset(register: int) -> int:
-        """Where the register's word is."""
+        """Return the offset of a register's word."""
         return register * WORD_BYTES
 
     def slot(self, register: int, process: int, which: int) -> int:
-        """Where one of the two slots of a process is."""
+        """Return the offset of slot ``which`` (0 or 1) of a process for a register."""
         return self._slots + ((register * self._n + process) * 2 + which) * self.stride
 
     def slot_of(self, register: int, word: int) -> int | None:
-        """Where the slot is that a word points to; None if there is no such slot."""
+        """Return the offset of the slot that a word points to, or None if the word is not a valid slot pointer."""
         kind, process = word & 0xFF, word >> 8 & 0xFF
         points = kind & ~1 == _SLOT and process < self._n and whole_word(word)
         return self.slot(register, process, kind & 1) if points else None
 
     def slots(self, memory: memoryview, process: int) -> dict[int, int]:
-        """Of registers whose word points to a slot of this process: to which of the two."""
+        """Map each register whose word points to one of this process's two slots to that slot's index."""
         found = {}
         for register in range(self.registers):
             kind, owner = memory[self.offset(register)], memory[self.offset(register) + 1]
@@ -150,11 +152,11 @@ class Committed:
 
     @staticmethod
     def heading(word: int, data: bytes) -> bytes:
-        """What stands before a value in a slot. No other word than the one that will point to it fits."""
+        """Return the header that precedes a value in a slot. Its checksums match only ``word``."""
         return _HEADER.pack(len(data) + 1, *_sums(word, data))
 
     def slot_value(self, slot: bytes, word: int) -> bytes | Torn:
-        """The value in these bytes of the slot to which ``word`` points."""
+        """Decode the slot that ``word`` points to. Return TORN if its checksums do not match the word."""
         length, one, other = _HEADER.unpack_from(slot)
         if not 0 < length <= self.limit + 1:
             return TORN
@@ -162,7 +164,7 @@ class Committed:
         return data if _sums(word, data) == (one, other) else TORN
 
     def look(self, memory: memoryview, register: int) -> bytes | Torn | None:
-        """The register's value, for the memory itself."""
+        """Read a register from local memory, as the memory's agent does. Return its value, None or TORN."""
         start = self.offset(register)
         word = int.from_bytes(memory[start : start + WORD_BYTES], "little")
         where = self.slot_of(register, word)
@@ -171,32 +173,32 @@ class Committed:
         )
 
     def clear(self, memory: memoryview, register: int) -> None:
-        """As if it had never been written."""
+        """Reset a register to the never-written state."""
         start = self.offset(register)
         memory[start : start + WORD_BYTES] = bytes(WORD_BYTES)
 
 
 @lru_cache(maxsize=4096)
 def inline_word(data: bytes) -> int:
-    """The word that is a value of at most five bytes: a byte for its length, the value, and a sum of two bytes."""
+    """Encode a value of at most five bytes as a word: a length byte, the value, and a two-byte checksum."""
     body = bytes((_INLINE | len(data),)) + data.ljust(INLINE_BYTES, b"\0")
     return int.from_bytes(body, "little") | _check(body, 0) << 48
 
 
 def slot_word(process: int, which: int, nonce: int) -> int:
-    """The word that points to a slot. With each value written there comes a new nonce of 32 bits."""
+    """Return the word that points to a slot. Each value that is written to the slot gets a new 32-bit nonce."""
     body = bytes((_SLOT | which, process)) + nonce.to_bytes(4, "little")
     return int.from_bytes(body, "little") | _check(body, 0) << 48
 
 
 def whole_word(word: int) -> bool:
-    """Whether somebody wrote these eight bytes as a word."""
+    """Return whether a word is intact: it is zero, or its checksum matches."""
     return not word or _check((word & 0xFFFF_FFFF_FFFF).to_bytes(6, "little"), 0) == word >> 48
 
 
 @lru_cache(maxsize=4096)
 def inline_value(word: int) -> bytes | Torn | None:
-    """The value in a word; None if it was never written, TORN if it is not in there."""
+    """Return the value that is stored in a word: None if it was never written, and TORN if it holds no inline value."""
     if not word:
         return None
     kind = word & 0xFF
@@ -207,6 +209,6 @@ def inline_value(word: int) -> bytes | Torn | None:
 
 
 def layout_of(region: Region, n: int) -> InPlace | Committed:
-    """How a region of a memory for ``n`` processes is laid out."""
+    """Choose the layout for a region of a memory that serves ``n`` processes."""
     in_place = region.one_writer and InPlace.header + region.register_bytes <= PACKET
     return InPlace(region) if in_place else Committed(region, n)

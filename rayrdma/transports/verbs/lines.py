@@ -1,12 +1,15 @@
-"""What a process holds towards the regions of a memory, and its own port on a device.
+"""A process's client-side verbs resources: its port on the device, its queue pairs, and its state for each region.
 
-What a completion means. SUCCESS: it has taken effect. REM_ACCESS_ERR, REM_INV_REQ_ERR: the memory's device refused, it
-had no effect; the agent says whether the process has no permission (NAK) or a key that was out of date (again, with the
-new one); of what follows in its list WR_FLUSH_ERR says that it was not begun. Anything else, as RETRY_EXC_ERR, or a
-WR_FLUSH_ERR that follows nothing: unknown, neither ACK nor NAK. The memory may be dead: then the operation stays
-pending for ever. If its agent answers once more, the queue pair is connected anew, which ends whatever was still under
-way on it, and a look at the register, or what the agent remembers of it, tells whether it had taken effect; where it
-can not be told, it stays unknown.
+A work completion's status is interpreted as follows:
+
+- SUCCESS: the operation has taken effect.
+- REM_ACCESS_ERR or REM_INV_REQ_ERR: the memory's device rejected the operation, which had no effect. The memory's agent
+  then says whether the process lacks permission (NAK) or used an outdated key (retry with the new one). The later
+  requests in the same list report WR_FLUSH_ERR, which means that they were never started.
+- Anything else, such as RETRY_EXC_ERR or a WR_FLUSH_ERR without an earlier error: the outcome is unknown, so it is
+  neither ACK nor NAK. If the memory is dead, the operation stays pending forever. If its agent responds again, the
+  queue pair is reconnected, which ends anything that was still in flight on it. The register's contents, or the agent's
+  saved copy of them, then show whether the operation took effect. If they do not, the outcome stays unknown.
 """
 
 from __future__ import annotations
@@ -23,22 +26,22 @@ from .handshake import Keys
 from .layout import WORD_BYTES, InPlace, layout_of
 
 DONE, REFUSED, UNKNOWN = range(3)
-"""What came of a list of work requests."""
+"""The possible outcomes of a list of work requests."""
 Stretch = tuple[int, int, int]
-"""Address, bytes and local key of memory of our own."""
+"""The address, length and local key of a range of local memory."""
 Requests = tuple[Any, ...]
-"""A list, chained."""
+"""A list of work requests that are chained to each other."""
 NO_KEYS = Keys(0, 0, 0)
 LIST = 64
-"""Work requests that are posted in one list at most."""
+"""The maximum number of work requests that are posted in one list."""
 _TOGETHER = 1 << 16
-"""Bytes of slots that are read in one list at most, if one slot does not take more."""
+"""The maximum number of bytes of slots that one list reads, unless a single slot is larger."""
 _COMPLETIONS = 16
 _OUTCOMES = {SUCCESS: DONE} | dict.fromkeys(DENIED, REFUSED)
 
 
 class OutcomeUnknown(Exception):
-    """Whether an operation took effect can not be told; ``key`` is what it was posted with."""
+    """It is unknown whether an operation took effect. ``key`` is the remote key that it was posted with."""
 
     def __init__(self, why: str, key: int = 0) -> None:
         super().__init__(why)
@@ -46,18 +49,19 @@ class OutcomeUnknown(Exception):
 
 
 class Owner(Protocol):
-    """Who posts through a port, one list at a time; ``outcome`` is set when that has come to an end."""
+    """A user of a `Port`, which posts one list of work requests at a time. The port sets ``outcome`` on completion."""
 
     outcome: int | None
 
 
 class Port:
-    """One process's completion queue and protection domain on a device; all its connections share it.
+    """One process's completion queue and protection domain on a device, shared by all its connections.
 
     Attributes:
-        why: what the last unknown end was.
-        first_number: from which its writes in place are numbered, in each region of each memory: those that write the
-            same to all are alike then, and no other process's are.
+        why: a description of the most recent completion with an unknown outcome.
+        first_number: the random number from which the process's in-place writes are numbered, in each region of each
+            memory. A value that is written to all memories then has the same record on each, and another process's
+            records differ.
     """
 
     def __init__(self, device: Device) -> None:
@@ -71,11 +75,11 @@ class Port:
         self._numbers = 0
 
     def queue_pair(self) -> QueuePair:
-        """One whose peer may do nothing."""
+        """Create a queue pair that grants its peer no access."""
         return self.device.queue_pair(self.domain, self.completions)
 
     def post(self, owner: Owner, post: Callable[[Any], None], requests: Requests) -> None:
-        """Post a list of work requests, chained to each other. The first one to fail, or the last one, completes it."""
+        """Post a chained list of work requests. The list completes at its first failure, or with its last request."""
         self._numbers = number = self._numbers + 1
         for one in requests:
             one.wr_id = number
@@ -83,34 +87,34 @@ class Port:
         post(requests[0])
 
     def collect(self) -> None:
-        """Tell the owners of what has completed."""
+        """Poll the completion queue, and set the outcome of each owner whose list has completed."""
         count, completed = self._poll(_COMPLETIONS)
         if count:
             for found in completed:
                 owner = self._owners.pop(found.wr_id, None)
-                if owner is not None:  # else it is what follows a failure, or its owner has lost interest
+                if owner is not None:  # otherwise it was flushed after a failure, or was abandoned
                     owner.outcome = outcome = _OUTCOMES.get(found.status, UNKNOWN)
                     if outcome == UNKNOWN:
                         status = STATUS.get(found.status, found.status)
-                        self.why = f"the device reports {status}: whether it was done is unknown"
+                        self.why = f"the device reports {status}: whether the operation took effect is unknown"
 
     def forget(self, owner: Owner) -> None:
-        """It is not to be told any more of what it has posted."""
+        """Stop reporting completions to an owner for the requests that it has already posted."""
         for number in [number for number, waiting in self._owners.items() if waiting is owner]:
             del self._owners[number]
 
     def close(self) -> None:
-        """Give it back, after all its connections."""
+        """Release the completion queue and the protection domain. Close all connections first."""
         self.completions.close()
         self.domain.close()
 
 
 class Line:
-    """One queue pair of the process: for its reads (None), or for its writes to a region.
+    """One of the process's queue pairs: for its writes to ``region``, or for all its reads if that is None.
 
     Attributes:
-        broken: it must be connected before its next use.
-        post: hands a work request to the device, and those chained to it.
+        broken: whether the queue pair must be connected before its next use.
+        post: posts a work request, together with those that are chained to it.
     """
 
     post: Callable[[Any], None]
@@ -121,32 +125,32 @@ class Line:
         self.broken = True
 
     def take(self, pair: QueuePair) -> None:
-        """Use this queue pair."""
+        """Attach a newly created queue pair."""
         self.pair = pair
         self.post = pair.post
 
     def end(self) -> None:
-        """Give up what is under way: the device sends it no more, and its bytes may be used for something else."""
+        """Abort the operation in flight, so that the device stops sending it and its buffer can be reused."""
         if self.pair is not None:
             self.pair.reset()
         self.broken = True
 
     def close(self) -> None:
-        """Give the queue pair back."""
+        """Destroy the queue pair."""
         if self.pair is not None:
             self.pair.close()
             self.pair = None
 
 
 class Side:
-    """What a process knows of one region of a memory.
+    """A process's state for one region of one memory.
 
     Attributes:
-        keys: the latest that the agent told.
-        words: of registers, what they held when we last saw them.
-        slots: of registers, which of our two slots was committed last.
-        together: how many slots are read in one list at most.
-        reading_room: the most bytes that are read of it at once.
+        keys: the latest keys that the memory's agent has sent.
+        words: the word that this process last committed, by register.
+        slots: the index of the slot, of this process's two, that it last committed, by register.
+        together: the maximum number of slots that one list of work requests reads.
+        reading_room: the maximum number of bytes that are read from the region at once.
     """
 
     def __init__(self, region: Region, n: int) -> None:
@@ -161,43 +165,45 @@ class Side:
         slots = min(self.together, region.registers) * self.layout.stride
         self.reading_room = self.layout.size if in_place else max(slots, region.registers * WORD_BYTES)
         self._requests: dict[tuple[int, int, int], Requests] = {}
-        self._aimed: dict[tuple[int, int, int, int], Requests] = {}  # of those, what has its present key
+        self._aimed: dict[tuple[int, int, int, int], Requests] = {}  # cached requests that have the current key
 
     def may_ever_write(self, process: int) -> bool:
-        """Whether it may write now, or could be allowed to later."""
+        """Return whether a process has write permission initially, or could be granted it later."""
         region = self.region
         return process in region.permission.writers or region.legal_change is not static
 
     def take(self, keys: Keys) -> None:
-        """Use these keys from now on. Nothing of ours is under way, so the agent knows which slots are committed."""
+        """Adopt keys from the agent. Its list of committed slots is accurate, because we have no write in flight."""
         self.slots = dict(keys.slots)
         if keys != self.keys:
             self.keys = keys
             self._aimed.clear()
 
     def empty(self) -> None:
-        """A new instance: nothing is known of the registers, and the keys are out of date."""
+        """Forget the cached words and the keys, for a new instance."""
         self.words.clear()
         self.take(NO_KEYS)
 
     def committed(self, register: int, word: int, which: int | None) -> None:
-        """Our word was swapped in."""
+        """Record that this process has swapped ``word`` into a register, pointing to slot ``which`` unless that is
+        None.
+        """
         self.words[register] = word
         if which is not None:
             self.slots[register] = which
 
-    # Lists of work requests are made once and posted often: making one takes longer than posting it.
+    # Lists of work requests are cached, because creating one takes longer than posting it.
 
     def get(self, local: Stretch, offset: int, key: int) -> Requests:
-        """READ into ``local`` from ``offset`` on."""
+        """Return the work request that READs from ``offset`` into ``local``."""
         return self._made(GET, local, offset, key)
 
     def put(self, local: Stretch, offset: int, key: int) -> Requests:
-        """WRITE ``local`` there."""
+        """Return the work request that WRITEs ``local`` to ``offset``."""
         return self._made(PUT, local, offset, key)
 
     def chain(self, opcode: int, parts: Sequence[tuple[Stretch, int]], key: int) -> Requests:
-        """READ or WRITE each stretch from or to its offset, in this order."""
+        """Return chained work requests that READ or WRITE each (local range, remote offset) pair, in order."""
         made: list[Any] = []
         for local, offset in reversed(parts):
             made.append(request(opcode, local, signalled=not made, then=made[-1] if made else None))
@@ -215,7 +221,7 @@ class Side:
         return made
 
     def swap(self, local: Stretch, offset: int, key: int, expected: int, new: int) -> Requests:
-        """Compare and swap the eight bytes at ``offset``; what they were goes to ``local``."""
+        """Return the work request that compare-and-swaps the word at ``offset``. ``local`` gets the old word."""
         made = self._requests.get((SWAP, 0, offset))
         if made is None:
             made = self._requests[SWAP, 0, offset] = (request(SWAP, local),)
@@ -225,7 +231,7 @@ class Side:
     def put_and_swap(
         self, local: Stretch, slot: int, found: Stretch, offset: int, key: int, expected: int, new: int
     ) -> Requests:
-        """WRITE a slot, and then swap, in one list: the queue pair keeps the order (IBTA 1.4, 10.8.3.3)."""
+        """Return a chained WRITE of a slot and swap of a word, which execute in order (IBTA 1.4, 10.8.3.3)."""
         made = self._requests.get((SWAP, local[1], slot))
         if made is None:
             swap = request(SWAP, found)

@@ -1,7 +1,7 @@
-"""Makes Debian's pyverbs importable from a virtual environment, and nothing else of Debian's: ``make verbs``.
+"""Make Debian's pyverbs, and no other system package, importable in a virtual environment (``make verbs``).
 
-pyverbs is built with rdma-core, so it comes with the system's libraries and not from a package index: Debian puts it
-where a virtual environment does not look. A link in its ``site-packages`` to that one package is enough.
+pyverbs is built with rdma-core, so it comes with the system's libraries and not from a package index. Debian installs
+it where a virtual environment does not look. A symlink to that one package in ``site-packages`` is enough.
 """
 
 from __future__ import annotations
@@ -15,16 +15,17 @@ from pathlib import Path
 from rayrdma.model.errors import EnvironmentProblem
 
 DEBIAN = Path("/usr/lib/python3/dist-packages/pyverbs")
-"""Where Debian's ``python3-pyverbs`` puts the package."""
+"""The directory in which Debian's ``python3-pyverbs`` installs the package."""
 
 INSTALL = "apt install python3-pyverbs ibverbs-providers rdma-core"
 
 
 def link(site_packages: Path, debian: Path) -> Path:
-    """Link the package ``debian`` into ``site_packages`` and import it, in a Python of its own; the link.
+    """Symlink the package ``debian`` into ``site_packages``, test its import in a subprocess, and return the link.
 
     Raises:
-        EnvironmentProblem: it is not installed, is for another Python, or does not load; or another pyverbs is there.
+        EnvironmentProblem: pyverbs is not installed, is built for another Python, or fails to load; or
+            ``site_packages`` already has another pyverbs.
     """
     check(debian)
     place = site_packages / "pyverbs"
@@ -40,11 +41,7 @@ def link(site_packages: Path, debian: Path) -> Path:
 
 
 def check(debian: Path) -> None:
-    """That pyverbs is there, and compiled for this Python.
-
-    Raises:
-        EnvironmentProblem: it is not.
-    """
+    """Raise EnvironmentProblem unless pyverbs is installed in ``debian`` and built for this Python version."""
     if not debian.is_dir():
         raise EnvironmentProblem(f"pyverbs is not installed ({debian}): {INSTALL}")
     pythons = {f"{found[1]}.{found[2]}" for path in debian.glob("device.*.so") if (found := _compiled_for(path))}
@@ -61,14 +58,16 @@ def _compiled_for(module: Path) -> re.Match[str] | None:
 
 
 def _complaint(site_packages: Path) -> str:
-    """What an import of pyverbs ends with; libibverbs is not there, say."""
+    """Import pyverbs in a subprocess. Return the last line of its error, such as a missing libibverbs, or "" on
+    success.
+    """
     program = "import sys; sys.path.insert(0, sys.argv[1]); import pyverbs.qp"
     imported = subprocess.run([sys.executable, "-P", "-c", program, site_packages], capture_output=True, text=True)
     return imported.stderr.strip().rpartition("\n")[2] if imported.returncode else ""
 
 
 def main() -> int:
-    """Link pyverbs into the environment of the Python that runs this."""
+    """Link pyverbs into the running Python's environment, and return the exit code."""
     try:
         place = link(Path(sysconfig.get_path("purelib")), DEBIAN)
     except EnvironmentProblem as problem:

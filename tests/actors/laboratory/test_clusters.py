@@ -145,7 +145,9 @@ def test_a_ray_that_takes_another_token_is_named(on_ray: str, tmp_path: Path, mo
     done = subprocess.run([sys.executable, "-m", "rayrdma", "status"], capture_output=True, text=True)
     assert done.returncode == 69
     *_, line = done.stderr.splitlines()  # Ray itself says something before
-    assert line.startswith(f"rayrdma: the Ray at {os.environ['RAY_ADDRESS']} refuses this process; set RAY_AUTH_MODE=")
+    assert line.startswith(
+        f"rayrdma: the Ray cluster at {os.environ['RAY_ADDRESS']} refuses this process; set RAY_AUTH_MODE="
+    )
 
 
 @pytest.mark.live
@@ -159,7 +161,7 @@ def test_status_takes_only_the_ray_that_the_users_folder_names(on_ray: str, tmp_
             [sys.executable, "-m", "rayrdma", "status"], env=environment, capture_output=True, text=True
         )
 
-    assert status().stderr.startswith("rayrdma: no Ray of yours runs on this machine; name another one by --address")
+    assert status().stderr.startswith("rayrdma: you have no Ray cluster running on this host; specify a cluster with")
     (tmp_path / "ray").mkdir()
     (tmp_path / "ray" / "ray_current_cluster").write_text(address)
     assert status().stdout.startswith("no replicated object is here")

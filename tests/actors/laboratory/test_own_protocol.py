@@ -163,7 +163,7 @@ class Locked(Protocol):
 def test_what_can_not_leave_the_process_is_named(tmp_path: Path) -> None:
     file = tmp_path / "locked.py"
     file.write_text(BAD)
-    with pytest.raises(UsageError, match=r"^the class of 'locked' can not be sent .*cannot pickle '_thread.lock'"):
+    with pytest.raises(UsageError, match=r"^the class of 'locked' cannot be sent .*cannot pickle '_thread.lock'"):
         Experiment(f"{file}:Locked", run=RunConfig("ray")).run()
 
 

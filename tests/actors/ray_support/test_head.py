@@ -23,7 +23,7 @@ def test_only_a_head_that_can_not_come_back_is_lost(monkeypatch: pytest.MonkeyPa
     if redis:
         assert not its.check()
     else:
-        with pytest.raises(HeadLost, match=r"^Ray's head at 127.0.0.1:\d+ has not answered .* start Ray again"):
+        with pytest.raises(HeadLost, match=r"^Ray's head at 127.0.0.1:\d+ has not answered .* restart Ray"):
             its.check()
 
 

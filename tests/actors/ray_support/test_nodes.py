@@ -15,6 +15,6 @@ def test_the_machine_that_was_lost_is_named(monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setattr(ray, "nodes", lambda: nodes)
     with pytest.raises(EnvironmentProblem) as lost, naming_lost(["1", "3"], "the run began"):
         raise ActorUnschedulableError("its node is gone")
-    assert str(lost.value) == "machine 10.0.0.3 was lost while the run began; do it again"
+    assert str(lost.value) == "node 10.0.0.3 was lost while the run began; try again"
     with pytest.raises(ActorUnschedulableError), naming_lost(["1"], "the run began"):
         raise ActorUnschedulableError("for another reason")

@@ -49,7 +49,7 @@ def test_a_ray_that_lacks_all_of_them_is_started_and_has_objects(private: tuple[
 
 
 def test_a_ray_that_does_not_tell_the_state_of_an_actor_is_named() -> None:
-    with pytest.raises(EnvironmentProblem, match=f"^Ray {ray.__version__} does not tell this rayrdma the state of an"):
+    with pytest.raises(EnvironmentProblem, match=f"cannot read an actor's state from Ray {ray.__version__}; upgrade"):
         ray_private.actor_entry(object())
 
 
