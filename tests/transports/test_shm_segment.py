@@ -103,7 +103,7 @@ def test_a_memory_that_can_not_be_allocated_leaves_nothing_behind(directory: Pat
 
 
 def test_a_memory_is_never_made_over_another_file(segment: Segment) -> None:
-    with pytest.raises(UsageError, match="is there already"):
+    with pytest.raises(UsageError, match="already exists"):
         Segment.create(segment.path, N, [SLOTS])
 
 

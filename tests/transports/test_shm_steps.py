@@ -250,7 +250,7 @@ MUTANTS: dict[str, tuple[str | int, *tuple[str, ...]]] = {
     "gives to the writer by force": ("read, two writes", "swap(writer, held_as,", "poke(writer,"),
     "gives nothing to the writer": ("write, takeover", TO_WRITER, ""),
     "fills what it has just written": ("write, takeover",
-        "    carry_out_latest(region); /* which may be its own */\n", ""),
+        "    carry_out_latest(region); /* the latest write may be this process's own */\n", ""),
     "has no sequence": ("writes, two changes", "(latest & SEQUENCE_MASK) + SEQUENCE_ONE", "(latest & SEQUENCE_MASK)"),
     "changes another permission than it saw": ("reset, takeover", "if (load(holder) != seen)", "if (false)"),
     "says that it changed": ("write, takeover", "outcome = OVERTAKEN", "outcome = DONE"),

@@ -127,7 +127,7 @@ def test_whoever_is_not_of_the_run_is_told_so(counter: HandshakeServer, secret: 
     caller = HandshakeClient(counter.address, secret)
     caller.ask(1, Learn())
     assert counter.next(MILLISECONDS) is None
-    with pytest.raises(EnvironmentProblem, match=r"^this memory belongs to another run: [^\n]*$"):
+    with pytest.raises(EnvironmentProblem, match=r"^this memory belongs to another run, [^\n]*$"):
         take(caller)
     caller.close()
 
@@ -150,7 +150,7 @@ def test_a_caller_tells_what_answers_and_is_no_memory(counter: HandshakeServer, 
     found = counter.next(MILLISECONDS)
     assert found is not None
     counter._socket.send_multipart([found[0], b"no reply"])
-    with pytest.raises(EnvironmentProblem, match="none of this version"):
+    with pytest.raises(EnvironmentProblem, match="not from a memory of this version"):
         take(caller)
 
 

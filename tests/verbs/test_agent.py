@@ -140,7 +140,7 @@ def test_a_change_that_is_not_legal_changes_nothing(four: Together, liar: Liar, 
 def test_who_never_had_a_permission_has_left_nothing(four: Together, liar: Liar, region: str, key: int) -> None:
     reply = liar.ask(Recall(region, 0, key))
     assert reply.value is None
-    assert "can not be told" in reply.problem
+    assert "can no longer be determined" in reply.problem
     assert "\n" not in reply.problem
 
 

@@ -74,7 +74,7 @@ def device_down() -> Iterator[None]:
 
 
 NONE = (
-    "there is no RDMA device here; with any network card a software one can be had: "
+    "there is no RDMA device here; create a software device on any network card: "
     "modprobe rdma_rxe && rdma link add rxe0 type rxe netdev eth0"
 )
 
@@ -105,9 +105,9 @@ def test_a_command_says_so_in_one_line(tmp_path: Path) -> None:
 
 
 WRONG = {
-    "nowhere": "there is no RDMA device 'nowhere'; here are rxe0",
-    "RXE0": "there is no RDMA device 'RXE0'; here are rxe0",
-    "rxe0\n": r"there is no RDMA device 'rxe0\n'; here are rxe0",
+    "nowhere": "there is no RDMA device 'nowhere'; this host has rxe0",
+    "RXE0": "there is no RDMA device 'RXE0'; this host has rxe0",
+    "rxe0\n": r"there is no RDMA device 'rxe0\n'; this host has rxe0",
     "rxe0:2": "rxe0 has ports 1 to 1, there is no port 2",
     "rxe0:0": "rxe0 has ports 1 to 1, there is no port 0",
     "rxe0:257": "rxe0 has ports 1 to 1, there is no port 257",
@@ -115,7 +115,7 @@ WRONG = {
     "rxe0::999999999": "port 1 of rxe0 has no GID 999999999; it has 0, 1",
     **dict.fromkeys(
         ("rxe0:one", "rxe0:1:1:1", "rxe0:-1", "rxe0:1:-1", "rxe0: 1", "rxe0:1:²", "rxe0:1:" + "1" * 5000),
-        "names no device; give its name, and then, if need be, port and GID: rxe0, or rxe0:1:1",
+        "names no device; use NAME[:PORT[:GID]], for example rxe0 or rxe0:1:1",
     ),
 }
 
@@ -139,7 +139,7 @@ def test_a_device_that_is_named_rightly(wanted: str, monkeypatch: pytest.MonkeyP
 
 # Too little memory may be locked
 
-LIMIT = f"{KIB} KiB may be locked: ulimit -l unlimited, or memlock in /etc/security/limits.conf, allows more"
+LIMIT = f"{KIB} KiB may be locked; raise the limit with ulimit -l unlimited, or as memlock in /etc/security/limits.conf"
 
 
 class Poor:
@@ -224,5 +224,5 @@ def test_pyverbs_for_another_python(tmp_path: Path) -> None:
     extension.write_bytes(b"\x7fELF of another machine")
     works, line = diagnosis(tmp_path)
     assert not works
-    assert line.startswith(f"pyverbs can not be imported here ({extension}: ")
-    assert line.endswith("): make verbs links Debian's")
+    assert line.startswith(f"pyverbs cannot be imported here ({extension}: ")
+    assert line.endswith("); run make verbs")

@@ -91,7 +91,7 @@ def in_doubt(two: Together, region: str, done: bool, events: list[Op], operation
     assert connection.refused == 0, "that there was no answer is not a refusal"
     if connection.lost is None:
         return response
-    assert LOST in connection.lost or "can not be told" in connection.lost
+    assert LOST in connection.lost or "can no longer be determined" in connection.lost
     return LOST
 
 

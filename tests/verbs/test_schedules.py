@@ -178,7 +178,7 @@ class Schedule:
         connection = self._three.connections[process]
         self._answered(process, connection.poll())
         if connection.lost is not None:
-            assert "unknown" in connection.lost or "can not be told" in connection.lost
+            assert "unknown" in connection.lost or "can no longer be determined" in connection.lost
             del self._under_way[process]
             self._spoil(process)
 

@@ -24,7 +24,7 @@ def test_who_is_not_in_the_run_is_refused() -> None:
             stranger = VerbsConnection(two.ports[1], two.memory.address, unknown, REGIONS, 1, 2, two.instance)
             with pytest.raises(EnvironmentProblem) as refusal:
                 stranger.open(SECONDS)
-            assert str(refusal.value) == "this memory belongs to another run: whoever asks must be part of it"
+            assert str(refusal.value) == "this memory belongs to another run, and this process is not part of it"
             stranger.close()
             assert two.memory.queue_pairs == pairs
         assert two.operate(1, write("open", 0, "of the run")) is ACK

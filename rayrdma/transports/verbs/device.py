@@ -287,8 +287,8 @@ class Registration:
             soft, _ = resource.getrlimit(resource.RLIMIT_MEMLOCK)
             limit = "unlimited" if soft == resource.RLIM_INFINITY else f"{soft >> 10} KiB"
             raise EnvironmentProblem(
-                f"registering {memory.size} bytes failed ({_said(error)}); {limit} may be locked: "
-                "raise the limit with ulimit -l unlimited, or with memlock in /etc/security/limits.conf"
+                f"registering {memory.size} bytes failed ({_said(error)}); {limit} may be locked; "
+                "raise the limit with ulimit -l unlimited, or as memlock in /etc/security/limits.conf"
             ) from error
         self.key: int = self._registration.rkey
         self.local_key: int = self._registration.lkey
