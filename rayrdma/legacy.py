@@ -166,6 +166,7 @@ MOVED_MODULES = {
 """Maps the name that a module had in a release to its current name."""
 
 MOVED_NAMES: dict[str, str] = {
+    "actors.objects.stored_object:Settings": "actors.objects.spec.settings:Settings",
     "actors.objects.log_folder:MajorityLost": "actors.objects.node.errors:MajorityLost",
     "actors.objects.log_folder:ObjectStopped": "actors.objects.node.errors:ObjectStopped",
     "actors.objects.log_folder:SharedMemoryFull": "actors.objects.node.errors:SharedMemoryFull",

@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 from rayrdma.actors.objects.api.decorator import ReplicatedClass, replicated
-from rayrdma.actors.objects.client.blocking import packed
 from rayrdma.actors.objects.primitives import base
+from rayrdma.actors.objects.spec.arguments import packed
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.interface import NEVER, Moment
 from rayrdma.replication.consensus.waits import WaitCall, digest_of

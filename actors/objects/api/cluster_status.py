@@ -6,12 +6,12 @@ import contextlib
 
 import ray
 
+from rayrdma.actors.objects.directory.namespaces import names
 from rayrdma.actors.objects.directory.pool_registry import find_member, some_names
 from rayrdma.actors.objects.node.errors import ObjectStopped
 from rayrdma.actors.objects.persistence.pool_replay import PREFIX
 from rayrdma.actors.objects.refs.actor_ref import find
 from rayrdma.actors.objects.replica.status import ALL, Status
-from rayrdma.actors.objects.spec.names import names
 from rayrdma.actors.ray_support.head import get
 from rayrdma.actors.ray_support.nodes import named
 from rayrdma.model.errors import UsageError

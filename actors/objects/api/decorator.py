@@ -51,16 +51,17 @@ from rayrdma.actors.objects.directory.create import (
     make_member,
 )
 from rayrdma.actors.objects.directory.lookup import NamedObject, find_or_restore, spec_of
+from rayrdma.actors.objects.directory.namespaces import split
 from rayrdma.actors.objects.directory.ray_client import inside
 from rayrdma.actors.objects.node.shared_credentials import hide_credentials, share_credentials
 from rayrdma.actors.objects.persistence.pool_replay import USUAL
-from rayrdma.actors.objects.persistence.records import Settings
 from rayrdma.actors.objects.persistence.storage_config import expect_folder, expect_seconds, storage_of
 from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
 from rayrdma.actors.objects.refs.pooled_ref import ORIGIN
 from rayrdma.actors.objects.spec.actor_spec import Storage
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, room, shape_for
-from rayrdma.actors.objects.spec.names import SEPARATOR, expect_name, full_name, split
+from rayrdma.actors.objects.spec.names import SEPARATOR, expect_name, full_name
+from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.model.errors import UsageError, whole
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import StateTooLarge

@@ -14,12 +14,12 @@ from ray.exceptions import GetTimeoutError
 from rayrdma.actors.objects.api.joined import Joined, join_actor
 from rayrdma.actors.objects.api.subscriptions import read_now, watch
 from rayrdma.actors.objects.api.upgrade import upgrade_actor
-from rayrdma.actors.objects.client.blocking import packed
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.recovery import GONE, can_restore
 from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
 from rayrdma.actors.objects.refs.pooled_ref import MoveFailed
 from rayrdma.actors.objects.replica.status import Status
+from rayrdma.actors.objects.spec.arguments import packed
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.state_machine.context import expect_no_step, is_inside

@@ -7,13 +7,12 @@ import math
 import os
 import threading
 import time
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import msgspec
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.objects.code.reference_check import expect_lasting
 from rayrdma.actors.objects.common.spin import BusyWait
 from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.actors.process.omega import is_ending
@@ -22,8 +21,7 @@ from rayrdma.replication.consensus.entries import Command, Configure, Open
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, UnknownSession
 from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.context import expect_outside
+from rayrdma.replication.serde.calls import unpack
 from rayrdma.transports.local_socket import LocalSocketClient
 from rayrdma.transports.tcp import TcpCaller
 
@@ -35,8 +33,6 @@ PATIENCE, MOST_PATIENCE = 0.2, 2.0
 second number, for a replica may only be slow: an answer is not kept for ever, and may be forgotten by the next time."""
 A_SECOND = 5_000_000
 """Bytes of arguments for which a replica has a second more: if it were asked again before, it would never get done."""
-NOTHING = pack()
-"""No arguments."""
 read_reply: Callable[[bytes], Response | Redirect] = msgspec.msgpack.Decoder(Response | Redirect).decode
 
 
@@ -282,21 +278,6 @@ def within(turn: threading.RLock) -> bool:
 def nothing(command: Command) -> Command:
     """In place of a command that did not come into the log, for the caller's next ones wait for it."""
     return msgspec.structs.replace(command, method="nothing", arguments=b"")  # no method is public that has no object
-
-
-def packed(args: Sequence[Any], kwargs: Mapping[str, Any], stored: bool = False) -> bytes:
-    """The arguments of a call as they go into the log, which may be ``stored``.
-
-    Raises:
-        UsageError: one of them can not be pickled, or has something in it that Ray may forget; or this is inside a
-            replicated method.
-    """
-    expect_outside()
-    if not (args or kwargs):
-        return NOTHING
-    data = pack(args, dict(kwargs))
-    expect_lasting((args, kwargs), data, "an argument", stored)
-    return data
 
 
 def result(answer: Any) -> Any:

@@ -13,6 +13,7 @@ import msgspec
 from ray.exceptions import RayActorError
 
 from rayrdma.actors.objects.code.bundle import NO_CODE, ClassCode
+from rayrdma.actors.objects.directory.namespaces import split
 from rayrdma.actors.objects.directory.pool_registry import (
     ENDED,
     ENDS,
@@ -29,8 +30,8 @@ from rayrdma.actors.objects.directory.pool_registry import (
 )
 from rayrdma.actors.objects.directory.ray_client import inside
 from rayrdma.actors.objects.hosting.placement import choose
-from rayrdma.actors.objects.persistence.pool_replay import POOL, PREFIX, USUAL, is_stored, stored_names, stored_pools
-from rayrdma.actors.objects.persistence.records import Settings, read_description, similar_names
+from rayrdma.actors.objects.persistence.pool_replay import PREFIX, USUAL, is_stored, stored_names, stored_pools
+from rayrdma.actors.objects.persistence.records import read_description, similar_names
 from rayrdma.actors.objects.persistence.storage_config import storage_of
 from rayrdma.actors.objects.refs.actor_ref import ObjectInfo, find, make, of_all
 from rayrdma.actors.objects.refs.pooled_ref import ORIGIN, MemberInfo, PoolInfo, pool_of
@@ -38,7 +39,8 @@ from rayrdma.actors.objects.services.outbox_dispatcher import Courier
 from rayrdma.actors.objects.services.pool_controller import PoolKeeper
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Storage
 from rayrdma.actors.objects.spec.limits import POOL_SHAPE, shape_for
-from rayrdma.actors.objects.spec.names import SEPARATOR, full_name, split
+from rayrdma.actors.objects.spec.names import SEPARATOR, full_name
+from rayrdma.actors.objects.spec.settings import POOL, Settings
 from rayrdma.actors.ray_support.nodes import named, this_job
 from rayrdma.clusters.needs import Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError

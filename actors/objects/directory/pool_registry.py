@@ -16,6 +16,7 @@ from hashlib import blake2b
 import ray
 from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorError
 
+from rayrdma.actors.objects.directory.namespaces import names
 from rayrdma.actors.objects.hosting.gateway import failures_in, gateways_of
 from rayrdma.actors.objects.hosting.placement import end
 from rayrdma.actors.objects.node.errors import MajorityLost, ObjectStopped
@@ -24,7 +25,6 @@ from rayrdma.actors.objects.refs.actor_ref import find, of_all
 from rayrdma.actors.objects.refs.pooled_ref import MemberInfo, PoolInfo, pool_of
 from rayrdma.actors.objects.replica.wal_writer import JOB as STORAGE_JOB
 from rayrdma.actors.objects.spec.actor_spec import NotRestored, Storage
-from rayrdma.actors.objects.spec.names import names
 from rayrdma.actors.ray_support.nodes import NAMESPACE, connection, named
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.pools.pool_machine import LIST, read_list

@@ -14,7 +14,6 @@ import msgspec
 import ray
 from ray.exceptions import ActorDiedError, ActorUnschedulableError, GetTimeoutError, RayActorError
 
-from rayrdma.actors.objects.client.blocking import NOTHING
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.directory.create import leave_for_modules
 from rayrdma.actors.objects.directory.lookup import find_or_restore, find_receiver, receiver_of
@@ -26,6 +25,7 @@ from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
 from rayrdma.actors.objects.refs.endpoints import close_callers_of_stopped_actors
 from rayrdma.actors.objects.refs.pooled_ref import MemberInfo, MoveFailed, pool_of, require_here
 from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, answer_of
+from rayrdma.actors.objects.spec.arguments import NOTHING
 from rayrdma.actors.objects.spec.names import SEPARATOR
 from rayrdma.actors.ray_support.head import head
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError

@@ -15,7 +15,6 @@ from pathlib import Path
 import msgspec
 
 from rayrdma.actors.objects.persistence.pool_replay import (
-    POOL,
     POOL_NAME_PATTERN,
     PREFIX,
     alone,
@@ -37,6 +36,7 @@ from rayrdma.actors.objects.persistence.records import (
     read_description,
     read_snapshot,
 )
+from rayrdma.actors.objects.spec.settings import POOL
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.lifecycle.replay import read_stored_batch

@@ -22,7 +22,6 @@ from rayrdma.actors.objects.common.subprocess_call import begin_step, elsewhere
 from rayrdma.actors.objects.persistence.records import (
     PYTHON,
     Description,
-    Settings,
     Snapshot,
     last_sign,
     read_description,
@@ -38,6 +37,7 @@ from rayrdma.actors.objects.persistence.replay import (
     warn_unverified,
 )
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, POOL_SHAPE, shape_for
+from rayrdma.actors.objects.spec.settings import POOL, Settings
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import OtherCode
@@ -52,8 +52,6 @@ from rayrdma.storage.journal import Epochs, SignOfLife, Stored, read_newest
 from rayrdma.storage.paths import place_of, without_keys
 
 T = TypeVar("T")
-POOL = "pool"
-"""The kind of an object that is a pool."""
 PREFIX = "rayrdma.pool."
 """The prefix of a pool's actor name. The name that users pass as ``pool=`` follows it."""
 POOL_NAME_PATTERN = r"[A-Za-z0-9-]{1,60}"

@@ -11,6 +11,7 @@ from contextlib import suppress
 import msgspec
 
 from rayrdma.actors.objects.code.bundle import ClassCode
+from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.actors.process.omega import is_ending, pid_namespace
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Record
@@ -21,21 +22,6 @@ from rayrdma.storage.paths import similar_places
 ALIVE = 3.0
 """Seconds without a sign of life after which a cluster that had the object counts as dead."""
 PYTHON = "{}.{}".format(*sys.version_info)
-
-
-class Settings(Record, frozen=True):
-    """What `replicated` takes. It is stored with an object, so that its name is enough to go on with it."""
-
-    replicas: int
-    memories: int
-    machines: int | None
-    state_bytes: int
-    resources: dict[str, float]
-    labels: dict[str, str]
-    atomic: bool
-    flush_seconds: float | None = None
-    keep: float | None = None
-    ttl: float = 0.0
 
 
 class Description(Record, frozen=True):

@@ -11,8 +11,8 @@ import ray
 from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
 
 from rayrdma.actors.objects.node.shared_credentials import share_credentials
-from rayrdma.actors.objects.persistence.records import Settings
 from rayrdma.actors.objects.spec.actor_spec import Storage
+from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.actors.ray_support.nodes import NAMESPACE, connection, this_job
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Record

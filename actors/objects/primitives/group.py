@@ -20,6 +20,7 @@ import cloudpickle
 from rayrdma.actors.objects.api.joined import Joined
 from rayrdma.actors.objects.code.bundle import code_of
 from rayrdma.actors.objects.directory.create import make_alone
+from rayrdma.actors.objects.directory.namespaces import split
 from rayrdma.actors.objects.hosting.placement import choose
 from rayrdma.actors.objects.persistence.storage_config import expect_folder, storage_of
 from rayrdma.actors.objects.primitives.collections import Agreements
@@ -29,7 +30,7 @@ from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
-from rayrdma.actors.objects.spec.names import full_name, split
+from rayrdma.actors.objects.spec.names import full_name
 from rayrdma.actors.ray_support.nodes import first_machines
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol

@@ -21,6 +21,7 @@ from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.replica.clock import log_clock
 from rayrdma.actors.objects.replica.idle_heartbeats import CalmOmega
+from rayrdma.actors.objects.replica.machine_factory import build_machine
 from rayrdma.actors.objects.replica.memory_connections import connect, connect_pulses
 from rayrdma.actors.objects.replica.wal_writer import StoredLog
 from rayrdma.actors.objects.replica.watchdog import SharedNotes
@@ -130,7 +131,7 @@ class ObjectProtocol(Protocol):
 
     async def propose(self, value: Value) -> None:
         process = self.process
-        self.machine = self.spec.machine(self.modules, on_main_thread, self.notes)
+        self.machine = build_machine(self.spec, self.modules, on_main_thread, self.notes)
         self.replica = Replica(
             process,
             cast(StateMachine, self.machine),
@@ -177,7 +178,7 @@ def on_main_thread() -> bool:
 
 def retrace_here(spec: ObjectSpec, before: bytes, calls: Sequence[Call]) -> Sequence[int]:
     """What `retrace` gives in this process."""
-    return retrace(cast(ObjectMachine, spec.machine(ObjectModules())), before, calls)
+    return retrace(cast(ObjectMachine, build_machine(spec, ObjectModules())), before, calls)
 
 
 class Awaited(threading.Event):

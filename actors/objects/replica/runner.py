@@ -31,6 +31,7 @@ from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.persistence.ownership import stored_snapshot
 from rayrdma.actors.objects.replica.incarnation import LONGEST_NAP, NAP, Awaited, Incarnation, Interrupted
+from rayrdma.actors.objects.replica.machine_factory import build_machine
 from rayrdma.actors.objects.replica.status import (
     NO_PART,
     Failure,
@@ -105,7 +106,7 @@ class LocalReplica:
         elected: Callable[[int], None] = lambda leader: None,
         modules: Modules = USERS,
     ) -> None:
-        spec.machine(modules)
+        build_machine(spec, modules)
         refuse_effects()
         self._folder, self._spec, self._own, self._modules = folder, spec, own, modules
         self._claim_id, self._elected = claim_id, elected

@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import os
-import time
 import uuid
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
@@ -12,20 +10,15 @@ from typing import Any
 
 import msgspec
 
-from rayrdma.actors.objects.client.blocking import packed
 from rayrdma.actors.objects.code.bundle import NO_CODE, ClassCode, read_code
-from rayrdma.actors.objects.code.importer import USERS, Modules, ObjectModules, loading, pool_loading
-from rayrdma.actors.objects.persistence.pool_replay import POOL
-from rayrdma.actors.objects.persistence.records import Settings
+from rayrdma.actors.objects.spec.arguments import packed
+from rayrdma.actors.objects.spec.settings import POOL, Settings
 from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.model.regions import ENCODE, Region
+from rayrdma.model.regions import Region
 from rayrdma.replication.consensus.entries import LogShape
-from rayrdma.replication.consensus.interface import CLASS_VERSION, NO_STATE, UPGRADE, OtherCode
-from rayrdma.replication.pools.members import Notes
-from rayrdma.replication.pools.pool_machine import OWN_READS, MemberFacts, Pool
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
-from rayrdma.replication.state_machine.atomic import AtomicMachine
+from rayrdma.replication.consensus.interface import CLASS_VERSION, UPGRADE
+from rayrdma.replication.pools.pool_machine import OWN_READS, MemberFacts
 from rayrdma.replication.state_machine.outbox import MAIL
 from rayrdma.storage.paths import beside, without_keys
 from rayrdma.version import FORMAT, VERSION
@@ -151,46 +144,6 @@ class ObjectSpec:
     def folder(self, name: str, machine: str) -> str:
         """The name of the folder that the object ``name`` has on a machine."""
         return f"rayrdma-{hashlib.blake2b(f'{machine}/{name}/{self.birth}'.encode(), digest_size=8).hexdigest()}"
-
-    def machine(
-        self, modules: Modules, signalled: Callable[[], bool] = lambda: True, notes: Notes | None = None
-    ) -> ObjectMachine | Pool:
-        """The object in its first state, as the state machine of a replica.
-
-        A process whose modules stay as they are can not run what came before an upgrade, and begins with a snapshot.
-
-        Args:
-            modules: what this process imports.
-            signalled: as `ObjectMachine` takes it.
-            notes: as a `Pool` takes them.
-        Raises:
-            OtherCode: this process can not run the object's version.
-        """
-        if self.format != FORMAT:
-            raise OtherCode(f"process {os.getpid()} holds no replica: rayrdma {VERSION} can not go on with the object")
-        if self.is_pool:
-            if not isinstance(modules, ObjectModules):
-                raise UsageError("a pool can not be joined; join one of its objects")
-            pool = Pool(pool_loading(modules), signalled, notes, time.monotonic_ns)
-            pool.restore(self.first)
-            return pool
-        load = loading(modules, self.code)
-        machine = (AtomicMachine if self.atomic else ObjectMachine)(None, signalled, load, NO_STATE)
-        machine.vetted = True
-        try:
-            if modules is USERS and self.present != self.code:
-                load(ENCODE(self.present))
-            else:
-                load(b"")  # which says best what is missing
-                machine.restore(self.first)  # it can be copied, for it was; to look at that takes long if it is large
-            return machine
-        except OtherCode:
-            raise
-        except Exception as error:
-            raise OtherCode(
-                f"process {os.getpid()} holds no replica, for the object's class can not be loaded there ({error}); "
-                "install what it needs, and end the process"
-            ) from error
 
     def upgraded(self, version: bytes) -> ObjectSpec:
         """The same after an upgrade to this version, as `UPGRADE` takes it. Replicas begin as before."""

@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from rayrdma.actors.objects.api.handle import Handle
-from rayrdma.actors.objects.client.blocking import packed
 from rayrdma.actors.objects.refs.pooled_ref import MemberInfo
+from rayrdma.actors.objects.spec.arguments import packed
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import raised

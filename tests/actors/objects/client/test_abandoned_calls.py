@@ -17,8 +17,9 @@ from ray.exceptions import GetTimeoutError
 
 from rayrdma.actors.objects.api.handle import Handle
 from rayrdma.actors.objects.client.abandoned_calls import AbandonedCommands
-from rayrdma.actors.objects.client.blocking import LogClient, packed, result
+from rayrdma.actors.objects.client.blocking import LogClient, result
 from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.spec.arguments import packed
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.consensus.waits import WaitCall
 from tests.actors.leftovers import PATIENCE, wait_for

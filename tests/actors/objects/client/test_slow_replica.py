@@ -7,8 +7,9 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.objects.client.blocking import MOST_PATIENCE, packed, result
+from rayrdma.actors.objects.client.blocking import MOST_PATIENCE, result
 from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.spec.arguments import packed
 from rayrdma.transports.tcp import TcpCaller, TcpServer
 from tests.actors.leftovers import PATIENCE
 from tests.actors.log_double import LogDouble, log  # noqa: F401

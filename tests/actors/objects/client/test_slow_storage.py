@@ -16,9 +16,10 @@ import pytest
 
 from rayrdma.actors.objects.client import async_session, async_wait, blocking
 from rayrdma.actors.objects.client.async_wait import LoopClient
-from rayrdma.actors.objects.client.blocking import NOTHING, LogClient, result
+from rayrdma.actors.objects.client.blocking import LogClient, result
 from rayrdma.actors.objects.client.session_pool import Callers
 from rayrdma.actors.objects.node.dialing import LocalDialer
+from rayrdma.actors.objects.spec.arguments import NOTHING
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import pack

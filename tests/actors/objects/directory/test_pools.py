@@ -19,9 +19,10 @@ from rayrdma.actors.objects.code.bundle import NO_CODE
 from rayrdma.actors.objects.code.cross_version import REFUSED
 from rayrdma.actors.objects.code.importer import ObjectModules, pool_loading
 from rayrdma.actors.objects.common.subprocess_call import elsewhere
-from rayrdma.actors.objects.persistence.pool_replay import POOL, in_stored, replay_pool
+from rayrdma.actors.objects.directory.namespaces import names
+from rayrdma.actors.objects.persistence.pool_replay import in_stored, replay_pool
 from rayrdma.actors.objects.persistence.records import Snapshot
-from rayrdma.actors.objects.spec.names import names
+from rayrdma.actors.objects.spec.settings import POOL
 from rayrdma.cli import main
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.pools.member_record import MemberRecord, read_class

@@ -14,7 +14,7 @@ import ray
 from pyarrow import fs
 
 import rayrdma
-from rayrdma.actors.objects.spec.names import names
+from rayrdma.actors.objects.directory.namespaces import names
 from rayrdma.cli import main
 from rayrdma.model.errors import UsageError
 from rayrdma.storage.credentials import keyring

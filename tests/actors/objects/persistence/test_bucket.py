@@ -16,8 +16,8 @@ import pytest
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
+from rayrdma.actors.objects.directory.namespaces import names
 from rayrdma.actors.objects.refs.actor_ref import find
-from rayrdma.actors.objects.spec.names import names
 from tests.actors.leftovers import wait_for
 from tests.actors.objects.persistence.test_storing import Shop, lose
 

@@ -27,11 +27,12 @@ from rayrdma.actors.objects.common.subprocess_call import begin_step, elsewhere
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.persistence.backups import stored_objects
 from rayrdma.actors.objects.persistence.ownership import begin_epoch
-from rayrdma.actors.objects.persistence.pool_replay import POOL, PREFIX, USUAL, read_last
+from rayrdma.actors.objects.persistence.pool_replay import PREFIX, USUAL, read_last
 from rayrdma.actors.objects.replica import checkpoints
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Storage
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, POOL_SHAPE, shape_for
+from rayrdma.actors.objects.spec.settings import POOL
 from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE

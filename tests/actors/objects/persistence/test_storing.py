@@ -30,20 +30,21 @@ from ray.experimental.internal_kv import _internal_kv_del
 import rayrdma
 from rayrdma.actors.objects.client.blocking import LogClient, result
 from rayrdma.actors.objects.code.bundle import code_of
+from rayrdma.actors.objects.directory.namespaces import names
 from rayrdma.actors.objects.hosting.placement import end
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
 from rayrdma.actors.objects.persistence import storage_config
 from rayrdma.actors.objects.persistence.ownership import begin_epoch, end_epoch, expect_stored_here, show_life
-from rayrdma.actors.objects.persistence.records import Settings, last_sign, read_snapshot, similar_names
+from rayrdma.actors.objects.persistence.records import last_sign, read_snapshot, similar_names
 from rayrdma.actors.objects.persistence.storage_config import TOLD, tell_that_it_ends
 from rayrdma.actors.objects.refs.actor_ref import find
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.replica.wal_writer import StoredLog
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Storage
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
-from rayrdma.actors.objects.spec.names import names
+from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.actors.process.omega import is_ending
 from rayrdma.actors.ray_support.nodes import NAMESPACE
 from rayrdma.cli import main

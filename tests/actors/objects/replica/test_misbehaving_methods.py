@@ -16,6 +16,7 @@ from rayrdma.actors.objects.client.session_pool import Callers
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.persistence.ownership import begin_epoch
 from rayrdma.actors.objects.replica.runner import LocalReplica
+from rayrdma.actors.objects.spec.arguments import NOTHING
 from rayrdma.replication.serde.calls import pack
 from rayrdma.storage.paths import place_of
 from tests.actors import hard_shop
@@ -37,7 +38,7 @@ def held(spec):
             Callers("shop", LocalDialer(folder)),
         )
         try:
-            yield replica, lambda method, arguments=blocking.NOTHING: result(callers.call(method, arguments, False))
+            yield replica, lambda method, arguments=NOTHING: result(callers.call(method, arguments, False))
         finally:
             replica.leave()
 

@@ -17,7 +17,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from rayrdma.actors.objects.client.blocking import NOTHING, result
+from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import Callers
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.node.dialing import LocalDialer
@@ -28,6 +28,7 @@ from rayrdma.actors.objects.replica import incarnation, runner
 from rayrdma.actors.objects.replica.runner import RESTART_JOB, RUN_JOB, LocalReplica
 from rayrdma.actors.objects.replica.status import NO_PART
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.actors.objects.spec.arguments import NOTHING
 from rayrdma.replication.serde.calls import pack
 from tests.actors.interrupted_shop import InterruptedShop, pending
 from tests.actors.leftovers import wait_for

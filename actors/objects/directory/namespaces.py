@@ -1,0 +1,40 @@
+"""Resolves and lists actor names in the running Ray cluster. ``spec/names.py`` defines their syntax."""
+
+from __future__ import annotations
+
+import re
+
+import ray
+
+from rayrdma.actors.objects.common.fork_hooks import forks
+from rayrdma.actors.objects.spec.names import SEPARATOR, expect_name
+from rayrdma.actors.ray_support.head import head
+from rayrdma.actors.ray_support.nodes import named
+
+ANONYMOUS_NAMESPACE = re.compile(r"\w{8}(-\w{4}){3}-\w{12}")
+"""Matches the random namespace that Ray gives to a job that has not specified one."""
+
+
+def names() -> list[str]:
+    """Return the full names of all running stand-alone actors and pools, without their helper Ray actors."""
+    return sorted(name for name in named() if not re.search(r"/(replica|memory)-\d+$", name))
+
+
+def split(name: str, namespace: str | None = None) -> tuple[str, str]:
+    """Return the namespace in which to look up a name, and the name to look up there.
+
+    A full name (``vision::settings``) is returned unchanged, with an empty namespace.
+
+    Args:
+        namespace: the namespace that the user specified. None means that of the current job; empty means the one that
+            all jobs without a namespace share.
+    """
+    expect_name(name, namespace)
+    forks.expect_ray()
+    head().expect()  # the lookup that follows would hang if Ray's head node were lost
+    if SEPARATOR in name:
+        return "", name
+    if namespace is None:
+        job_namespace = ray.get_runtime_context().namespace
+        namespace = "" if ANONYMOUS_NAMESPACE.fullmatch(job_namespace) else job_namespace
+    return namespace, name
