@@ -27,6 +27,16 @@ logger = logging.getLogger(__name__)
 _step_file: int | None = None  # in the child
 
 
+class StepAborted(str):
+    """The failure message of a child process that hung or died during a step that it had named with `begin_step`.
+
+    Attributes:
+        step: the name of that step.
+    """
+
+    step: str
+
+
 def elsewhere(function: Callable[[], T], timeout: float | None = None) -> T | str:
     """Return what a function returns in another process of this node, or a line that says why it has failed.
 
@@ -67,11 +77,18 @@ def elsewhere(function: Callable[[], T], timeout: float | None = None) -> T | st
 
 def _failure(child: subprocess.CompletedProcess[bytes], step: str) -> str:
     if child.returncode == -signal.SIGALRM:
-        return f"{step} does not end"
+        return _aborted(step, "does not end")
     last_line = child.stderr.decode(errors="replace").strip().rpartition("\n")[2]
     if last_line and (child.returncode == 1 or not step):  # an exception
         return last_line
-    return f"{step} ends the process with exit code {child.returncode}" if step else f"exit code {child.returncode}"
+    exit_code = f"exit code {child.returncode}"
+    return _aborted(step, f"ends the process with {exit_code}") if step else exit_code
+
+
+def _aborted(step: str, outcome: str) -> StepAborted:
+    message = StepAborted(f"{step} {outcome}")
+    message.step = step
+    return message
 
 
 def begin_step(what: str, timeout_s: float) -> None:

@@ -18,7 +18,7 @@ import msgspec
 from rayrdma.actors.objects.code.bundle import NO_CODE, read_code
 from rayrdma.actors.objects.code.cross_version import dumps, expect_no_code, without_code
 from rayrdma.actors.objects.code.importer import ObjectModules, pool_loading
-from rayrdma.actors.objects.common.subprocess_call import begin_step, elsewhere
+from rayrdma.actors.objects.common.subprocess_call import StepAborted, begin_step, elsewhere
 from rayrdma.actors.objects.persistence.records import (
     PYTHON,
     Description,
@@ -171,7 +171,7 @@ def replay_elsewhere(name: str, place: str, stored: Stored, accept: str = "", wi
     snapshot = read_snapshot(stored.state)
     if snapshot.kind == POOL:
         told = elsewhere(partial(replay_pool, stored, name, accept, without))
-        if isinstance(told, str) and told.startswith(SAVING):  # P3: one actor must not keep the others from opening
+        if isinstance(told, StepAborted) and told.step == SAVING:  # P3: one actor must not block the others' restore
             told = elsewhere(partial(replay_pool, stored, name, accept, without, packs=False))
     else:
         told = elsewhere(partial(replay, shape_for(NO_LIMIT), stored, name, bool(accept)))

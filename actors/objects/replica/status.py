@@ -3,12 +3,15 @@
 from __future__ import annotations
 
 import collections
+import inspect
 import os
 import sys
 from collections.abc import Callable, Sequence
 from itertools import pairwise
+from pathlib import Path
 from threading import Thread
 from traceback import walk_stack
+from types import FrameType
 
 import msgspec
 from msgspec.structs import replace
@@ -21,6 +24,8 @@ from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.replication.state_machine.outbox import FAILURES, Mail, Receiver
 
+REPLICATION_SOURCE = Path(inspect.getfile(ObjectMachine)).parents[1]
+"""The source directory of `rayrdma.replication`."""
 NO_PART = -1
 """The number of a replica that takes no part in the log."""
 RECEIVERS = 10
@@ -296,10 +301,14 @@ def running_method(thread: Thread) -> str:
         if any(frame.f_code is ReplicaState.install.__code__ for frame, _ in stack):  # it is catching up
             continue
         for (frame, line), (caller, _) in pairwise(stack):
-            ours = str(frame.f_globals.get("__name__")).startswith("rayrdma.replication.")
-            if caller.f_code is ObjectMachine.carry_out.__code__ and not ours:
+            if caller.f_code is ObjectMachine.carry_out.__code__ and not _is_replication_code(frame):
                 return f"all calls wait for {frame.f_code.co_qualname}, at {frame.f_code.co_filename}:{line}"
     return ""
+
+
+def _is_replication_code(frame: FrameType) -> bool:
+    """Return whether a frame runs rayrdma's replication package, as opposed to a method of the actor."""
+    return Path(frame.f_code.co_filename).is_relative_to(REPLICATION_SOURCE)
 
 
 class Metrics:

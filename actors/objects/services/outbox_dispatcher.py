@@ -304,7 +304,7 @@ class Courier(threading.Thread):
                 raise EnvironmentProblem(str(missing)) from None
             if info is None:
                 return ObjectStopped()
-            if not receiver.origin and info.spec.kind.endswith(")"):  # its state has other methods than its users know
+            if not receiver.origin and info.spec.is_primitive:  # its state class lacks the methods that users call
                 return UsageError(f"a {info.spec.kind} gets no messages by its name; give the sender the object itself")
             probed = _probe(info)
         if len(self._found) > FOUND:

@@ -126,6 +126,15 @@ class ObjectSpec:
         """Whether its state is many objects."""
         return self.kind == POOL
 
+    @property
+    def is_primitive(self) -> bool:
+        """Whether the actor is a primitive, such as a Dict or a Queue.
+
+        Stored specs have no flag for this. A primitive's label includes its arguments, as in ``Queue(0)``, whereas that
+        of a user's class is a dotted name.
+        """
+        return self.kind.endswith(")")
+
     def of_member(self, facts: MemberFacts) -> ObjectSpec:
         """What a member of this pool is made of, as far as its callers and its courier have to know."""
         storage = None if self.storage is None else self.storage.of(facts.name, self.storage.settings)
@@ -176,8 +185,8 @@ class ObjectSpec:
         if method not in self.reads:
             if method in (UPGRADE, CLASS_VERSION) or method.startswith(MAIL):
                 return method == CLASS_VERSION
-            if self.kind.endswith(")") and not method.startswith("_"):
-                return False  # a primitive, such as "Queue(0)": its stored table may predate the method
+            if self.is_primitive and not method.startswith("_"):
+                return False  # a stored primitive's method table may predate the method
             raise AttributeError(f"{self.kind} has no method {method!r}; it has {', '.join(self.reads)}")
         return self.reads[method]
 
