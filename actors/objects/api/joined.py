@@ -12,6 +12,7 @@ from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import Callers
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.create import leave_pool
+from rayrdma.actors.objects.directory.lookup import DIRECTORY
 from rayrdma.actors.objects.directory.recovery import GONE, unknown
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.node.log_directory import LogDirectory
@@ -41,7 +42,7 @@ class Joined:
     ) -> None:
         self._name, self._folder, self._spec = name, folder, spec
         self._replica, self._rejoin = replica, rejoin
-        self._callers = Callers(name, LocalDialer(folder), replica, spec.birth)
+        self._callers = Callers(name, LocalDialer(folder), replica.calls, spec.birth)
         self._checked, self._rejoining = 0.0, threading.RLock()
 
     def __getattr__(self, method: str) -> Callable[..., Any]:
@@ -85,7 +86,7 @@ class Joined:
         """What the replica here knows: whether it ``leads``, so that all calls take microseconds, and how far it is."""
         if self._rejoin is not None:
             self._rejoin_if_lost()
-        return self._replica.status()
+        return self._replica.reporter.status()
 
     def __enter__(self) -> Joined:
         return self
@@ -112,7 +113,7 @@ def join_actor(router: CallRouter, leads: bool) -> Joined:
             current.switch_to(leave_pool(current.info, "a process has joined it"))
         version = current.refresh_version()  # may restore the actor, so `current.info` is read afterwards
         spec, folder = current.info.spec_to_begin().upgraded(version), current.info.folder()
-        replica = LocalReplica(folder, spec, partial(folder.membership.claim_id, leads))
+        replica = LocalReplica(folder, spec, partial(folder.membership.claim_id, leads), directory=DIRECTORY)
         rejoin = None if spec.storage is None else partial(join_actor, current, leads)
         return Joined(current.info.name, folder, spec, replica, rejoin)
 

@@ -10,7 +10,7 @@ from typing import NamedTuple
 import ray
 from ray.exceptions import GetTimeoutError, RayActorError
 
-from rayrdma.actors.objects.directory.lookup import open_pool, pooled, spec_of
+from rayrdma.actors.objects.directory.lookup import DIRECTORY, open_pool, pooled
 from rayrdma.actors.objects.directory.name_lock import NameLock, NameLockLost
 from rayrdma.actors.objects.directory.pool_registry import ENDED, ENDS, FIRST_TIMEOUT_S, give_up, known_pool, pool_name
 from rayrdma.actors.objects.persistence.pool_replay import POOL_NAME_PATTERN, PREFIX
@@ -140,11 +140,11 @@ def make_alone(name: str, spec: ObjectSpec, get_if_exists: bool, meant_to_end: b
     """As `make`, unless a pool has the name."""
     full = full_name(spec.namespace or "", name)
     if spec.namespace is None:
-        return make(name, spec, get_if_exists, meant_to_end)
+        return make(name, spec, DIRECTORY, get_if_exists, meant_to_end)
     deadline = time.monotonic() + ENDS
     while full in named():
         try:
-            return make(name, spec, get_if_exists, meant_to_end)
+            return make(name, spec, DIRECTORY, get_if_exists, meant_to_end)
         except RayActorError as error:  # the actor that has the name is ending
             give_up(full, error, deadline)
     while True:
@@ -152,12 +152,12 @@ def make_alone(name: str, spec: ObjectSpec, get_if_exists: bool, meant_to_end: b
             if (found := _touched(pooled(full, name, spec.storage))) is not None:
                 return as_found(found, spec.kind, spec.storage, get_if_exists)
             lock.check()
-            return make(name, spec, get_if_exists, meant_to_end)
+            return make(name, spec, DIRECTORY, get_if_exists, meant_to_end)
 
 
 def leave_pool(info: MemberInfo, why: str) -> ObjectInfo:
     """Give a member processes of its own."""
-    move_out(spec_of, info.pool, info.facts.origin, why)
+    move_out(DIRECTORY, info.pool, info.facts.origin, why)
     return info.follow()
 
 

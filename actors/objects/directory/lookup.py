@@ -3,9 +3,8 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from dataclasses import dataclass, replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -30,11 +29,15 @@ from rayrdma.actors.objects.directory.pool_registry import (
 )
 from rayrdma.actors.objects.directory.ray_client import inside
 from rayrdma.actors.objects.hosting.placement import choose
+from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.persistence.pool_replay import PREFIX, USUAL, is_stored, stored_names, stored_pools
 from rayrdma.actors.objects.persistence.records import read_description, similar_names
 from rayrdma.actors.objects.persistence.storage_config import storage_of
 from rayrdma.actors.objects.refs.actor_ref import ObjectInfo, find, make, of_all
 from rayrdma.actors.objects.refs.pooled_ref import ORIGIN, MemberInfo, PoolInfo, pool_of
+from rayrdma.actors.objects.replica.directory_protocol import Directory
+from rayrdma.actors.objects.replica.local_calls import LocalCalls
+from rayrdma.actors.objects.replica.outbox_view import OutboxView
 from rayrdma.actors.objects.services.outbox_dispatcher import Courier
 from rayrdma.actors.objects.services.pool_controller import PoolKeeper
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Storage
@@ -109,7 +112,7 @@ def _restore(
     if stored.kind == POOL:
         forget(pool_name(stored.name.removeprefix(PREFIX), storage))
         return open_pool(stored.name.removeprefix(PREFIX), storage).info
-    return make(name, spec_of(stored.kind, b"", NO_CODE, stored.settings, storage, space), True)
+    return make(name, spec_of(stored.kind, b"", NO_CODE, stored.settings, storage, space), DIRECTORY, True)
 
 
 def _restore_member(
@@ -169,8 +172,8 @@ def open_pool(pool: str, beside: Storage | None) -> PoolInfo:
         said = beside.settings or USUAL
         settings = msgspec.structs.replace(USUAL, flush_seconds=said.flush_seconds, keep=said.keep)
         storage = replace(beside.of(PREFIX + pool, settings), take_over=beside.take_over)
-    spec = replace(spec_of(POOL, EMPTY, NO_CODE, settings, storage, None), keeper=partial(PoolKeeper, spec_of))
-    return remember(pool_of(make(name, spec, True)))
+    spec = spec_of(POOL, EMPTY, NO_CODE, settings, storage, None)
+    return remember(pool_of(make(name, spec, DIRECTORY, True)))
 
 
 def spec_of(
@@ -192,7 +195,6 @@ def spec_of(
         storage=storage,
         atomic=settings.atomic,
         namespace=namespace,
-        courier=partial(Courier, find_receiver),
         ttl=settings.ttl,
         job=this_job(),
     )
@@ -268,3 +270,28 @@ def _was_stored(receiver: Receiver, paths: list[str]) -> bool:
 def _namespace(spec: ObjectSpec) -> str | None:
     """That of an object, also if it was restored by its full name; None: that of the job which made it."""
     return spec.namespace if spec.storage is None else spec.storage.name.rpartition(SEPARATOR)[0]
+
+
+class ClusterDirectory:
+    """The implementation of `Directory`: the one place that connects the background services to this module's lookups.
+
+    It is defined here because the dependency is mutual: a lookup may restore an actor, which needs a directory.
+    """
+
+    build_spec = staticmethod(spec_of)
+
+    def start_dispatcher(
+        self, outboxes: OutboxView, calls: LocalCalls, folder: LogDirectory, spec: ObjectSpec
+    ) -> Courier:
+        """Start the outbox dispatcher of a replica."""
+        return Courier(find_receiver, outboxes, calls, folder, spec)
+
+    def start_pool_controller(
+        self, name: str, spec: ObjectSpec, home: str, stop_pool: Callable[[], None], is_active: Callable[[], bool]
+    ) -> None:
+        """Start the controller of a pool."""
+        PoolKeeper(self, name, spec, home, stop_pool, is_active)
+
+
+DIRECTORY: Directory = ClusterDirectory()
+"""The directory to pass to every new actor and joined replica."""

@@ -39,8 +39,10 @@ from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.node.port_check import closed
 from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.objects.persistence.ownership import expect_stored_here
-from rayrdma.actors.objects.replica.runner import RESTART_JOB, LocalReplica
+from rayrdma.actors.objects.replica.directory_protocol import Directory
+from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.replica.status import ALL, NO_PART, Failure, ReplicaStatus, Status, local_failures, may_lose
+from rayrdma.actors.objects.replica.supervisor import RESTART_JOB
 from rayrdma.actors.objects.replica.wal_writer import JOB as STORAGE_JOB
 from rayrdma.actors.objects.replica.watchdog import Watchdog
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
@@ -96,10 +98,11 @@ class Gateway:
         name: of the object.
         spec: of the object.
         folder: of its log.
+        directory: starts the background services that find and create other actors.
     """
 
-    def __init__(self, name: str, spec: ObjectSpec, folder: LogDirectory) -> None:
-        self._name, self._spec, self._folder = name, spec, folder
+    def __init__(self, name: str, spec: ObjectSpec, folder: LogDirectory, directory: Directory) -> None:
+        self._name, self._spec, self._folder, self._directory = name, spec, folder, directory
         self._replica: LocalReplica | None = None
         self._excluded = ""  # why there is none, for as long as this process lives
         self._refusal: EnvironmentProblem | None = None  # why this process cannot describe the actor
@@ -176,7 +179,7 @@ class Gateway:
         # else the leader may be elsewhere, and not told
         here = self._folder.segments.single_node or isinstance(request, ReadCall)
         replica = self._replica
-        answer = replica.look(request) if replica is not None and here else None
+        answer = replica.calls.read(request) if replica is not None and here else None
         if answer is None:
             answer = self._client().ask(request, turn=math.inf)
         self._seconds.observe(time.perf_counter() - began)
@@ -209,7 +212,7 @@ class Gateway:
     def _ask_now(self, request: Command | ReadCall) -> Any:
         with self._moving():
             replica = self._replica
-            answer = replica.ask(request) if replica is not None else None
+            answer = replica.calls.ask(request) if replica is not None else None
             return self._client().ask(request) if answer is None or isinstance(answer, AskAgain) else answer
 
     @method(concurrency_group=WAITS, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
@@ -241,7 +244,9 @@ class Gateway:
         try:
             if self._spec.storage is not None and len(self._spec.machines) > 1:
                 expect_stored_here(self._spec.storage)
-            self._replica = LocalReplica(self._folder, self._spec, claim_id, modules=ObjectModules())
+            self._replica = LocalReplica(
+                self._folder, self._spec, claim_id, modules=ObjectModules(), directory=self._directory
+            )
         except OtherCode as error:
             self._excluded = str(error)
             background_failures.report(self._spec.origin, "class loading", error)
@@ -276,13 +281,13 @@ class Gateway:
         replica = self._replica
         if replica is None and (cause := background_failures.failures(self._spec.origin).get(RESTART_JOB)):
             return [ReplicaStatus(NO_PART, os.getpid(), False, 0, 0.0, (), cause, restarting=True)]
-        return [] if replica is None else [replica.status(members)]
+        return [] if replica is None else [replica.reporter.status(members)]
 
     @method(concurrency_group=CALLS, max_task_retries=0)  # type: ignore[untyped-decorator]
     def failures(self) -> list[Failure]:
         """Return the background jobs that are failing in this process."""
         replica = self._replica
-        return local_failures(self._spec.origin) + ([] if replica is None else replica.member_failures())
+        return local_failures(self._spec.origin) + ([] if replica is None else replica.reporter.member_failures())
 
     @method(concurrency_group=OVERVIEW)  # type: ignore[untyped-decorator]
     def status(self, members: str = "") -> Status:

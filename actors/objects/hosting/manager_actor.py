@@ -33,8 +33,9 @@ from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
 from rayrdma.actors.objects.persistence.ownership import begin_epoch, end_epoch, show_life
 from rayrdma.actors.objects.persistence.storage_config import note_taken
-from rayrdma.actors.objects.replica.runner import RESTART_DELAY_S, RESTART_JOB
+from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.status import NO_PART, Metrics, Status
+from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
 from rayrdma.actors.objects.spec.actor_spec import NotRestored, ObjectSpec, Unavailable
 from rayrdma.actors.process.omega import is_ending
 from rayrdma.actors.ray_support.nodes import NAMESPACE, addresses, draining, raylet, this_machine, was_here
@@ -61,11 +62,12 @@ class ObjectManager(Gateway):
     Args:
         name: of the object.
         given: what it is made of, by `hand_in`.
+        directory: starts the background services that find and create other actors.
     """
 
-    def __init__(self, name: str, given: ObjectSpec | SpecKey) -> None:
+    def __init__(self, name: str, given: ObjectSpec | SpecKey, directory: Directory) -> None:
         spec = take_out(given)
-        super().__init__(name, spec, LogDirectory(spec.folder(name, this_machine())))
+        super().__init__(name, spec, LogDirectory(spec.folder(name, this_machine())), directory)
         self._restarted, self._has_epoch = was_here(), False
         self._stopped, self._joins = threading.Event(), threading.Lock()
         self._prepared: set[str] = set()  # machines that have the object's runtime_env
@@ -146,8 +148,9 @@ class ObjectManager(Gateway):
             _spawn("placement", partial(self._keep_placed, self._placement))
         if self._spec.ttl:
             _spawn("ttl", partial(end_after_ttl, self._spec, self._client, self._stopped, self._end))
-        if (keeper := self._spec.keeper) is not None:
-            keeper(self._name, self._spec, self._folder.path.name, self._end, self._news())
+        if self._spec.is_pool:
+            home = self._folder.path.name
+            self._directory.start_pool_controller(self._name, self._spec, home, self._end, self._news().any)
 
     def _refuse(self) -> EnvironmentProblem | None:
         if isinstance(self._refusal, NotRestored):  # its creator kills this process, unless the creator has died
@@ -205,7 +208,7 @@ class ObjectManager(Gateway):
         staying = addresses().keys() - draining()
         machines = {share.host: share.machine for share in self._folder.segments.shares if share.machine in staying}
         self._places = replica_places(self._name, self._spec, machines, this_machine())
-        make_replicas(self._name, self._places)
+        make_replicas(self._name, self._places, self._directory)
 
     def _tend(self) -> None:
         """Every few seconds, check that the actor has the replicas that it should have, and export the metrics."""

@@ -15,7 +15,8 @@ from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.hosting.gateway import CALLS, SHORT_LIFE, TAKES_CALLS, Gateway, method
 from rayrdma.actors.objects.node.errors import explain_full_shared_memory
 from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.actors.objects.replica.runner import RESTART_DELAY_S, RESTART_JOB
+from rayrdma.actors.objects.replica.directory_protocol import Directory
+from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Unavailable, expect_spec
 from rayrdma.actors.ray_support.nodes import NAMESPACE, on, this_machine
 from rayrdma.actors.ray_support.ray_private import pickle_by_name
@@ -39,12 +40,13 @@ class ReplicaHost(Gateway):
 
     Args:
         name: of the object.
+        directory: starts the background services that find and create other actors.
     """
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, directory: Directory) -> None:
         spec = _fetch_spec(name)
         folder = LogDirectory(spec.folder(name, this_machine()))
-        super().__init__(name, spec, folder)
+        super().__init__(name, spec, folder, directory)
         give_back_memory()
         self._changes = threading.Lock()
         self._wanted = True
@@ -112,7 +114,7 @@ def replica_places(name: str, spec: ObjectSpec, machines: Mapping[int, str], man
     }
 
 
-def make_replicas(name: str, places: Mapping[str, str]) -> None:
+def make_replicas(name: str, places: Mapping[str, str], directory: Directory) -> None:
     """Make the actors of these `replica_places`, unless they are there."""
     for actor, machine in places.items():
-        ReplicaActor.options(name=actor, **on(machine)).remote(name)
+        ReplicaActor.options(name=actor, **on(machine)).remote(name, directory)

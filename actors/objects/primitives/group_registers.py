@@ -41,7 +41,7 @@ def on_memories(replica: LocalReplica, ranks: Ranks) -> Registers:
         *others, last = arguments
         if isinstance(last, Permission):
             last = ranks.permission(last)
-        return replica.operate(kind.name.lower(), *others, last)
+        return replica.calls.operate(kind.name.lower(), *others, last)
 
     return Registers(operate)
 

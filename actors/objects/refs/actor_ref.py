@@ -28,6 +28,7 @@ from rayrdma.actors.objects.persistence.storage_config import tell_that_it_ends,
 from rayrdma.actors.objects.refs.endpoints import RemoteDialer, callers_of, close_callers_of_stopped_actors
 from rayrdma.actors.objects.refs.exit_snapshots import snapshot_at_exit
 from rayrdma.actors.objects.refs.gateway_selector import Gateways, find_again
+from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.actor_spec import NotRestored, ObjectSpec, expect_spec
 from rayrdma.actors.objects.spec.names import full_name
@@ -68,7 +69,7 @@ class ObjectInfo:
             vars(self)["_home"] = home
 
     def __reduce__(self) -> Any:
-        spec = replace(self.spec, first=b"", code=NO_CODE, present=NO_CODE, regions=(), courier=None, keeper=None)
+        spec = replace(self.spec, first=b"", code=NO_CODE, present=NO_CODE, regions=())
         return ObjectInfo, (self.name, spec, vars(self).get("_home", self._said_home))
 
     @cached_property
@@ -247,11 +248,14 @@ def _info(name: str, gateways: Gateways) -> ObjectInfo:
     return ObjectInfo(name, gateways.spec, gateways.spec.folder(name, this_machine()), gateways)
 
 
-def make(name: str, spec: ObjectSpec, get_if_exists: bool, meant_to_end: bool = False) -> ObjectInfo:
+def make(
+    name: str, spec: ObjectSpec, directory: Directory, get_if_exists: bool, meant_to_end: bool = False
+) -> ObjectInfo:
     """Make an object, or get the one that has this name.
 
     Args:
         name: without its namespace, which the ``spec`` has.
+        directory: lets the actor's processes find and create other actors.
         meant_to_end: whether its user knows that it is not stored.
     Raises:
         EnvironmentProblem: a machine was lost meanwhile, or what is stored can not be had.
@@ -263,7 +267,7 @@ def make(name: str, spec: ObjectSpec, get_if_exists: bool, meant_to_end: bool = 
     if new and get_if_exists and (older := of_all(short, there)) is not None:
         return expect_kind(older, spec.kind)
     try:
-        info = _start(name, spec, get_if_exists, new)
+        info = _start(name, spec, directory, get_if_exists, new)
     except Exception:
         drop(spec)
         raise
@@ -291,18 +295,18 @@ def make(name: str, spec: ObjectSpec, get_if_exists: bool, meant_to_end: bool = 
     return info
 
 
-def _start(name: str, spec: ObjectSpec, get_if_exists: bool, new: bool) -> ObjectInfo:
+def _start(name: str, spec: ObjectSpec, directory: Directory, get_if_exists: bool, new: bool) -> ObjectInfo:
     """Have Ray start the actors of an object, unless there are some; ``new``: there were none a moment ago."""
     options = on(spec.machines[0]) | {"get_if_exists": get_if_exists}
     if len(spec.machines) > 1:  # when this machine is lost, it goes on elsewhere
         # An actor that needs nothing would come to any machine at first, whatever its strategy: this needs one byte.
         options |= {"scheduling_strategy": NodeAffinitySchedulingStrategy(spec.machines[0], soft=True), "memory": 1}
     try:
-        manager = ObjectManagerActor.options(name=name, **options).remote(name, hand_in(spec))
+        manager = ObjectManagerActor.options(name=name, **options).remote(name, hand_in(spec), directory)
     except ValueError as error:
         raise taken(name) from error
     if new and spec.storage is None:  # they start while it does; what is stored may not come
-        make_replicas(name, replica_places(name, spec, dict(enumerate(spec.machines)), spec.machines[0]))
+        make_replicas(name, replica_places(name, spec, dict(enumerate(spec.machines)), spec.machines[0]), directory)
     try:
         return _info(name, Gateways(name, manager))
     except (RayActorError, ActorUnschedulableError):

@@ -24,7 +24,8 @@ from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
 from rayrdma.actors.objects.refs.pooled_ref import remote_calls_of
 from rayrdma.actors.objects.refs.ray_calls import answer_of
-from rayrdma.actors.objects.replica.runner import LocalReplica
+from rayrdma.actors.objects.replica.local_calls import LocalCalls
+from rayrdma.actors.objects.replica.outbox_view import OutboxView
 from rayrdma.actors.objects.services.ray_delivery import Undelivered, call_ray
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
 from rayrdma.model.errors import EnvironmentProblem, UsageError
@@ -71,7 +72,7 @@ LOOKS, RINGS = 4, 200
 FOUND = 100_000
 """So many receivers are remembered."""
 Route = tuple[str, Receiver]
-"""A sender, as `LocalReplica.mail_due` names it, and a receiver."""
+"""A sender, as `OutboxView` identifies it, and a receiver."""
 
 Ask = Callable[..., Any]
 """Sends a `MailCommand`, with the name of the method that it calls, to one actor and returns the result."""
@@ -98,13 +99,14 @@ class Courier(threading.Thread):
     def __init__(
         self,
         find: Callable[[Receiver, ObjectSpec], ObjectInfo | None],
-        replica: LocalReplica,
+        outboxes: OutboxView,
+        calls: LocalCalls,
         folder: LogDirectory,
         spec: ObjectSpec,
     ) -> None:
         super().__init__(name="courier", daemon=True)
-        self._find, self._replica, self._spec = find, replica, spec
-        self._home = Callers(spec.kind, LocalDialer(folder), replica)
+        self._find, self._outboxes, self._spec = find, outboxes, spec
+        self._home = Callers(spec.kind, LocalDialer(folder), calls)
         # Receivers as the senders of a namespace mean them, each with the time of its last probe.
         self._found: dict[tuple[Receiver, str | None], tuple[ObjectInfo, float]] = {}
         self._failing: dict[Route, str] = {}  # the background job that is reported for each
@@ -131,12 +133,12 @@ class Courier(threading.Thread):
 
     def run(self) -> None:
         """Work until the replica has left."""
-        while not self._replica.left:
+        while not self._outboxes.is_stopped:
             self._woken.clear()
             began = time.thread_time()
             seconds = LOOK
             with background_failures.attempt(self._spec.origin, "message dispatch"):
-                if self._replica.leads:
+                if self._outboxes.is_leader:
                     seconds = self._look()
                 else:
                     self._clear_failures()
@@ -159,11 +161,11 @@ class Courier(threading.Thread):
 
     def _is_serving(self, sender: str) -> bool:
         """Return whether this dispatcher is still responsible for a sender. If not, failures are expected."""
-        return self._replica.leads and not self._replica.left and self._replica.mail_of(sender) is not None
+        return self._outboxes.is_leader and not self._outboxes.is_stopped and self._outboxes.outbox(sender) is not None
 
     def _look(self) -> float:
         """Begin what is due, and return in how many seconds more will be."""
-        routes, ringing, seconds = self._replica.mail_due()
+        routes, ringing, seconds = self._outboxes.due()
         began = time.monotonic()
         self._timer_retries = retries = {
             each: self._timer_retries[each] for each in ringing if each in self._timer_retries
@@ -218,13 +220,13 @@ class Courier(threading.Thread):
             finally:
                 del self._served[route]
                 self.wake()
-            route = self._take() if self._replica.leads else None
+            route = self._take() if self._outboxes.is_leader else None
 
     def _serve(self, route: Route) -> None:
         """Make one attempt to deliver a sender's messages for one receiver, and schedule a retry if it fails."""
         sender, receiver = route
         try:
-            spec = self._replica.spec_of(sender)
+            spec = self._outboxes.sender_spec(sender)
             self._attempt(route, spec, self._connect(route, spec))
             self._resolve(route)
         except Exception as error:  # whatever it is, the messages stay with their sender
@@ -273,7 +275,9 @@ class Courier(threading.Thread):
                 now = time.monotonic()
                 quick = now < began + max(QUICK, 2 * bare)
                 limits[messages[0].method] = 2 * len(messages) if quick else max(1, len(messages) // 2)
-                answer = Outcome([*map(self._readable, messages, receipts)], now > until or not self._replica.leads)
+                answer = Outcome(
+                    [*map(self._readable, messages, receipts)], now > until or not self._outboxes.is_leader
+                )
                 self._troubles[route] = Trouble(again=now)
         if undelivered is not None:
             raise undelivered
@@ -286,7 +290,7 @@ class Courier(threading.Thread):
         sender, receiver = route
         if receiver == ITSELF or receiver.plain:
             return partial(self._ask_home, sender)
-        if receiver.origin and self._replica.has_member(receiver.origin):
+        if receiver.origin and self._outboxes.has_member(receiver.origin):
             return partial(self._ask_home, receiver.origin)
         known = receiver, None if receiver.origin else spec.namespace
         info, probed = self._found.pop(known, (None, 0.0))
@@ -337,7 +341,7 @@ class Courier(threading.Thread):
         return _receipts(ask, receiver, command)
 
     def _is_cancelled(self, route: Route, number: int) -> bool:
-        mail = self._replica.mail_of(route[0])
+        mail = self._outboxes.outbox(route[0])
         return mail is not None and mail.is_cancelled(route[1], number)
 
     def _readable(self, message: Message, receipt: Receipt) -> Receipt:

@@ -23,12 +23,12 @@ from ray.exceptions import RayError
 
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.subprocess_call import elsewhere
-from rayrdma.actors.objects.hosting.activity import News
 from rayrdma.actors.objects.node.errors import MajorityLost, ObjectStopped
 from rayrdma.actors.objects.persistence.pool_replay import exported, is_stored, read_export
 from rayrdma.actors.objects.persistence.records import Description, Snapshot
 from rayrdma.actors.objects.refs.actor_ref import ObjectInfo, make
 from rayrdma.actors.objects.refs.pooled_ref import PoolInfo, pool_of
+from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
 from rayrdma.actors.objects.spec.limits import free_memory
 from rayrdma.actors.objects.spec.names import SEPARATOR
@@ -65,8 +65,6 @@ MOVE_JOB = "move out of the pool"
 POOL_ENDED = ObjectStopped, MajorityLost, Moved
 """What a pool raises that is being stopped or was lost. Its manager handles both."""
 
-SpecOf = Callable[..., ObjectSpec]
-"""`rayrdma.actors.objects.directory.lookup.spec_of`, which needs this module."""
 logger = logging.getLogger(__name__)
 _read_chores = msgspec.msgpack.Decoder(Chores).decode
 
@@ -75,17 +73,24 @@ class PoolKeeper(threading.Thread):
     """That of one pool.
 
     Args:
+        directory: creates the stand-alone actors that members become.
         name, spec, home: of the pool, as `ObjectInfo` takes them.
         end: ends the pool's processes.
-        news: of the pool.
+        is_active: returns whether the pool's state or membership has changed recently.
     """
 
     def __init__(
-        self, spec_of: SpecOf, name: str, spec: ObjectSpec, home: str, end: Callable[[], None], news: News
+        self,
+        directory: Directory,
+        name: str,
+        spec: ObjectSpec,
+        home: str,
+        end: Callable[[], None],
+        is_active: Callable[[], bool],
     ) -> None:
         super().__init__(name="pool keeper", daemon=True)
-        self._spec_of, self._pool, self._end = spec_of, pool_of(ObjectInfo(name, spec, home)), end
-        self._news, self._ends = news, time.monotonic() + WAITS
+        self._directory, self._pool, self._end = directory, pool_of(ObjectInfo(name, spec, home)), end
+        self._is_active, self._ends = is_active, time.monotonic() + WAITS
         self._tries: dict[str, tuple[float, float]] = {}  # when each move is tried next, and the pause after that
         self._mover: threading.Thread | None = None
         self._looked = 0.0  # at whether those that have moved still live
@@ -99,7 +104,7 @@ class PoolKeeper(threading.Thread):
                 background_failures.attempt(self._pool.info.spec.origin, "pool maintenance"),
                 contextlib.suppress(*POOL_ENDED),
             ):
-                if self._news.any() or chores is None or chores.asked or time.monotonic() >= due:
+                if self._is_active() or chores is None or chores.asked or time.monotonic() >= due:
                     chores = None  # they are asked for until there is an answer
                     chores = _read_chores(self._pool.ask(CHORES))
                     due = time.monotonic() + chores.seconds
@@ -141,7 +146,7 @@ class PoolKeeper(threading.Thread):
             elif free_memory(shared=False) < NEEDED:
                 raise EnvironmentProblem(f"its machine has not {NEEDED >> 20} MB free for them")
             else:
-                move_out(self._spec_of, self._pool, origin, "")
+                move_out(self._directory, self._pool, origin, "")
         except Exception as error:  # whatever it is, the member stays in its pool
             background_failures.report(origin, MOVE_JOB, error)
             why = str(error).strip().rpartition("\n")[2] or type(error).__name__
@@ -166,7 +171,7 @@ def as_alone(pool: PoolInfo, export: bytes) -> tuple[Description, Snapshot]:
     return told
 
 
-def move_out(spec_of: SpecOf, pool: PoolInfo, origin: str, why: str) -> None:
+def move_out(directory: Directory, pool: PoolInfo, origin: str, why: str) -> None:
     """Give a member processes of its own, which belong to this job.
 
     Args:
@@ -178,12 +183,13 @@ def move_out(spec_of: SpecOf, pool: PoolInfo, origin: str, why: str) -> None:
         return
     record, _ = read_export(export)
     about, begins = as_alone(pool, export)
+    assert about.settings is not None  # only a Group has no settings, and it is never pooled
     storage = pool.info.spec.storage
     storage = None if storage is None else storage.of(record.name, about.settings)
-    spec = spec_of(record.kind, begins.first, begins.code, about.settings, storage, record.namespace)
+    spec = directory.build_spec(record.kind, begins.first, begins.code, about.settings, storage, record.namespace)
     name = record.name.removeprefix(f"{record.namespace}{SEPARATOR}") if record.namespace else record.name
     moved_before = storage is not None and is_stored(storage.place)
-    info = make(name, replace(spec, origin=origin, moved=record.leaves), True, meant_to_end=True)
+    info = make(name, replace(spec, origin=origin, moved=record.leaves), directory, True, meant_to_end=True)
     if info.spec.origin != origin:
         raise EnvironmentProblem("another object has its name; stop one of them")
     if pool.ask(MOVED, origin, cloudpickle.dumps(info)):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import uuid
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -90,8 +90,6 @@ class ObjectSpec:
         format: of the version of this package that made it.
         birth: what no other object has: the next one of this name does not find the memories of this one.
         origin: the same, but a stored object keeps it from cluster to cluster.
-        courier: makes the `Courier` of a replica. That finds and makes objects, so no replica can import it.
-        keeper: makes the `PoolKeeper` of a pool, for the same reason.
         ttl: seconds after its last call at which it ends; 0: never.
         job: that has made it, and whose modules its processes have.
         moved: why it has left its pool, if it was in one.
@@ -115,8 +113,6 @@ class ObjectSpec:
     format: int = FORMAT
     birth: str = field(default_factory=lambda: uuid.uuid4().hex)
     origin: str = field(default_factory=lambda: uuid.uuid4().hex)
-    courier: Callable[..., Any] | None = None
-    keeper: Callable[..., Any] | None = None
     ttl: float = 0.0
     job: str = ""
     moved: str = ""

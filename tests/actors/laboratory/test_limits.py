@@ -95,7 +95,7 @@ store.pop(0)
 store.update({"small": 1})
 store.clear()
 store.update({0: os.urandom(1 << 20)})
-print(store.size(), [replica.status().trouble for replica in replicas])
+print(store.size(), [replica.reporter.status().trouble for replica in replicas])
 for replica in replicas:
     replica.leave()
 """

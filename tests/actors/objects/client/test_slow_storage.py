@@ -43,7 +43,9 @@ def short_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_a_call_returns_while_the_disk_is_slow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caller: str) -> None:
     with held(restored(tmp_path)) as (replica, _), monkeypatch.context() as disk:
         disk.setattr(os, "fdatasync", lambda descriptor: time.sleep(DELAY_S))
-        callers = Callers("shop", LocalDialer(replica._folder), replica if caller == "joined" else None)
+        callers = Callers(
+            "shop", LocalDialer(replica._supervisor.folder), replica.calls if caller == "joined" else None
+        )
 
         async def sell() -> Any:
             return await callers.in_loop().call("sell", pack([3]), False, False)
@@ -70,7 +72,7 @@ def test_a_waiting_command_gets_its_slow_response(log: LogDouble, in_loop: bool)
 def test_the_storage_thread_survives_a_response_that_cannot_be_sent(tmp_path: Path) -> None:
     """A caller may hang up while its delayed response is being sent. Without that thread no call would return."""
     with held(restored(tmp_path)) as (replica, _):
-        incarnation, errors = replica._incarnation, [KeyError("the caller has hung up")]
+        incarnation, errors = replica._supervisor.incarnation, [KeyError("the caller has hung up")]
         send = incarnation.socket.send
 
         def fail_once(*arguments: Any) -> None:
@@ -80,9 +82,7 @@ def test_the_storage_thread_survives_a_response_that_cannot_be_sent(tmp_path: Pa
 
         incarnation.socket.send = fail_once
         incarnation.stored._store_at_once = lambda: False  # as after a slow write
-        assert (
-            result(Callers("shop", LocalDialer(replica._folder), replica).call("sell", pack([3]), False, TIMEOUT_S))
-            == 3
-        )
+        joined = Callers("shop", LocalDialer(replica._supervisor.folder), replica.calls)
+        assert result(joined.call("sell", pack([3]), False, TIMEOUT_S)) == 3
         assert not errors
-        assert replica._incarnation is incarnation
+        assert replica._supervisor.incarnation is incarnation

@@ -215,7 +215,9 @@ def test_the_neighbours_of_an_actor_that_differs_continue(cluster, monkeypatch):
         assert cluster.call("rows_now", of="neighbour") == ["kept"]
         with pytest.raises(EnvironmentProblem, match="'ledger' was not restored"):
             result(cluster._client.ask(ReadCall(f"count@{IDS['ledger']}", pack())))
-        assert [(each.job, each.member) for each in cluster.replica.member_failures()] == [("restore", "ledger")]
+        assert [(each.job, each.member) for each in cluster.replica.reporter.member_failures()] == [
+            ("restore", "ledger")
+        ]
 
 
 @pooled_only
@@ -224,8 +226,8 @@ def test_the_ttl_of_an_actor_that_is_withheld_does_not_run(cluster, monkeypatch)
     with cluster.run():
         cluster.call("scale", 3)
     monkeypatch.setenv(LIBRARY, "2")
-    with cluster.run(), cluster.replica._turn:
-        pool, later = cluster.replica._incarnation.machine, Moment(time.time_ns() + 7_200 * 10**9, 0)
+    with cluster.run(), cluster.replica._supervisor.lock:
+        pool, later = cluster.replica._supervisor.incarnation.machine, Moment(time.time_ns() + 7_200 * 10**9, 0)
         assert [record.name for record in pool.records.values() if pool.is_over(record, later)] == ["neighbour"]
 
 
@@ -236,8 +238,8 @@ def test_a_downtime_does_not_count_against_a_ttl_after_a_second_restore(cluster,
         pass
     monkeypatch.setattr(time, "time_ns", lambda: wall() + 86_400 * 10**9)
     for _ in range(2):
-        with cluster.run(), cluster.replica._turn:
-            incarnation = cluster.replica._incarnation
+        with cluster.run(), cluster.replica._supervisor.lock:
+            incarnation = cluster.replica._supervisor.incarnation
             pool, now = incarnation.machine, incarnation.replica.state.moment()
             assert [pool.is_over(record, now) for record in pool.records.values()] == [False, False]
 

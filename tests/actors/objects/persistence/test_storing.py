@@ -154,17 +154,17 @@ def test_who_asks_in_the_leaders_process_hears_only_what_is_stored(tmp_path: Pat
     first, _ = begin(spec_of(tmp_path))
     with log_of(first) as folder:
         local = LocalReplica(folder, first, partial(folder.membership.claim_id, process=0))
-        session, replica = LogClient(LocalDialer(folder)).open("a"), local._incarnation.replica
+        session, replica = LogClient(LocalDialer(folder)).open("a"), local._supervisor.incarnation.replica
 
         class DecidedLater(SimpleQueue):
             def get(self, timeout: float) -> Any:
-                with local._turn:
+                with local._supervisor.lock:
                     replica.propose()
                 return super().get()
 
         monkeypatch.setattr(replica, "ask", partial(replica.ask, more=True))
-        monkeypatch.setattr("rayrdma.actors.objects.replica.runner.SimpleQueue", DecidedLater)
-        assert result(local.ask(Command(session, 1, 1, "sell", pack((3,))))) == 3
+        monkeypatch.setattr("rayrdma.actors.objects.replica.local_calls.SimpleQueue", DecidedLater)
+        assert result(local.calls.ask(Command(session, 1, 1, "sell", pack((3,))))) == 3
         local.leave()
     assert begin(spec_of(tmp_path))[1] == 3
 
@@ -221,8 +221,8 @@ def test_who_would_rather_lose_something_does_not_wait(tmp_path: Path, flush_sec
         client = LogClient(LocalDialer(folder))
         assert result(client.ask(Command(client.open("a"), 1, 1, "sell", pack((3,))))) == 3
         if stored:
-            wait_for(lambda: not replica.status().unstored, "the storage")
-        status = replica.status()  # a session was opened too, and a slow machine may have repeated a request
+            wait_for(lambda: not replica.reporter.status().unstored, "the storage")
+        status = replica.reporter.status()  # a session was opened too, and a slow machine may have repeated a request
         assert status.applied >= 2
         assert status.unstored == (0 if stored else status.applied)
         replica.leave()
@@ -239,7 +239,7 @@ def test_who_does_not_wait_for_the_storage_is_told_nothing_by_a_cluster_that_was
         run(files_in(first.storage.place), claim("another cluster"))
         wait_for((folder.path / "elsewhere").exists, "the first cluster to look")
         command = Command(session, 1, 1, "sell", pack((3,)))
-        assert isinstance(replica.ask(command), AskAgain), "who has joined the object hears the same as others"
+        assert isinstance(replica.calls.ask(command), AskAgain), "who has joined the object hears the same as others"
         with pytest.raises(Moved):
             client.ask(command)
         replica.leave()

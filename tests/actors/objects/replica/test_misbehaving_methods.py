@@ -63,7 +63,7 @@ def test_the_status_names_a_method_that_does_not_return(tmp_path):
     with held(restored(tmp_path)) as (replica, call):
         with hard_shop.door:
             (caller := threading.Thread(target=call, args=("enter",))).start()
-            trouble = wait_for(lambda: replica.status().trouble, "the method to be named")
+            trouble = wait_for(lambda: replica.reporter.status().trouble, "the method to be named")
         caller.join()
     assert trouble.startswith(f"all calls wait for HardShop.enter, at {hard_shop.__file__}:")
 
@@ -94,11 +94,13 @@ def test_a_thread_may_hurry_a_replica_while_another_one_steps_it(tmp_path):
     spec = restored(tmp_path)
     with held(spec) as (leader, call):
         call("sell", pack([1]))
-        follower = LocalReplica(leader._folder, spec, partial(leader._folder.membership.claim_id, process=1))
-        process = follower._incarnation.process
+        follower = LocalReplica(
+            leader._supervisor.folder, spec, partial(leader._supervisor.folder.membership.claim_id, process=1)
+        )
+        process = follower._supervisor.incarnation.process
         try:
             wait_for(lambda: follower.leader == 0 and process._lookers, "it to follow")
-            with follower._turn:
+            with follower._supervisor.lock:
                 process.look_now()
                 sys.setprofile(lambda frame, event, argument: event == "return" and process.step())  # the other thread
                 process.look_now()

@@ -24,9 +24,10 @@ from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.node.membership import Membership
 from rayrdma.actors.objects.node.segments import Segments
 from rayrdma.actors.objects.persistence.ownership import begin_epoch
-from rayrdma.actors.objects.replica import incarnation, runner
-from rayrdma.actors.objects.replica.runner import RESTART_JOB, RUN_JOB, LocalReplica
+from rayrdma.actors.objects.replica import incarnation, supervisor
+from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.replica.status import NO_PART
+from rayrdma.actors.objects.replica.supervisor import RESTART_JOB, RUN_JOB
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
 from rayrdma.actors.objects.spec.arguments import NOTHING
 from rayrdma.replication.serde.calls import pack
@@ -49,7 +50,7 @@ class Cluster:
         stack.callback(self.follower.leave)
         self.remote, self.joined = (
             Callers("shop", LocalDialer(self.folder)),
-            Callers("shop", LocalDialer(self.folder), self.leader),
+            Callers("shop", LocalDialer(self.folder), self.leader.calls),
         )
         assert self.sell(1) == 1
         wait_for(lambda: self.leader.leads, "a leader")
@@ -63,8 +64,8 @@ class Cluster:
 
 @pytest.fixture
 def cluster(request: pytest.FixtureRequest, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    monkeypatch.setattr(runner, "RESTART_DELAY_S", 0.02)
-    monkeypatch.setattr(runner, "STABLE_AFTER_S", 0.5)
+    monkeypatch.setattr(supervisor, "RESTART_DELAY_S", 0.02)
+    monkeypatch.setattr(supervisor, "STABLE_AFTER_S", 0.5)
     spec = spec_of(tmp_path, InterruptedShop)
     stored = getattr(request, "param", "") == "stored"
     with ExitStack() as stack:
@@ -101,9 +102,11 @@ def test_an_interrupt_in_a_method_of_a_joined_leader_blocks_no_caller(
 
 
 def test_an_interrupt_while_a_follower_catches_up_leaves_no_half_applied_call(cluster: Cluster) -> None:
-    joined, follower = Callers("shop", LocalDialer(cluster.folder), cluster.follower), cluster.follower
+    joined, follower = Callers("shop", LocalDialer(cluster.folder), cluster.follower.calls), cluster.follower
     parked, resume = threading.Event(), threading.Event()
-    follower._incarnation.rest = lambda seconds: parked.set() or resume.wait()  # only the caller steps it now
+    follower._supervisor.incarnation.rest = lambda seconds: (
+        parked.set() or resume.wait()
+    )  # only the caller steps it now
     try:
         wait_for(parked.is_set, "the follower's thread to pause")
         assert result(cluster.remote.call("sell_two", NOTHING, False, TIMEOUT_S)) == 3
@@ -114,7 +117,7 @@ def test_an_interrupt_while_a_follower_catches_up_leaves_no_half_applied_call(cl
         assert follower.snapshot() is None
     finally:
         resume.set()
-    wait_for(lambda: not follower.status().restarting, "the follower to restart")
+    wait_for(lambda: not follower.reporter.status().restarting, "the follower to restart")
     assert result(joined.call("count", NOTHING, True, TIMEOUT_S)) == 3
 
 
@@ -134,9 +137,9 @@ def test_a_restart_that_fails_is_shown_and_retried(
 ) -> None:
     with monkeypatch.context() as full:
         full.setattr(owner, step, failing := Mock(side_effect=NO_SPACE))
-        cluster.leader._incarnation.process.step = Mock(side_effect=RuntimeError("a bug"))
+        cluster.leader._supervisor.incarnation.process.step = Mock(side_effect=RuntimeError("a bug"))
         wait_for(lambda: failing.call_count > 3, "several restarts")
-        status = cluster.leader.status()
+        status = cluster.leader.reporter.status()
         assert (status.process, status.leads, status.restarting) == (NO_PART, False, True)
         assert status.trouble.startswith("/dev/shm is full on ")
         assert cluster.failures() == {RUN_JOB: "RuntimeError: a bug", RESTART_JOB: status.trouble}
@@ -153,25 +156,25 @@ def test_a_restart_that_fails_is_shown_and_retried(
 
 
 def test_an_error_between_two_steps_does_not_end_the_replica(cluster: Cluster) -> None:
-    before = cluster.leader._incarnation
+    before = cluster.leader._supervisor.incarnation
     before.rest = Mock(side_effect=OSError(errno.EMFILE, os.strerror(errno.EMFILE)))
-    wait_for(lambda: cluster.leader._incarnation is not before and cluster.leader.leads, "a restart")
-    assert "Too many open files" in cluster.leader.status().trouble
+    wait_for(lambda: cluster.leader._supervisor.incarnation is not before and cluster.leader.leads, "a restart")
+    assert "Too many open files" in cluster.leader.reporter.status().trouble
     assert cluster.sell(1) == 2
 
 
 @pytest.mark.parametrize("cluster", ["stored"], indirect=True)
 @pytest.mark.parametrize("thread", ["heartbeat", "storage"])
 def test_a_replica_restarts_if_one_of_its_threads_has_ended(cluster: Cluster, thread: str) -> None:
-    before = cluster.leader._incarnation
+    before = cluster.leader._supervisor.incarnation
     (before.omega.stop if thread == "heartbeat" else before.stored.close)()
-    wait_for(lambda: cluster.leader._incarnation is not before and cluster.leader.leads, "a restart")
+    wait_for(lambda: cluster.leader._supervisor.incarnation is not before and cluster.leader.leads, "a restart")
     assert cluster.sell(1) == 2
 
 
 def test_a_leader_callback_that_raises_is_reported_and_stops_no_heartbeat(cluster: Cluster) -> None:
-    cluster.follower._elected = Mock(side_effect=KeyError("rank"))
-    before = cluster.follower._incarnation
+    cluster.follower._supervisor._on_leader_change = Mock(side_effect=KeyError("rank"))
+    before = cluster.follower._supervisor.incarnation
     cluster.leader.leave()
     assert cluster.sell(1) == 2
     assert wait_for(cluster.failures, "the report") == {"on_leader_change callback": "KeyError: 'rank'"}
@@ -197,7 +200,7 @@ spec = replace(spec, storage=None, present=spec.code)
 with log_of(spec) as folder:
     replica = LocalReplica(folder, spec, partial(folder.membership.claim_id, process=0))
     session = LogClient(LocalDialer(folder)).open("first")
-    replica._incarnation.process.step = Mock(side_effect=RuntimeError)
+    replica._supervisor.incarnation.process.step = Mock(side_effect=RuntimeError)
     wait_for(lambda: not folder.membership.pid(0), "the incarnation to end")
     with contextlib.suppress(OSError), open("/dev/shm/filler", "wb", buffering=0) as filler:
         while True:
@@ -206,7 +209,7 @@ with log_of(spec) as folder:
         SharedNotes(folder.path)  # must not die of SIGBUS
     except OSError as error:
         print(error.strerror)
-    wait_for(lambda: replica.status().trouble.startswith("/dev/shm is full"), "the failed restart")
+    wait_for(lambda: replica.reporter.status().trouble.startswith("/dev/shm is full"), "the failed restart")
     os.unlink("/dev/shm/filler")
     print(LogClient(LocalDialer(folder)).open("first") == session)
     replica.leave()

@@ -1,0 +1,73 @@
+"""The interface through which replicas and managers start the services that look up and create other actors.
+
+Delivering a message may restore its receiver, and a pool controller creates stand-alone actors. Both therefore start
+new replicas, which in turn need these services. To keep imports one-way, the lower packages depend only on `Directory`.
+Its implementation, `ClusterDirectory` in ``directory/lookup.py``, is an argument of every manager and replica.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Protocol
+
+from rayrdma.actors.objects.code.bundle import ClassCode
+from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.replica.local_calls import LocalCalls
+from rayrdma.actors.objects.replica.outbox_view import OutboxView
+from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Storage
+from rayrdma.actors.objects.spec.settings import Settings
+from rayrdma.replication.state_machine.outbox import Receiver
+
+
+class Dispatcher(Protocol):
+    """The background thread that delivers an actor's messages and fires its timers while its replica leads."""
+
+    def wake(self) -> None:
+        """Make the dispatcher check the outboxes now."""
+
+    def trouble(self, route: tuple[str, Receiver]) -> str:
+        """Return why the messages from a sender to a receiver are delayed, or an empty string if nothing has failed."""
+
+
+class Directory(Protocol):
+    """The services that need to find or create actors by name. An implementation must be picklable for Ray."""
+
+    def start_dispatcher(
+        self, outboxes: OutboxView, calls: LocalCalls, folder: LogDirectory, spec: ObjectSpec
+    ) -> Dispatcher:
+        """Start the outbox dispatcher of a replica.
+
+        Args:
+            outboxes: the replica's pending messages and timers.
+            calls: executes the dispatcher's commands on that replica.
+            folder: the actor's shared-memory directory on this node.
+            spec: the spec of the actor or pool that the replica belongs to.
+        """
+
+    def start_pool_controller(
+        self, name: str, spec: ObjectSpec, home: str, stop_pool: Callable[[], None], is_active: Callable[[], bool]
+    ) -> None:
+        """Start the controller of a pool in the pool's manager.
+
+        Args:
+            name: the pool's full name.
+            spec: the pool's spec.
+            home: the name of the pool's shared-memory directory on this node.
+            stop_pool: stops the pool's processes.
+            is_active: returns whether the pool's state or membership has changed recently.
+        """
+
+    def build_spec(
+        self,
+        kind: str,
+        first: bytes,
+        code: ClassCode,
+        settings: Settings,
+        storage: Storage | None,
+        namespace: str | None,
+    ) -> ObjectSpec:
+        """Choose nodes for a new actor and return its spec. The other arguments become fields of `ObjectSpec`.
+
+        Args:
+            settings: the options that determine the actor's size and placement.
+        """

@@ -1,0 +1,127 @@
+"""Executes calls on the replica in the caller's own process and thread, which avoids a round trip to the leader."""
+
+from __future__ import annotations
+
+import time
+from queue import Empty, SimpleQueue
+from typing import Any
+
+from rayrdma.actors.objects.client.session_pool import FOLLOWER_READ_TIMEOUT_S
+from rayrdma.actors.objects.replica.incarnation import NAP, Awaited
+from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.tasks import Task
+from rayrdma.replication.consensus.entries import Command, Open
+from rayrdma.replication.consensus.serving import ReadCall
+from rayrdma.replication.consensus.sessions import AskAgain
+
+REMOTE_COMMIT_TIMEOUT_S = 0.2
+"""How long a leader waits for memories on other nodes before it tells its caller to retry. It may have been deposed."""
+MEMORY_OPERATION_TIMEOUT_S = 5.0
+"""How long a memory operation waits for a memory on another node, or for the replica to restart."""
+
+
+class LocalCalls:
+    """The in-process call path of one replica. Any thread may use it."""
+
+    def __init__(self, supervisor: ReplicaSupervisor) -> None:
+        self._supervisor = supervisor
+
+    @property
+    def leader(self) -> int:
+        """The process id of the leader, as far as this replica knows."""
+        return self._supervisor.incarnation.omega.leader
+
+    def ask(self, request: Open | Command | ReadCall) -> Any:
+        """Execute a request on this replica if it can do so without asking another one.
+
+        Returns:
+            The response; None if the leader must be asked; AskAgain if the leader must be asked and the request may
+            have been applied.
+        """
+        if isinstance(request, ReadCall):
+            return self.read(request)
+        supervisor = self._supervisor
+        supervisor.incarnation.omega.wake()
+        if not supervisor.is_leader:
+            return None
+        responses: SimpleQueue[Any] = SimpleQueue()
+        with supervisor.lock:
+            if (incarnation := supervisor.running_incarnation()) is None:
+                return None
+            try:
+                incarnation.replica.ask(request, responses.put)
+                supervisor.on_progress(incarnation)
+            except BaseException as error:
+                incarnation.fail(error)
+                raise
+        if incarnation.process.ready:  # another caller may be waiting for the change that this request has made
+            supervisor.step()
+        try:  # local memories respond at once; responses of remote ones arrive on the supervisor's thread
+            response = responses.get(timeout=0 if supervisor.folder.segments.single_node else REMOTE_COMMIT_TIMEOUT_S)
+        except Empty:
+            return AskAgain()
+        if incarnation.stored is None:
+            return response
+        # K1: a response must wait for storage. Only now is the request's slot certain to be among the applied ones.
+        with supervisor.lock:
+            applied = incarnation.replica.state.applied
+        return response if incarnation.stored.wait(applied) else AskAgain()
+
+    def read(self, request: Command | ReadCall) -> bytes | None:
+        """Return the response to a read, or to a command that is already in the log, after catching up with the log.
+
+        Returns:
+            None if the leader must be asked: this replica cannot respond in time, or the command is not in the log.
+        """
+        supervisor = self._supervisor
+        # Only the leader knows what has been stored, and only a pool's leader may run a call that has had no dry run.
+        if supervisor.outdated or supervisor.spec.storage is not None or supervisor.spec.is_pool:
+            return None
+        with supervisor.lock:
+            if (incarnation := supervisor.running_incarnation()) is None:
+                return None
+            try:
+                if isinstance(request, Command) and (response := incarnation.answer(request)) is not None:
+                    return response
+                if incarnation.fresh:
+                    return incarnation.answer(request)
+                task = Task(incarnation.process, incarnation.refresh(request), 0)
+                if not supervisor.folder.segments.single_node:
+                    task.waiter = completed = Awaited()
+                task.step()
+            except BaseException as error:
+                incarnation.fail(error)
+                raise
+        if supervisor.folder.segments.single_node:
+            deadline = time.monotonic() + FOLLOWER_READ_TIMEOUT_S
+            while not task.done and incarnation.running and time.monotonic() < deadline:
+                incarnation.process.look_now()
+                supervisor.step()
+        else:  # responses of remote memories arrive on the supervisor's thread
+            completed.wait(FOLLOWER_READ_TIMEOUT_S)
+        return task.value if task.done else None
+
+    def operate(self, operation: str, *arguments: Any) -> Any:
+        """Execute a memory operation, given as the name of a method of `Process`, and return its outcome.
+
+        Raises:
+            EnvironmentProblem: the memory does not respond, or the replica cannot restart.
+        """
+        supervisor = self._supervisor
+        completed, deadline = Awaited(), time.monotonic() + MEMORY_OPERATION_TIMEOUT_S
+        while True:
+            with supervisor.lock:
+                if (incarnation := supervisor.running_incarnation()) is not None:
+                    completion = getattr(incarnation.process, operation)(*arguments)
+                    completion.waiter = completed
+                    break
+            if time.monotonic() > deadline:
+                raise EnvironmentProblem(f"the replica in this process is restarting: {supervisor.restart_cause()}")
+            time.sleep(NAP)
+        # Shared memory responds at once or never, so only a remote memory is worth waiting for.
+        if not completion.done and (
+            supervisor.folder.segments.single_node or not completed.wait(MEMORY_OPERATION_TIMEOUT_S)
+        ):
+            raise EnvironmentProblem(f"memory {arguments[0]} has crashed: it does not answer")
+        return completion.value

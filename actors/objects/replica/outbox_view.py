@@ -1,0 +1,59 @@
+"""Gives the outbox dispatcher read access to a replica's pending messages and timers."""
+
+from __future__ import annotations
+
+import math
+
+from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
+from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.replication.state_machine.outbox import Mail, Receiver
+
+
+class OutboxView:
+    """The outboxes in one replica's state.
+
+    A *sender* identifies an outbox: it is the actor id of a pooled actor, or an empty string for a stand-alone actor.
+    """
+
+    def __init__(self, supervisor: ReplicaSupervisor) -> None:
+        self._supervisor = supervisor
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether the replica is the leader. Only the leader delivers messages."""
+        return self._supervisor.is_leader
+
+    @property
+    def is_stopped(self) -> bool:
+        """Whether the replica has left for good."""
+        return self._supervisor.stopped.is_set()
+
+    def due(self) -> tuple[list[tuple[str, Receiver]], list[str], float]:
+        """Return the work that is waiting.
+
+        Returns:
+            The (sender, receiver) pairs that have messages to deliver, the senders that have an expired timer, and the
+            seconds until another sender's timer expires (infinite if there is none).
+        """
+        with self._supervisor.lock:
+            incarnation = self._supervisor.incarnation
+            outboxes, now_ns = incarnation.machine.mails, incarnation.replica.state.now()
+            routes = [(sender, receiver) for sender, outbox in outboxes.items() for receiver in outbox.due]
+            timers = {sender: due_ns for sender, outbox in outboxes.items() if (due_ns := outbox.next_time) is not None}
+        next_ns = min((due_ns for due_ns in timers.values() if due_ns > now_ns), default=math.inf)
+        return routes, [sender for sender, due_ns in timers.items() if due_ns <= now_ns], (next_ns - now_ns) / 1e9
+
+    def sender_spec(self, sender: str) -> ObjectSpec:
+        """Return the spec of a sender. Raise KeyError if the sender has left its pool."""
+        spec, machine = self._supervisor.spec, self._supervisor.incarnation.machine
+        return spec.of_member(machine.facts(machine.records[sender])) if isinstance(machine, Pool) else spec
+
+    def outbox(self, sender: str) -> Mail | None:
+        """Return the outbox of a sender, or None if it has none. This does not take the replica's lock."""
+        return self._supervisor.incarnation.machine.mails.get(sender)
+
+    def has_member(self, actor_id: str) -> bool:
+        """Return whether the replica belongs to a pool that contains the given actor."""
+        machine = self._supervisor.incarnation.machine
+        return isinstance(machine, Pool) and actor_id in machine.records

@@ -1,0 +1,101 @@
+"""Collects the status of the replica in this process, also while a slow method holds the replica's lock."""
+
+from __future__ import annotations
+
+import os
+import time
+
+from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.replica.status import (
+    NO_PART,
+    Failure,
+    ReplicaStatus,
+    Trouble,
+    local_failures,
+    mail_status,
+    pool_status,
+    running_method,
+)
+from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
+from rayrdma.actors.objects.spec.limits import room
+from rayrdma.replication.consensus.sessions import Sessions
+from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+
+MAX_LEADER_MEASURED_BYTES = 1 << 20
+"""A leader measures its state only if it is smaller than this, because callers wait while the state is pickled."""
+MEASUREMENT_PAUSE_FACTOR = 100
+"""After measuring its state, a replica waits this many times as long as that took before it measures again."""
+SLOW_METHOD_S = 0.3
+"""How long a status request waits for the replica's lock before it reports the method that is running."""
+
+
+class StatusReporter:
+    """The source of one replica's `ReplicaStatus`.
+
+    Args:
+        delivery_error: returns why the messages from a sender to a receiver are delayed, or an empty string.
+    """
+
+    def __init__(self, supervisor: ReplicaSupervisor, delivery_error: Trouble) -> None:
+        self._supervisor, self._delivery_error = supervisor, delivery_error
+        self._next_measurement = 0.0  # by time.monotonic()
+
+    def status(self, members: str = "") -> ReplicaStatus:
+        """Return the replica's status.
+
+        Args:
+            members: for a pool, which members to describe: one actor id, `ALL`, or an empty string for none.
+        """
+        supervisor = self._supervisor
+        incarnation = supervisor.incarnation
+        if incarnation.error is not None or not (incarnation.running or supervisor.stopped.is_set()):
+            changes, cause = tuple(supervisor.leader_changes), supervisor.restart_cause()
+            return ReplicaStatus(NO_PART, os.getpid(), False, 0, 0.0, changes, cause, restarting=True)
+        state, machine = incarnation.replica.state, incarnation.machine
+        slow_method, applied = "", state.applied
+        if supervisor.lock.acquire(timeout=SLOW_METHOD_S):
+            try:
+                self._measure(state.sessions, machine, members)
+            finally:
+                supervisor.lock.release()
+        elif state.applied == applied > 0:  # otherwise the lock is busy because the replica is catching up
+            slow_method = running_method(supervisor.thread)
+        # A replica that starts from a snapshot knows no memories until it has installed that snapshot.
+        base, memories = state.sessions.memories.base, state.sessions.memories.memories
+        # The replica may not have seen the latest snapshot yet, but by invariant L7 that is less than one ring behind.
+        covered = max(base, state.snapshots.covered(memories), applied - state.shape.ring) if memories else applied
+        return ReplicaStatus(
+            incarnation.replica_id.process,
+            os.getpid(),
+            supervisor.is_leader,
+            state.applied,
+            max(0, applied - covered) / state.shape.ring,
+            tuple(supervisor.leader_changes),
+            slow_method or ("" if incarnation.stored is None else incarnation.stored.trouble) or supervisor.last_error,
+            state.sessions.size,
+            min(state.shape.limit, room(state.sessions.size)),
+            0 if incarnation.stored is None else incarnation.stored.unstored,
+            mail_status(machine.mails, self._delivery_error),  # without the lock, which a method may hold for long
+            pool_status(machine, members, self._delivery_error) if isinstance(machine, Pool) else None,
+        )
+
+    def member_failures(self) -> list[Failure]:
+        """Return the background jobs of a pool's members that are failing in this process."""
+        machine = self._supervisor.incarnation.machine
+        records = machine.records.copy() if isinstance(machine, Pool) else {}
+        failures = [failure for origin, record in records.items() for failure in local_failures(origin, record.name)]
+        withheld = [record.name for record in records.values() if record.outcomes] if self._supervisor.is_leader else []
+        cause = "its stored calls could not be replayed here, so it refuses calls; `rayrdma ls` shows why"
+        return failures + [Failure("restore", cause, os.getpid(), name) for name in withheld]
+
+    def _measure(self, sessions: Sessions, machine: ObjectMachine | Pool, member: str) -> None:
+        """Update the recorded size of the state, or of one member of a pool. The caller must hold the lock."""
+        supervisor, now = self._supervisor, time.monotonic()
+        if isinstance(machine, Pool):  # a pool keeps track of its total size itself
+            if member in machine.awake:
+                machine.pack(machine.awake[member])
+        elif now > self._next_measurement and (sessions.size < MAX_LEADER_MEASURED_BYTES or not supervisor.is_leader):
+            with background_failures.attempt(supervisor.spec.origin, "state measurement"):
+                sessions.measure()  # fails if the state cannot be pickled
+            self._next_measurement = time.monotonic() + MEASUREMENT_PAUSE_FACTOR * (time.monotonic() - now)

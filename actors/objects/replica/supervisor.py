@@ -1,0 +1,273 @@
+"""The thread that drives a replica and restarts it after a failure.
+
+A replica starts in three steps:
+1. The supervisor claims a process id in the actor's `LogDirectory` and creates an `Incarnation` with that id.
+2. The incarnation attaches the memories, opens its socket, and runs `ObjectProtocol`, whose `Replica` reads the log.
+3. `LiveOmega` sends heartbeats from then on. The replica becomes the leader when that failure detector elects it.
+
+If an incarnation fails, the supervisor reports the cause and starts the next one a second later. A restart that fails,
+for example because /dev/shm is full, is retried every second, and the status shows the cause meanwhile.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import partial
+
+from rayrdma.actors.objects.code.importer import USERS, Modules
+from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.common.fork_hooks import forks
+from rayrdma.actors.objects.common.spin import BusyWait
+from rayrdma.actors.objects.node.errors import explain_full_shared_memory
+from rayrdma.actors.objects.node.log_directory import LogDirectory
+from rayrdma.actors.objects.node.membership import ReplicaId
+from rayrdma.actors.objects.persistence.ownership import stored_snapshot
+from rayrdma.actors.objects.replica.incarnation import LONGEST_NAP, NAP, Incarnation, Interrupted
+from rayrdma.actors.objects.replica.wal_writer import StoredLog
+from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Storage
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.model.regions import Region
+from rayrdma.replication.consensus.interface import OtherCode
+from rayrdma.transports.local_socket import LocalSocket
+
+MAX_SERVE_BURST_S = 0.02
+"""How long a leader may serve back-to-back requests before it runs its timers again."""
+REQUEST_SPIN_S = 0.0001
+"""How long a leader spins for the next request before it sleeps. A caller that calls in a loop is back by then."""
+HEALTH_CHECK_INTERVAL_S = 1.0
+"""The interval between checks for a stopped actor, a log that has moved to other memories, and dead threads."""
+RESTART_DELAY_S = 1.0
+"""The pause after an incarnation has failed or could not start."""
+MAX_LEADER_CHANGES = 5
+"""How many leader changes a replica remembers for its status."""
+STABLE_AFTER_S = 5.0
+"""The failure of an incarnation stays in the status until the next incarnation has run for this long."""
+RUN_JOB, RESTART_JOB = "replica", "replica start"
+"""The background jobs under which a failed incarnation and a failed restart are reported."""
+
+
+class ReplicaSupervisor:
+    """The owner of a replica's current incarnation, and of the lock and the thread that drive it.
+
+    The constructor creates the first incarnation, and `start` starts the thread.
+
+    Args:
+        folder: the actor's shared-memory directory on this node.
+        spec: the actor's spec.
+        claim_id: claims the process id for each new incarnation.
+        extra_regions: regions that the memories have in addition to those of the log.
+        on_leader_change: called with the process id of each new leader, on the heartbeat thread.
+        modules: where this process imports the actor's class from.
+        on_progress: called with the lock held whenever the incarnation may have applied commands.
+    Attributes:
+        incarnation: the current incarnation. During a restart, this is the one that has ended.
+        lock: held by whichever thread steps the incarnation or needs a consistent view of its state.
+        stopped: set once the replica has left for good.
+        outdated: whether the replica has left because the actor was upgraded to code that this process cannot import.
+        last_error: the message of the error that ended the last failed incarnation; empty if none has failed.
+        leader_changes: the wall-clock time and the new leader's process id of the most recent leader changes.
+    """
+
+    def __init__(
+        self,
+        folder: LogDirectory,
+        spec: ObjectSpec,
+        claim_id: Callable[[], ReplicaId],
+        extra_regions: Sequence[Region],
+        on_leader_change: Callable[[int], None],
+        modules: Modules,
+        on_progress: Callable[[Incarnation], None],
+    ) -> None:
+        self.folder, self.spec, self.on_progress = folder, spec, on_progress
+        self._claim_id, self._on_leader_change = claim_id, on_leader_change
+        self._extra_regions, self._modules = extra_regions, modules
+        self._spin = BusyWait(REQUEST_SPIN_S)
+        self.lock, self.stopped = threading.Lock(), threading.Event()
+        self.outdated = False
+        self.last_error = ""
+        self.leader_changes: deque[tuple[float, int]] = deque(maxlen=MAX_LEADER_CHANGES)
+        self.incarnation = self._create_incarnation()
+        self.thread = threading.Thread(target=self._run, name="replica", daemon=True)
+
+    def start(self) -> None:
+        """Start the thread that drives the replica."""
+        self.thread.start()
+        forks.tell(self)
+
+    def stop(self) -> None:
+        """Stop the replica for good, and wait until its thread has ended."""
+        with self.lock:
+            running = not self.stopped.is_set() and self.incarnation.running  # otherwise its socket may be closed
+            self.stopped.set()
+            if running:
+                self.incarnation.socket.ring()
+        self.thread.join()
+
+    def forked(self) -> None:
+        """Mark the replica as stopped in a forked child. It keeps running in the parent."""
+        self.lock, self.stopped = threading.Lock(), threading.Event()
+        self.stopped.set()
+        self.incarnation.forked()
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this replica is running and is the leader."""
+        incarnation = self.incarnation
+        return incarnation.running and incarnation.replica.leader is not None
+
+    def running_incarnation(self) -> Incarnation | None:
+        """Return the current incarnation, or None while the replica restarts. The caller must hold `lock`.
+
+        Raises:
+            EnvironmentProblem: the actor was stopped, or this replica has left it.
+        """
+        if self.stopped.is_set():
+            self.folder.check_available()
+            raise EnvironmentProblem("this process has left the object; join it again")
+        return self.incarnation if self.incarnation.running else None
+
+    def restart_cause(self) -> str:
+        """Return why the replica is restarting, or why its last restart has failed."""
+        error = self.incarnation.error
+        return background_failures.failures(self.spec.origin).get(RESTART_JOB) or str(error or "its log has moved")
+
+    def step(self) -> None:
+        """Run whatever the incarnation has ready. Any thread may call this, but must not hold `lock`."""
+        with self.lock:
+            incarnation = self.incarnation
+            try:
+                if incarnation.running:
+                    incarnation.clock.tick()
+                    incarnation.process.step()
+                    self.on_progress(incarnation)
+            except BaseException as error:
+                incarnation.fail(error)
+
+    def _create_incarnation(self) -> Incarnation:
+        self.folder = folder = self.folder.reload()
+        with explain_full_shared_memory():
+            id, storage = self._claim_id(), self.spec.storage
+            store = None if storage is None else partial(self._create_wal_writer, folder, id.process, storage)
+            return Incarnation(
+                folder, self.spec, self._modules, self._extra_regions, id, self._record_leader_change, store
+            )
+
+    def _create_wal_writer(
+        self, folder: LogDirectory, process: int, storage: Storage, outbox: LocalSocket
+    ) -> StoredLog:
+        return StoredLog(
+            storage,
+            outbox,
+            self._snapshot_for_storage,
+            lambda: folder.membership.highest_alive() == process,
+            folder.mark_taken_over,
+            self.spec.origin,
+        )
+
+    def _snapshot_for_storage(self) -> tuple[int, bytes] | None:
+        """Return the last applied slot and the state after it as it is stored, or None if the incarnation is over."""
+        with self.lock:
+            if not self.incarnation.running:  # its state may hold half of a call
+                return None
+            state = self.incarnation.replica.state
+            return state.applied, stored_snapshot(self.spec, state.sessions.snapshot())
+
+    def _record_leader_change(self, leader: int, had_leader: bool) -> None:
+        if had_leader:  # the first leader that a new incarnation sees is not a change
+            self.leader_changes.append((time.time(), leader))
+        with background_failures.attempt(self.spec.origin, "on_leader_change callback"):
+            self._on_leader_change(leader)
+
+    def _run(self) -> None:
+        """Run one incarnation after another, until this replica leaves."""
+        try:
+            while True:
+                incarnation = self.incarnation
+                try:
+                    self._drive(incarnation)
+                except Exception as error:
+                    incarnation.fail(error)
+                with self.lock, background_failures.attempt(self.spec.origin, "replica shutdown"):
+                    incarnation.end()
+                if incarnation.error is not None:
+                    self._report(incarnation.error)
+                if not self._restart():
+                    return
+        finally:
+            self.stopped.set()
+            if not self.outdated:
+                for job in RUN_JOB, RESTART_JOB:
+                    background_failures.resolve(self.spec.origin, job)
+
+    def _drive(self, incarnation: Incarnation) -> None:
+        """Step an incarnation until it fails, its log moves, or this replica leaves."""
+        next_check, nap, stable_at = 0.0, NAP, time.monotonic() + STABLE_AFTER_S
+        while not self.stopped.is_set() and incarnation.error is None:
+            calm = incarnation.omega.calm
+            self.step()
+            if (now := time.monotonic()) > next_check and incarnation.error is None:
+                if self._is_gone():
+                    self.stopped.set()
+                elif self.folder.moved:
+                    return
+                else:
+                    self._check_threads(incarnation)
+                if now > stable_at:
+                    background_failures.resolve(self.spec.origin, RUN_JOB)
+                next_check = time.monotonic() + HEALTH_CHECK_INTERVAL_S
+            if incarnation.error is None and (rests := incarnation.process.rests):
+                nap = NAP if incarnation.rest(min(rests, nap)) else min(2 * nap, LONGEST_NAP)
+                if calm and not incarnation.omega.calm:  # its next polls were planned for much later
+                    incarnation.process.look_now()
+                if self.folder.segments.single_node:  # on several nodes a poll costs a message
+                    self._serve_burst(incarnation)
+                    incarnation.process.look_now()
+
+    def _check_threads(self, incarnation: Incarnation) -> None:
+        """Raise EnvironmentProblem if a thread that an incarnation needs has died."""
+        for thread in incarnation.omega, incarnation.stored:
+            # The storage thread ends on purpose when another cluster takes the actor over.
+            if thread is not None and not thread.is_alive() and not self.folder.taken_over:
+                raise EnvironmentProblem(f"thread {thread.name!r} has died; its traceback is in the process's log")
+
+    def _report(self, error: Exception) -> None:
+        """Report the error that ended an incarnation, and pause so that a persistent one does not cause a busy loop."""
+        self.last_error = str(error)
+        if isinstance(error, Interrupted) or not self.folder.path.exists():  # the caller knows; a stop is no failure
+            return
+        background_failures.report(self.spec.origin, RUN_JOB, error)
+        if isinstance(error, OtherCode) and self._modules is USERS:
+            self.outdated = True  # the program cannot import the new version, so other replicas serve its calls
+            self.stopped.set()
+        self.stopped.wait(RESTART_DELAY_S)
+
+    def _restart(self) -> bool:
+        """Start the next incarnation, retrying until that works. Return False if this replica has left instead."""
+        while True:
+            with self.lock, background_failures.attempt(self.spec.origin, RESTART_JOB):
+                if self.stopped.is_set() or self._is_gone():
+                    return False
+                self.incarnation = self._create_incarnation()
+                return True
+            self.stopped.wait(RESTART_DELAY_S)
+
+    def _is_gone(self) -> bool:
+        """Return whether the actor was stopped or has moved off this node."""
+        return self.folder.removed or self.folder.vacated
+
+    def _serve_burst(self, incarnation: Incarnation) -> None:
+        """If this replica leads, serve requests for as long as they arrive back to back, and do nothing else."""
+        replica, deadline = incarnation.replica, time.monotonic() + MAX_SERVE_BURST_S
+        while (leader := replica.leader) is not None and not leader.looks:
+            with self.lock:
+                try:
+                    if not (incarnation.running and incarnation.serve()):
+                        return
+                except Exception as error:
+                    incarnation.fail(error)
+                    return
+            if time.monotonic() > deadline or not self._spin.until(incarnation.socket.is_ready):
+                return
