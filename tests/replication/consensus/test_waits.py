@@ -10,7 +10,8 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.objects.client.blocking import NOTHING, read_reply
+from rayrdma.actors.objects.client.blocking import read_reply
+from rayrdma.actors.objects.spec.arguments import NOTHING
 from rayrdma.benchmarks.log import ADD, SteppedReplica, log_folder
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Command, Open
