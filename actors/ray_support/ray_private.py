@@ -8,6 +8,7 @@ works without it: the key-value store `ray.experimental.internal_kv`.
 from __future__ import annotations
 
 import contextlib
+import inspect
 import pkgutil
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
@@ -53,6 +54,8 @@ join an actor. Also, a program that started Ray takes no snapshots when it exits
 """
 AUTO_INIT = "ray._private.auto_init_hook.auto_init_ray", "ray._private.client_mode_hook.auto_init_ray"
 """If Ray lacks these names, a watch or a lease renewal that runs during ``ray.shutdown()`` may start a new Ray."""
+REMOTE_DECORATOR = "ray._private.worker._make_remote"
+"""If Ray lacks this name, ``@ray.remote`` above ``@rayrdma.replicated`` raises Ray's own, less helpful TypeError."""
 
 _in_background = ContextVar("whether this thread or task must not start a Ray", default=False)
 
@@ -105,6 +108,15 @@ def _auto_init(original: Callable[[], None]) -> None:
         original()
     elif not ray.is_initialized():
         raise EnvironmentProblem("this process is no longer connected to Ray; call ray.init() to continue")
+
+
+def is_called_by_ray_remote() -> bool:
+    """Return whether the caller runs inside ``ray.remote``'s check of the type of the object that it decorates."""
+    code = getattr(find(REMOTE_DECORATOR), "__code__", None)
+    frame = inspect.currentframe()
+    for _ in range(3):  # skip this function, its caller, and Ray's `is_cython`
+        frame = frame.f_back if frame is not None else None
+    return frame is not None and frame.f_code is code
 
 
 def raylet_socket() -> str | None:

@@ -30,12 +30,12 @@ from collections.abc import Callable, Mapping
 from dataclasses import replace
 from functools import lru_cache
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar, cast, overload
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast, overload
 
 import cloudpickle
 import msgspec
+from ray.actor import ActorClass
 
-# Stored objects have handles and their methods under the name of this module.
 from rayrdma.actors.objects.api.handle import Handle as Handle
 from rayrdma.actors.objects.api.handle import Method as Method
 from rayrdma.actors.objects.code.bundle import code_of, modules_in
@@ -62,6 +62,7 @@ from rayrdma.actors.objects.spec.actor_spec import Storage
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, room, shape_for
 from rayrdma.actors.objects.spec.names import SEPARATOR, expect_name, full_name
 from rayrdma.actors.objects.spec.settings import Settings
+from rayrdma.actors.ray_support.ray_private import is_called_by_ray_remote
 from rayrdma.model.errors import UsageError, whole
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import StateTooLarge
@@ -145,7 +146,7 @@ def replicated(
         UsageError: it has a method that can not be replicated; or there is to be no replica, or no memory; or it
             shares a pool, and says what its own processes are to be like.
     """
-    if isinstance(replicas, type):
+    if isinstance(replicas, type | ActorClass):
         return replicated()(replicas)
     if not (isinstance(replicas, int) and isinstance(memories, int) and min(replicas, memories) > 0):
         raise UsageError(
@@ -205,6 +206,11 @@ def either_or(option: str) -> UsageError:
     return UsageError(f"{option}= applies only to a stand-alone actor and cannot be used with pool=. Remove {option}=.")
 
 
+def _also_ray_remote(class_name: str) -> UsageError:
+    """Return the error for a class that has both decorators, in either order."""
+    return UsageError(f"{class_name} has both @rayrdma.replicated and @ray.remote. Remove @ray.remote.")
+
+
 def read(method: T) -> T:
     """Say that a method changes nothing: then it is not written to the log, and takes less time."""
     setattr(method, READS, True)
@@ -249,6 +255,8 @@ class ReplicatedClass:
         *,
         pool: str | None = None,
     ) -> None:
+        if isinstance(kind, ActorClass):
+            raise _also_ray_remote(type(kind).__name__.removeprefix("ActorClass(").removesuffix(")"))
         self._kind, self._settings = kind, settings
         self._shares = _pool_argument(pool, shares)  # the pool name; stored pickles fix the attribute's name
         self._storage_path = hide_credentials(storage_path)
@@ -263,6 +271,21 @@ class ReplicatedClass:
 
     def __call__(self, *args: Any, **kwargs: Any) -> NoReturn:
         raise TypeError(f"{self._kind.__name__} is a replicated actor: say {self._kind.__name__}.remote(...)")
+
+    def __mro_entries__(self, bases: tuple[Any, ...]) -> NoReturn:
+        """Raise TypeError. Python calls this method when a class statement lists this object as a base."""
+        raise TypeError(
+            f"cannot inherit from {self._kind.__name__}, which is decorated with @rayrdma.replicated. "
+            "Move its methods to an undecorated base class, and inherit from that."
+        )
+
+    if not TYPE_CHECKING:  # type checkers would otherwise accept any attribute
+
+        def __getattr__(self, name: str) -> NoReturn:
+            # `ray.remote` has no hook, but it looks for `__func__` before it rejects an argument that is not a class.
+            if name == "__func__" and is_called_by_ray_remote():
+                raise _also_ray_remote(self._kind.__name__)
+            raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
 
     def options(
         self,
