@@ -178,6 +178,13 @@ MOVED_NAMES: dict[str, str] = {
     "replication.machine:now": "replication.state_machine.context:now",
     "replication.machine:random": "replication.state_machine.context:random",
     "replication.machine:NoRead": "replication.state_machine.methods:NoRead",
+    "replication.mail:Collect": "replication.state_machine.outbox_records:Collect",
+    "replication.mail:FallDue": "replication.state_machine.outbox_records:FallDue",
+    "replication.mail:Message": "replication.state_machine.outbox_records:Message",
+    "replication.mail:Receipt": "replication.state_machine.outbox_records:Receipt",
+    "replication.mail:Receive": "replication.state_machine.outbox_records:Receive",
+    "replication.mail:Receiver": "replication.state_machine.outbox_records:Receiver",
+    "replication.mail:Timer": "replication.state_machine.outbox_records:Timer",
 }
 """Maps ``module:name`` in a release to the current one, if the name has changed or has left its module's successor."""
 

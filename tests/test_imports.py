@@ -142,8 +142,9 @@ def test_what_the_simulator_runs_does_no_io() -> None:
         "replication/state_machine/context.py": {"time"},  # of now(), for classes that are tested by themselves
         "replication/serde/pickling.py": {"io"},  # BytesIO
     }
+    journal = "storage/journal", "storage/epochs.py", "storage/file_names.py", "storage/operations.py"
     for path in MODULES:
-        if path.startswith(("model/", "protocols/", "replication/", "storage/journal.py")):
+        if path.startswith(("model/", "protocols/", "replication/", *journal)):
             used = {name.split(".", 1)[0] for name, _ in imports(path)}
             assert banned & used == allowed.get(path, set()), path
 

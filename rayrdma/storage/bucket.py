@@ -13,7 +13,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.storage.credentials import Credentials, is_ambiguous, keyring, split_credentials
 from rayrdma.storage.errors import cause_of, storage_problem
 from rayrdma.storage.file_format import decode_file, group_parts, is_stream, part_name, piece_of
-from rayrdma.storage.journal import Append, Delete, Epochs, Get, List, Operation, Put, Read
+from rayrdma.storage.operations import Append, Delete, Epochs, Get, List, Operation, Put, Read
 
 T = TypeVar("T")
 MAX_CONCURRENT_REQUESTS = 32

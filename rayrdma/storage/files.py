@@ -11,7 +11,7 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.storage.bucket import Bucket
 from rayrdma.storage.errors import StorageProblem
 from rayrdma.storage.folder import Folder
-from rayrdma.storage.journal import Operation, Steps
+from rayrdma.storage.operations import Operation, Steps
 
 __all__ = ["Bucket", "Folder", "StorageFiles", "StorageProblem", "files_in", "local_path", "run"]
 

@@ -16,7 +16,7 @@ from uuid import uuid4
 
 from rayrdma.storage.errors import cause_of, storage_problem
 from rayrdma.storage.file_format import decode_file, group_parts, is_stream, piece_of
-from rayrdma.storage.journal import Append, Delete, Epochs, Get, List, Operation, Put, Read, Sync
+from rayrdma.storage.operations import Append, Delete, Epochs, Get, List, Operation, Put, Read, Sync
 
 PREALLOCATE_BYTES = 1 << 16
 """A stream grows in steps of this size. A sync takes half as long if the file does not have to grow."""

@@ -13,7 +13,7 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.storage.bucket import take_credentials
 from rayrdma.storage.credentials import check_no_credentials, split_credentials
 from rayrdma.storage.files import files_in, local_path
-from rayrdma.storage.journal import Epochs
+from rayrdma.storage.operations import Epochs
 
 _PLACE = re.compile(r"[A-Za-z0-9-]*-[0-9a-f]{12}")
 LONGEST_NAME = 80

@@ -8,7 +8,7 @@ from struct import Struct
 
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, UsageError
 from rayrdma.storage.files import StorageProblem, files_in
-from rayrdma.storage.journal import Delete, Get, Put
+from rayrdma.storage.operations import Delete, Get, Put
 from rayrdma.storage.paths import absolute
 
 KEPT = 2

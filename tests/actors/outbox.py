@@ -7,7 +7,7 @@ from rayrdma.replication.consensus.entries import MemorySet, Open
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.outbox import ITSELF, MAIL, Collect, FallDue, Message, Receipt, Receive
+from rayrdma.replication.state_machine.outbox_records import ITSELF, MAIL, Collect, FallDue, Message, Receipt, Receive
 from tests.replication.pool_members import ROOMY, SECOND, Led
 
 

@@ -12,8 +12,9 @@ from unittest.mock import patch
 
 import pytest
 
+from rayrdma.storage.epochs import claim
 from rayrdma.storage.files import files_in, run
-from rayrdma.storage.journal import Journal, claim, keep
+from rayrdma.storage.journal_writer import Journal, keep
 
 pytestmark = pytest.mark.machines
 IMAGE_BYTES = 16 << 20

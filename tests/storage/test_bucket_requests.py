@@ -17,8 +17,11 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 import pytest
 
 from rayrdma.storage import bucket as storage_bucket
+from rayrdma.storage.epochs import claim, end, forget, give_up
 from rayrdma.storage.files import Folder, files_in, run
-from rayrdma.storage.journal import Epochs, Journal, claim, end, forget, give_up, keep, read_newest
+from rayrdma.storage.journal_reader import read_newest
+from rayrdma.storage.journal_writer import Journal, keep
+from rayrdma.storage.operations import Epochs
 from rayrdma.storage.paths import place_of, places_in
 
 PLACE = "s3://bucket/storage/actor"

@@ -19,13 +19,16 @@ import pytest
 
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.mutants.mutant import mutate
+from rayrdma.storage import epochs, journal_reader, journal_writer
 from rayrdma.storage import folder as storage_folder
-from rayrdma.storage import journal as epochs
 from rayrdma.storage.files import StorageProblem, run
-from rayrdma.storage.journal import Epochs, Get, Put
+from rayrdma.storage.journal import Stored
+from rayrdma.storage.operations import Epochs, Get, Put
+from tests.merged_modules import merged, merged_mutant
 from tests.schedules import schedules
 from tests.storage.volatile_disk import ALLOCATING, SYNCS, Killed, Survives, VolatileDisk, os_error
 
+JOURNAL_MODULES = journal_reader, epochs, journal_writer
 ACTOR, BACKUPS = Path("/storage/actor"), Path("/backups")
 SCENARIOS = {
     "calls": "restore call call heartbeat call fail_over call call heartbeat fail_over call",
@@ -48,7 +51,7 @@ class Actor:
     """Uses the journal as a stored actor does, recovers from faults, and remembers what it has acknowledged.
 
     Args:
-        journal, folder: the globals of `epochs` and `storage_folder`, or of their mutants.
+        journal, folder: the globals of `JOURNAL_MODULES` and of `storage_folder`, or of their mutants.
     """
 
     def __init__(self, journal: dict[str, Any], folder: dict[str, Any], keep: float = 0, seed: int = 0) -> None:
@@ -88,7 +91,7 @@ class Actor:
         finally:
             self._globals["os"] = self.disk
 
-    def _check(self, stored: epochs.Stored | None) -> list[bytes]:
+    def _check(self, stored: Stored | None) -> list[bytes]:
         log = [] if stored is None else [*stored.state.split(), *stored.batches]
         assert log == self._log[: len(log)], "D2: this is no prefix of the log, or a stopped actor is back"
         assert len(log) >= self._acknowledged or (self._stopping and stored is None), "D1: a call is lost"
@@ -224,7 +227,7 @@ class Actor:
 
 
 NewActor = Callable[[], Actor]
-REAL = vars(epochs), vars(storage_folder)
+REAL = vars(merged(JOURNAL_MODULES)), vars(storage_folder)
 
 
 def lose_power_at_every_call(new_actor: NewActor, scenario: str) -> list[str]:
@@ -359,9 +362,9 @@ def without_each_sync(module: ModuleType) -> Iterator[Any]:
                 yield pytest.param(module, source, "\n".join(lines), id=name)
 
 
-SYNC_MUTANTS = [*without_each_sync(storage_folder), *without_each_sync(epochs)]
+SYNC_MUTANTS = [mutant for module in (storage_folder, *JOURNAL_MODULES) for mutant in without_each_sync(module)]
 OTHER_MUTANTS = [
-    pytest.param(epochs, "min(last, max(slot, durable))", "last", id="K7: inherited batches are not rewritten"),
+    pytest.param(journal_writer, "min(last, max(slot, durable))", "last", id="K7: inherited batches are not rewritten"),
     pytest.param(storage_folder, " or directory not in self._durable", "", id="K7: an inherited directory is trusted"),
 ]
 
@@ -369,7 +372,7 @@ OTHER_MUTANTS = [
 def test_every_sync_has_a_mutant() -> None:
     calls = [
         node
-        for module in (storage_folder, epochs)
+        for module in (storage_folder, *JOURNAL_MODULES)
         for node in ast.walk(ast.parse(inspect.getsource(module)))
         if isinstance(node, ast.Call) and "sync" in ast.unparse(node.func).lower()
     ]
@@ -378,8 +381,10 @@ def test_every_sync_has_a_mutant() -> None:
 
 @pytest.mark.parametrize(("module", "old", "new"), [*SYNC_MUTANTS, *OTHER_MUTANTS])
 def test_a_missing_sync_is_caught(module: ModuleType, old: str, new: str) -> None:
-    mutant = mutate(module, "unsynced", [(old, new)], {})
-    new_actor = partial(Actor, *(mutant if real is vars(module) else real for real in REAL))
+    if module is storage_folder:
+        new_actor = partial(Actor, REAL[0], mutate(module, "unsynced", [(old, new)], {}))
+    else:
+        new_actor = partial(Actor, vars(merged_mutant(JOURNAL_MODULES, "unsynced", [(old, new)])), REAL[1])
     with pytest.raises(AssertionError, match=r"^D[12]"):
         search(new_actor)
 

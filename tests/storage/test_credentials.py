@@ -15,7 +15,7 @@ from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.storage import bucket
 from rayrdma.storage.credentials import Credentials, keyring, split_credentials
 from rayrdma.storage.files import StorageProblem, files_in
-from rayrdma.storage.journal import Epochs
+from rayrdma.storage.operations import Epochs
 from rayrdma.storage.paths import absolute, place_of, places_in, without_keys
 from rayrdma.storage.snapshot_folder import SnapshotFolder
 from tests.storage.test_bucket_requests import SlowBucket

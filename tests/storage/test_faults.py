@@ -11,9 +11,10 @@ from typing import Any
 
 import pytest
 
+from rayrdma.storage.epochs import claim, end
 from rayrdma.storage.file_format import FORMER, MAGIC, piece_of, pieces_in
 from rayrdma.storage.files import Folder, StorageProblem, files_in, run
-from rayrdma.storage.journal import Append, Get, Put, claim, end
+from rayrdma.storage.operations import Append, Get, Put
 from rayrdma.storage.paths import is_bucket
 from tests.storage.test_bucket_requests import store_calls
 from tests.storage.volatile_disk import os_error
@@ -68,7 +69,7 @@ def test_streams_grow_without_fallocate(tmp_path: Path, monkeypatch: pytest.Monk
 
 FORK = f"""
 import os, pathlib, sys
-from rayrdma.storage.journal import Append
+from rayrdma.storage.operations import Append
 from rayrdma.storage.files import Folder
 folder, (reader, writer) = Folder(pathlib.Path(sys.argv[1])), os.pipe()
 folder.carry_out(Append({STREAM!r}, b"before"))

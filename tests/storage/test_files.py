@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from rayrdma.model.errors import UsageError
 from rayrdma.storage.file_format import MAGIC, NewerFormat, piece_of, pieces_in
 from rayrdma.storage.files import Bucket, Folder, StorageFiles, StorageProblem
-from rayrdma.storage.journal import Append, Delete, Epochs, Get, List, Operation, Put
+from rayrdma.storage.operations import Append, Delete, Epochs, Get, List, Operation, Put
 from tests.storage.test_journal import Storage
 
 SNAPSHOTS, STREAMS = ["00000001/0.snapshot", "00000012/claim-a"], ["00000001/0.batches", "00000001/1.batches"]

@@ -7,18 +7,20 @@ from collections.abc import Generator
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
 
 import msgspec
 import pytest
 
 from rayrdma.mutants.diff import Patch, read_patches
-from rayrdma.mutants.mutant import mutate
-from rayrdma.storage import journal as epochs
-from rayrdma.storage.journal import Append, Delete, Epochs, Get, List, Put, Read
+from rayrdma.storage import epochs, file_names, journal_reader, journal_writer
+from rayrdma.storage.journal import Claim, Incomplete, Moved
+from rayrdma.storage.operations import Append, Delete, Epochs, Get, List, Operation, Put, Read
+from tests.merged_modules import merged, merged_mutant
 from tests.schedules import schedules
 
+MODULES = file_names, journal_reader, epochs, journal_writer
+REAL = merged(MODULES)
 Task = Generator[Any, Any, Any]
 
 
@@ -29,7 +31,7 @@ class Storage:
         self.files: dict[str, list[bytes | None]] = {}
         self.deleted: set[str] = set()  # who has a stream open writes into nothing
 
-    def carry_out(self, operation: epochs.Operation) -> Any:
+    def carry_out(self, operation: Operation) -> Any:
         match operation:
             case Epochs():
                 return {int(name[:8]) for name in self.files}
@@ -69,7 +71,7 @@ class Cluster:
 class World:
     """Everybody takes turns; each operation on the storage is a turn."""
 
-    def __init__(self, seed: int, module: Any = epochs) -> None:
+    def __init__(self, seed: int, module: Any = REAL) -> None:
         self.rng = random.Random(seed)
         self.module = module
         self.storage = Storage()
@@ -134,7 +136,7 @@ class World:
         """
         if any(task.__name__ == "restore" for task, _ in self.tasks):
             return
-        present = self.module._present([*self.storage.files])
+        present = self.module.without_past([*self.storage.files])
         names = sorted(name for name in present if all(self.storage.files[name]) and "claim" not in name)
         if self.damaged or len(names) < 2:
             return
@@ -150,7 +152,7 @@ class World:
             pieces[self.rng.randrange(len(pieces) - 1)] = None
 
     def _last_in(self, pieces: list[bytes | None]) -> int:
-        piece = self.module._decode(pieces[-1])
+        piece = self.module._decode_batches(pieces[-1])
         return piece.first + len(piece.batches) - 1  # type: ignore[no-any-return]
 
     def run(self) -> None:
@@ -265,11 +267,11 @@ def damaged_only_copy(module: Any) -> None:
         raise AssertionError("D1: slots 1 to 3 were rolled back silently")
 
 
-def begun() -> tuple[Storage, epochs.Journal]:
+def begun() -> tuple[Storage, journal_writer.Journal]:
     """An epoch that has stored two slots, and given a sign of life."""
-    storage, journal = Storage(), epochs.Journal(1, "a")
+    storage, journal = Storage(), journal_writer.Journal(1, "a")
     assert drive(storage, epochs.claim("a")) == (1, None)
-    drive(storage, epochs.keep(1, 0, b"first"))
+    drive(storage, journal_writer.keep(1, 0, b"first"))
     drive(storage, journal.begin(0))
     drive(storage, journal.store([b"1", b"2"]))
     drive(storage, journal.sign("here", 1, 0.0))
@@ -282,24 +284,24 @@ def test_each_state_can_be_had_again_as_long_as_it_is_kept() -> None:
         rng, storage, now = random.Random(seed), Storage(), 0
         keep, ends = rng.randint(1, 20), [0]
         for number in (1, 2, 3):
-            epoch, stored = drive(storage, epochs.claim("a", epochs.Claim(now)))
+            epoch, stored = drive(storage, epochs.claim("a", Claim(now)))
             assert (epoch, 0 if stored is None else int(stored.state) + len(stored.batches)) == (number, ends[-1])
-            drive(storage, epochs.keep(number, 0, b"%d" % now))
+            drive(storage, journal_writer.keep(number, 0, b"%d" % now))
             drive(storage, epochs.forget(number, now - keep))
-            journal = epochs.Journal(number, "a")
+            journal = journal_writer.Journal(number, "a")
             drive(storage, journal.begin(0))
             for slot in range(1, rng.randint(2, 30)):
                 now += 1
                 drive(storage, journal.store([b"%d" % now]))
                 if rng.random() < 0.3:
-                    drive(storage, epochs.keep(number, slot, b"%d" % now))
+                    drive(storage, journal_writer.keep(number, slot, b"%d" % now))
                 if rng.random() < 0.3:
                     drive(storage, journal.tidy(now, keep))
             ends.append(now)
             for time in rng.sample(range(now + 1), min(now, 10)):
                 try:
-                    then = drive(storage, epochs.read_at(time, int))
-                except epochs.Incomplete:
+                    then = drive(storage, journal_reader.read_at(time, int))
+                except Incomplete:
                     then = None
                 assert time < now - keep if then is None else int(then.state) + len(then.batches) == time
 
@@ -311,7 +313,7 @@ def test_deleted_files_are_missed(lost: str, told: str) -> None:
     storage, _ = begun()
     storage.files = {name: pieces for name, pieces in storage.files.items() if not name.endswith(lost)}
     there = {*storage.files}
-    with pytest.raises(epochs.Incomplete, match=told):
+    with pytest.raises(Incomplete, match=told):
         drive(storage, epochs.claim("b"))
     assert {*storage.files} == there, "it takes its claim back"
 
@@ -323,40 +325,40 @@ def test_what_was_stopped_does_not_come_back() -> None:
     while not isinstance(operation := stopping.send(answer), Delete):  # it is killed before it has deleted anything
         answer = storage.carry_out(operation)
     assert drive(storage, epochs.claim("b")) == (3, None)
-    with pytest.raises(epochs.Moved):
+    with pytest.raises(Moved):
         drive(storage, journal.sign("here", 1, 0.0))
 
 
 def test_who_was_cut_off_stops_nothing_that_another_cluster_has() -> None:
     storage, _ = begun()
     number, stored = drive(storage, epochs.claim("b"))
-    drive(storage, epochs.keep(number, 0, stored.state))
+    drive(storage, journal_writer.keep(number, 0, stored.state))
     drive(storage, epochs.end(1))
     assert drive(storage, epochs.claim("c"))[1].epoch == number
 
 
 def test_what_a_deposed_leader_adds_stays_until_its_successor_has_it() -> None:
-    late_addition(epochs)
+    late_addition(REAL)
 
 
 def test_a_deposed_leader_does_not_delete_the_stream_of_its_successor() -> None:
-    late_garbage_collection(epochs)
+    late_garbage_collection(REAL)
 
 
-@pytest.mark.parametrize(("keep", "max_snapshots"), [(0, 3), (400, 4 + epochs.CHECKPOINTS_PER_RETENTION + 1)])
+@pytest.mark.parametrize(("keep", "max_snapshots"), [(0, 3), (400, 4 + journal_writer.CHECKPOINTS_PER_RETENTION + 1)])
 def test_frequent_snapshots_do_not_accumulate(keep: int, max_snapshots: int) -> None:
-    storage, journal = Storage(), epochs.Journal(1, "a")
+    storage, journal = Storage(), journal_writer.Journal(1, "a")
     drive(storage, epochs.claim("a"))
-    drive(storage, epochs.keep(1, 0, b"0"))
+    drive(storage, journal_writer.keep(1, 0, b"0"))
     drive(storage, journal.begin(0))
     for now in range(1, 601):
         drive(storage, journal.store([b"%d" % now]))
-        drive(storage, epochs.keep(1, now, b"%d" % now))
+        drive(storage, journal_writer.keep(1, now, b"%d" % now))
         drive(storage, journal.tidy(now, keep))
         assert sum(name.endswith(".snapshot") for name in storage.files) <= max_snapshots
     assert sum(name.endswith(".batches") for name in storage.files) <= 1 + keep * 1.25
     for time in range(600 - keep, 601, 20):
-        then = drive(storage, epochs.read_at(time, int))
+        then = drive(storage, journal_reader.read_at(time, int))
         assert int(then.state) + len(then.batches) == time
 
 
@@ -365,17 +367,17 @@ def test_a_new_leader_resumes_before_a_gap() -> None:
     drive(storage, journal.tidy())
     drive(storage, journal.store([b"3"]))
     del storage.files[min(name for name in storage.files if name.endswith(".batches"))]
-    successor = epochs.Journal(1, "b")
+    successor = journal_writer.Journal(1, "b")
     drive(storage, successor.begin(3))
     assert successor.stored == 0
 
 
 def test_one_damaged_snapshot_is_no_loss() -> None:
-    damaged_snapshot(epochs)
+    damaged_snapshot(REAL)
 
 
 def test_a_damaged_snapshot_that_no_batches_replace_is_refused() -> None:
-    damaged_only_copy(epochs)
+    damaged_only_copy(REAL)
 
 
 MISTAKES = read_patches(Path(__file__).with_name("journal.diff"))
@@ -383,7 +385,7 @@ MISTAKES = read_patches(Path(__file__).with_name("journal.diff"))
 
 @pytest.mark.parametrize("mistake", MISTAKES, ids=lambda mistake: mistake.name)
 def test_a_mistake_in_the_order_is_caught(mistake: Patch) -> None:
-    module = SimpleNamespace(**mutate(epochs, mistake.name, mistake.edits, {}))
+    module = merged_mutant(MODULES, mistake.name, mistake.edits)
     with pytest.raises(AssertionError, match=mistake.told_by):
         attack(module)
 

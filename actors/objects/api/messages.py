@@ -28,7 +28,8 @@ from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import PICKLED, load
 from rayrdma.replication.state_machine.context import MethodContext, running
-from rayrdma.replication.state_machine.outbox import ITSELF, MOST, Message, Receiver, Timer
+from rayrdma.replication.state_machine.outbox import MOST
+from rayrdma.replication.state_machine.outbox_records import ITSELF, Message, Receiver, Timer
 
 SHORTEST, LONGEST = 0.001, 1e9
 """The least seconds between two repetitions, and the most until a message falls due."""

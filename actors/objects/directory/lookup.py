@@ -49,9 +49,9 @@ from rayrdma.clusters.needs import Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.pools.pool_machine import EMPTY
 from rayrdma.replication.state_machine.context import expect_outside
-from rayrdma.replication.state_machine.outbox import Receiver
+from rayrdma.replication.state_machine.outbox_records import Receiver
 from rayrdma.storage.files import files_in
-from rayrdma.storage.journal import Epochs
+from rayrdma.storage.operations import Epochs
 from rayrdma.storage.paths import place_of, storage_path_of, without_keys
 
 

@@ -40,19 +40,12 @@ from rayrdma.actors.objects.spec.settings import POOL
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.lifecycle.replay import read_stored_batch
+from rayrdma.storage.epochs import claim, give_up
 from rayrdma.storage.files import Folder, StorageProblem, files_in, run
-from rayrdma.storage.journal import (
-    Claim,
-    Get,
-    Incomplete,
-    Put,
-    SignOfLife,
-    Stored,
-    claim,
-    give_up,
-    keep,
-    read_at,
-)
+from rayrdma.storage.journal import Claim, Incomplete, SignOfLife, Stored
+from rayrdma.storage.journal_reader import read_at
+from rayrdma.storage.journal_writer import keep
+from rayrdma.storage.operations import Get, Put
 from rayrdma.storage.paths import place_of, places_in, without_keys
 
 MAX_PARALLEL_CHECKS = 4

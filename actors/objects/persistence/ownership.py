@@ -26,22 +26,12 @@ from rayrdma.replication.consensus.interface import HUGE, OtherCode
 from rayrdma.replication.consensus.sessions import machine_in
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.snapshot_format import split_snapshot
+from rayrdma.storage.epochs import claim, end, forget, give_up
+from rayrdma.storage.file_names import snapshot_name
 from rayrdma.storage.files import StorageProblem, files_in, run
-from rayrdma.storage.journal import (
-    Claim,
-    Epochs,
-    Get,
-    Incomplete,
-    Journal,
-    List,
-    Stored,
-    claim,
-    end,
-    forget,
-    give_up,
-    keep,
-    snapshot_name,
-)
+from rayrdma.storage.journal import Claim, Incomplete, Stored
+from rayrdma.storage.journal_writer import Journal, keep
+from rayrdma.storage.operations import Epochs, Get, List
 
 KEPT = 1
 """Earlier epochs that stay."""

@@ -48,7 +48,9 @@ from rayrdma.replication.pools.pool_machine import EMPTY, Pool
 from rayrdma.replication.state_machine.outcomes import ReplayDiffers, remedy
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot
 from rayrdma.storage.files import files_in, run
-from rayrdma.storage.journal import Epochs, SignOfLife, Stored, read_newest
+from rayrdma.storage.journal import SignOfLife, Stored
+from rayrdma.storage.journal_reader import read_newest
+from rayrdma.storage.operations import Epochs
 from rayrdma.storage.paths import place_of, without_keys
 
 T = TypeVar("T")

@@ -16,7 +16,10 @@ from rayrdma.actors.process.omega import is_ending, pid_namespace
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Record
 from rayrdma.storage.files import StorageFiles, files_in, run
-from rayrdma.storage.journal import NO_CLAIM, Epochs, Journal, SignOfLife, Steps, read_about, read_sign
+from rayrdma.storage.journal import NO_CLAIM, SignOfLife
+from rayrdma.storage.journal_reader import read_about, read_sign
+from rayrdma.storage.journal_writer import Journal
+from rayrdma.storage.operations import Epochs, Steps
 from rayrdma.storage.paths import similar_places
 
 ALIVE = 3.0

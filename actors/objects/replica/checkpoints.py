@@ -18,7 +18,8 @@ from collections.abc import Callable
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.spec.actor_spec import Storage
 from rayrdma.storage.files import files_in, run
-from rayrdma.storage.journal import Journal, Steps, keep
+from rayrdma.storage.journal_writer import Journal, keep
+from rayrdma.storage.operations import Steps
 from rayrdma.storage.paths import is_bucket
 
 MIN_BYTES_BETWEEN = 1 << 20

@@ -16,7 +16,7 @@ from rayrdma.actors.objects.replica.local_calls import LocalCalls
 from rayrdma.actors.objects.replica.outbox_view import OutboxView
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Storage
 from rayrdma.actors.objects.spec.settings import Settings
-from rayrdma.replication.state_machine.outbox import Receiver
+from rayrdma.replication.state_machine.outbox_records import Receiver
 
 
 class Dispatcher(Protocol):

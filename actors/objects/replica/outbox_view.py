@@ -7,7 +7,8 @@ import math
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
 from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.state_machine.outbox import Mail, Receiver
+from rayrdma.replication.state_machine.outbox import Mail
+from rayrdma.replication.state_machine.outbox_records import Receiver
 
 
 class OutboxView:

@@ -23,7 +23,7 @@ from rayrdma.actors.objects.replica.status_reporter import StatusReporter
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
 from rayrdma.model.regions import Region
-from rayrdma.replication.state_machine.outbox import Receiver
+from rayrdma.replication.state_machine.outbox_records import Receiver
 
 
 class LocalReplica:

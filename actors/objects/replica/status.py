@@ -22,7 +22,8 @@ from rayrdma.model.quorums import majority
 from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.replication.pools.pool_machine import Pool
 from rayrdma.replication.state_machine.actor_machine import ObjectMachine
-from rayrdma.replication.state_machine.outbox import FAILURES, Mail, Receiver
+from rayrdma.replication.state_machine.outbox import FAILURES, Mail
+from rayrdma.replication.state_machine.outbox_records import Receiver
 
 REPLICATION_SOURCE = Path(inspect.getfile(ObjectMachine)).parents[1]
 """The source directory of `rayrdma.replication`."""

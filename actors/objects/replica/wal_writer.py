@@ -29,9 +29,10 @@ from rayrdma.replication.consensus.serving import Redirect, Response
 from rayrdma.replication.lifecycle.replay import OutcomeRecorder
 from rayrdma.replication.pools.pool_machine import MOVE, Pool
 from rayrdma.replication.state_machine.actor_machine import ObjectMachine
-from rayrdma.replication.state_machine.outbox import MAIL
+from rayrdma.replication.state_machine.outbox_records import MAIL
 from rayrdma.storage.files import files_in, run
-from rayrdma.storage.journal import Journal, Moved
+from rayrdma.storage.journal import Moved
+from rayrdma.storage.journal_writer import Journal
 from rayrdma.transports.local_socket import LocalSocket
 
 RETRY_AFTER_S = 0.2

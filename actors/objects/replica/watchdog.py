@@ -29,7 +29,7 @@ from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.process.omega import goes_on, is_ending
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.pools.members import Notes
-from rayrdma.replication.state_machine.outbox import MAIL
+from rayrdma.replication.state_machine.outbox_records import MAIL
 
 TICK, FAR_TICK = 0.1, 0.02
 """Seconds between two looks of a watchdog. With the second number other machines hear of a death before they lead."""

@@ -34,7 +34,8 @@ from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE, State
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import LACKING, may_import, pack, raised
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.outbox import (
+from rayrdma.replication.state_machine.delivery_attempt import Outcome, carry
+from rayrdma.replication.state_machine.outbox_records import (
     ITSELF,
     MAIL,
     Collect,
@@ -42,11 +43,9 @@ from rayrdma.replication.state_machine.outbox import (
     Forget,
     MailCommand,
     Message,
-    Outcome,
     Receipt,
     Receive,
     Receiver,
-    carry,
     failure,
 )
 

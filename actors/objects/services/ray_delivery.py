@@ -26,7 +26,7 @@ from ray.exceptions import (
 from rayrdma.actors.ray_support.ray_private import actor_entry
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.serde.values import dump, load
-from rayrdma.replication.state_machine.outbox import Message, Receipt, failure
+from rayrdma.replication.state_machine.outbox_records import Message, Receipt, failure
 
 CANCEL_POLL_SECONDS = 0.5
 CANCEL_GRACE_SECONDS = 5.0

@@ -19,7 +19,7 @@ from rayrdma.model.regions import Region
 from rayrdma.replication.consensus.entries import LogShape
 from rayrdma.replication.consensus.interface import CLASS_VERSION, UPGRADE
 from rayrdma.replication.pools.pool_machine import OWN_READS, MemberFacts
-from rayrdma.replication.state_machine.outbox import MAIL
+from rayrdma.replication.state_machine.outbox_records import MAIL
 from rayrdma.storage.paths import beside, without_keys
 from rayrdma.version import FORMAT, VERSION
 

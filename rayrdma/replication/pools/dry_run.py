@@ -24,7 +24,8 @@ from rayrdma.replication.pools.pool_machine import MAKE, MOVE, TOGETHER, Pool
 from rayrdma.replication.serde.calls import error_in, largest_number, pack, raised, raised_in
 from rayrdma.replication.serde.class_state import expect_same, of_class
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.outbox import MAIL, Mail
+from rayrdma.replication.state_machine.outbox import Mail
+from rayrdma.replication.state_machine.outbox_records import MAIL
 from rayrdma.replication.state_machine.outcomes import ReplayDiffers
 
 LARGE = 4 << 20

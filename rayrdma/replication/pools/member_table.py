@@ -15,7 +15,8 @@ from rayrdma.replication.serde.calls import may_import, raised
 from rayrdma.replication.serde.values import dump, load
 from rayrdma.replication.state_machine.actor_machine import lease_seconds_held
 from rayrdma.replication.state_machine.methods import NoRead
-from rayrdma.replication.state_machine.outbox import MAIL, Mail
+from rayrdma.replication.state_machine.outbox import Mail
+from rayrdma.replication.state_machine.outbox_records import MAIL
 from rayrdma.replication.state_machine.outcomes import Comparison, ReplayDiffers, call_name, read_outcomes
 
 QUICK, LONG, IMPORT = 0.4, 5.0, 60.0

@@ -25,7 +25,8 @@ from rayrdma.replication.serde.conversion import has_module, lacking_field
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import dump, expect_copies, load
 from rayrdma.replication.state_machine.actor_machine import ObjectMachine
-from rayrdma.replication.state_machine.outbox import Mail, Outgoing, removed_positions
+from rayrdma.replication.state_machine.outbox import Mail, removed_positions
+from rayrdma.replication.state_machine.outbox_records import Outgoing
 
 CALL_BYTES, KEPT_BYTES = 64, 1 << 14
 """What a call counts for beside its arguments, and the bytes of calls after which a small state is pickled anew."""

@@ -33,12 +33,11 @@ from rayrdma.replication.serde.values import dump, expect_copies, load, load_sna
 from rayrdma.replication.state_machine.context import CURRENT_CONTEXT, forbidden_call_error
 from rayrdma.replication.state_machine.dry_run import dry_run_command, dry_run_read, pack_refusal
 from rayrdma.replication.state_machine.methods import check_read_only, find_method
-from rayrdma.replication.state_machine.outbox import (
+from rayrdma.replication.state_machine.outbox import TOGETHER, Mail
+from rayrdma.replication.state_machine.outbox_records import (
     MAIL,
-    TOGETHER,
     Collect,
     Forget,
-    Mail,
     Message,
     Outgoing,
     Receipt,

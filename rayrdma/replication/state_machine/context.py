@@ -14,7 +14,8 @@ from typing import Any, Protocol
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import NEVER, Moment
-from rayrdma.replication.state_machine.outbox import Mail, Outgoing
+from rayrdma.replication.state_machine.outbox import Mail
+from rayrdma.replication.state_machine.outbox_records import Outgoing
 
 
 class MethodContext(Protocol):

@@ -10,7 +10,7 @@ from rayrdma.replication.serde.calls import Raised, error_class_name
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.actor_machine import ObjectMachine
-from rayrdma.replication.state_machine.outbox import MAIL
+from rayrdma.replication.state_machine.outbox_records import MAIL
 
 
 def retrace(machine: ObjectMachine, before: bytes, commands: Sequence[Call]) -> list[int]:

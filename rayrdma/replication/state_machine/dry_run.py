@@ -11,7 +11,7 @@ from rayrdma.replication.serde.calls import pack, raised, raised_in
 from rayrdma.replication.serde.class_state import expect_same, of_class
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import load, parts
-from rayrdma.replication.state_machine.outbox import MAIL, read_command
+from rayrdma.replication.state_machine.outbox_records import MAIL, read_command
 
 MAX_REFUSAL_BYTES = 1_000
 """The size limit of an exception in a refusal. Of a larger exception, only the start of its message is logged."""

@@ -3,6 +3,9 @@
 They are part of the sender's state, so they survive whatever that survives. A *dispatcher* delivers them. It keeps no
 state of its own: it may die at any step, and several may run at once. One run of `carry` is an *attempt*.
 
+This module is the sender's side. `inbox` is the receiver's, `delivery_attempt` is the dispatcher's, and
+`outbox_records` defines what they exchange.
+
 Claims:
     E1  An actor executes each message at most once, and those of one sender in the order in which they fell due.
     E2  A message leaves its sender only when it was executed or cancelled, or its receiver is gone for ever.
@@ -27,168 +30,35 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections import deque
-from collections.abc import Callable, Collection, Generator, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from heapq import heapify, heappop, heappush
 from itertools import islice
 from operator import attrgetter
-from typing import Any, TypeAlias
 
 import msgspec
 from msgspec.structs import replace
 
-from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.serde.calls import error_in, raised
+from rayrdma.model.regions import ENCODE
+from rayrdma.replication.state_machine.inbox import Inbox
+from rayrdma.replication.state_machine.outbox_records import (
+    ITSELF,
+    Cancellation,
+    Collect,
+    Forget,
+    Message,
+    Outgoing,
+    Receipt,
+    Receive,
+    Receiver,
+    Timer,
+)
 
-MAIL = "the mail: "
-"""The commands of couriers begin with this in place of a method's name."""
 MOST = 100_000
 """Messages of one object that may wait. With more, a chain of messages that multiply would fill the machine."""
 TOGETHER, TOGETHER_BYTES = 100, 1 << 15
 """The most messages that a courier takes at once, and the most bytes of them unless it is a single one."""
 FAILURES = 5
 """So many of the last failures are kept for the status."""
-MAX_IDLE_SENDERS = 1_000
-"""Stored senders that a receiver remembers after `Forget`, in case one is restored from a backup."""
-
-
-class Receiver(Record, frozen=True):
-    """Who gets a message.
-
-    Attributes:
-        name: of an object, or of a function or an actor of Ray; empty for the sender itself.
-        origin: of the object; empty for whichever one has the name.
-        storage_path: where the object is stored, if it is.
-        plain: whether it is Ray's, and may get a message twice.
-    """
-
-    name: str = ""
-    origin: str = ""
-    storage_path: str = ""
-    plain: bool = False
-
-
-ITSELF = Receiver()
-
-
-class Message(Record, frozen=True):
-    """A call that is to be made.
-
-    Attributes:
-        then: the sender's method that hears the answer, with its first arguments.
-        callee: the function or actor of Ray, pickled.
-        answer: to another message; it is the last argument.
-        number: higher than that of each message that fell due before; 0 until this one does.
-        in_doubt: whether an earlier attempt may have delivered it, or still may (M5).
-        cancelled: whether it was cancelled while a Ray task or actor may have been running it. It is not retried.
-    """
-
-    method: str
-    arguments: bytes
-    then: tuple[str, bytes] | None = None
-    callee: bytes = b""
-    answer: bytes = b""
-    number: int = 0
-    in_doubt: bool = False
-    cancelled: bool = False
-
-
-class Timer(Record, frozen=True):
-    """A message that is not due yet.
-
-    Attributes:
-        name: by which it is cancelled. Timers of one moment fall due in the order of their names.
-        due: the time of the log, in nanoseconds.
-        every: after so many nanoseconds it falls due again; 0: never.
-        digest: of the call. Equal arguments may be other bytes.
-    """
-
-    name: str
-    due: int
-    every: int
-    receiver: Receiver
-    message: Message
-    digest: int = 0
-
-
-class Cancellation(Record, frozen=True):
-    """A call of `Mail.cancel`, and what it returned."""
-
-    name: str
-    removed: bool
-
-
-Outgoing: TypeAlias = Timer | Cancellation | str
-"""What a method has sent or cancelled. A string is a cancellation logged in format 3, which only removes a timer."""
-
-
-class Receipt(Record, frozen=True):
-    """What came of a message: its answer, if ``then`` waits for that, and the text of its exception."""
-
-    number: int
-    answer: bytes = b""
-    error: str = ""
-
-
-class FallDue(Record, frozen=True):
-    """A command to the sender: let the timers fall due whose time has come."""
-
-
-class Collect(Record, frozen=True):
-    """A command to the sender: settle these receipts, and return the next messages for this receiver.
-
-    The attempt thereby declares that the other messages it held were not completed, and never will be by this attempt.
-    The result is None if another attempt has taken over.
-
-    Attributes:
-        attempt: a random number; 0 in commands logged in format 3.
-        limits: how many messages to take, by method; one of any other method. None: as many as fit.
-        last: take no messages, because the attempt ends.
-    """
-
-    receiver: Receiver
-    receipts: Sequence[Receipt]
-    attempt: int = 0
-    limits: dict[str, int] | None = None
-    last: bool = False
-
-
-class Receive(Record, frozen=True):
-    """A command to the receiver: carry out those of the messages that are new, and answer with all receipts.
-
-    Attributes:
-        sender: as the receiver knows it; empty for itself.
-    """
-
-    sender: str
-    messages: Sequence[Message]
-
-
-class Forget(Record, frozen=True):
-    """A command to the receiver: the sender has settled the receipts up to this number (M7).
-
-    Attributes:
-        stored: whether a backup of the sender may exist, in which these messages still wait.
-    """
-
-    sender: str
-    number: int
-    stored: bool
-
-
-MailCommand = FallDue | Collect | Receive | Forget
-
-
-class Outcome(Record, frozen=True):
-    """What came of a `Receive`, for `carry`.
-
-    Attributes:
-        receipts: of all its messages, or none if it is certain that this attempt completed none of them.
-        last: whether to end the attempt.
-    """
-
-    receipts: Sequence[Receipt]
-    last: bool = False
 
 
 class Checkout(msgspec.Struct, array_like=True, gc=False):
@@ -203,35 +73,6 @@ class Checkout(msgspec.Struct, array_like=True, gc=False):
     attempt: int = 0
     held: int = 0
     in_doubt: int = 0
-
-
-def failure(message: Message, error: BaseException) -> Receipt:
-    """The receipt of a message whose answer is an exception."""
-    answer = raised(error)
-    return Receipt(message.number, answer if message.then else b"", error_in(answer))
-
-
-def carry(
-    sender: str, receiver: Receiver, attempt: int, limits: dict[str, int] | None = None, stored: bool = False
-) -> Generator[Collect | Receive | Forget, Any, None]:
-    """Yield the commands of one attempt to deliver the messages for a receiver.
-
-    The caller sends in the result of each command; for a `Receive` that is an `Outcome`. If the result of a command is
-    unknown, the caller must abandon the attempt.
-
-    Args:
-        sender: its origin.
-        attempt, limits: as in `Collect`. The caller may change the limits between commands.
-        stored: as in `Forget`.
-    """
-    # One object may be several receivers, by its name and by a handle. Their messages overtake each other.
-    known_as = f"{sender} to {receiver.name} {receiver.origin} {receiver.storage_path}"
-    outcome, settled = Outcome(()), 0
-    while messages := (yield Collect(receiver, outcome.receipts, attempt, limits, outcome.last)):
-        outcome = yield Receive("" if receiver == ITSELF else known_as, messages)
-        settled = outcome.receipts[-1].number if outcome.receipts else settled
-    if messages is not None and settled and receiver != ITSELF and not receiver.plain:
-        yield Forget(known_as, settled, stored)
 
 
 def removed_positions(outgoing: Sequence[Outgoing]) -> tuple[int, ...]:
@@ -257,7 +98,7 @@ class Mail:
     def __init__(self, snapshot: bytes = b"") -> None:
         state = _decode(snapshot) if snapshot else _Snapshot()
         self._last, self._sent, self.failed, self.failures = state.last, state.sent, state.failed, state.failures
-        self._heard, self._pinned, self._idle = state.heard, dict.fromkeys(state.pinned), dict.fromkeys(state.idle)
+        self._inbox = Inbox(state.heard, state.pinned, state.idle)
         self.due = {receiver: deque(messages) for receiver, messages in state.due}
         self.timers = {timer.name: timer for timer in state.timers}
         self.waiting = self.news = len(self.timers) + sum(map(len, self.due.values()))
@@ -305,7 +146,7 @@ class Mail:
     def _is_removable(self, receiver: Receiver, number: int) -> bool:
         """Return whether a due message is certain not to be executed if it is removed now."""
         if receiver == ITSELF:
-            return number > max(self._running, self._last_heard(""))  # M6
+            return number > max(self._running, self._inbox.last_number(""))  # M6
         checkout = self._checkouts.get(receiver)
         return checkout is None or number > max(checkout.held, checkout.in_doubt)  # M5
 
@@ -385,7 +226,7 @@ class Mail:
 
     def pending_calls(self) -> Iterator[tuple[Receiver, Message]]:
         """Yield every call that is yet to be made, with its receiver. A callback is a message to the actor itself."""
-        heard = self._heard.get("", [])
+        heard = self._inbox.receipts.get("", [])
         answers = {receipt.number: receipt.answer for receipt in heard}
         waiting = [(receiver, message) for receiver, messages in self.due.items() for message in messages]
         waiting += [(timer.receiver, replace(timer.message, number=0)) for timer in self.timers.values()]
@@ -448,23 +289,10 @@ class Mail:
             self.failures = [*(other for other in self.failures if other != told), told][-FAILURES:]
 
     def receive(self, command: Receive, call: Callable[[Message], Receipt]) -> list[Receipt]:
-        """Execute `Receive`; ``call`` executes a message."""
-        sender = command.sender
-        heard, last = self._heard.get(sender, []), self._last_heard(sender)  # M2
-        if any(message.in_doubt for message in command.messages):
-            self._pinned[sender] = None  # M7
-            self._idle.pop(sender, None)
-        fresh = [message for message in command.messages if message.number > last]
-        if new := [*map(call, fresh)] if sender else self._receive_own(fresh, call):
-            first = command.messages[0].number  # the sender has the receipts of all before it (M4)
-            heard = self._heard[command.sender] = [receipt for receipt in heard if receipt.number >= first] + new
-            self._idle.pop(sender, None)
-        known = {receipt.number: receipt for receipt in heard}
-        return [known.get(message.number) or _forgotten(message) for message in command.messages]
-
-    def _last_heard(self, sender: str) -> int:
-        heard = self._heard.get(sender)
-        return heard[-1].number if heard else 0
+        """Execute `Receive`, and return a receipt for each of its messages. ``call`` executes one message."""
+        if command.sender:
+            return self._inbox.receive(command, lambda messages: [*map(call, messages)])
+        return self._inbox.receive(command, lambda messages: self._receive_own(messages, call))
 
     def _receive_own(self, messages: list[Message], call: Callable[[Message], Receipt]) -> list[Receipt]:
         """Execute those messages to the actor itself that were not cancelled, not even by an earlier one (M6)."""
@@ -485,25 +313,17 @@ class Mail:
 
     def forget(self, command: Forget) -> None:
         """Execute `Forget`."""
-        sender = command.sender
-        if sender in self._pinned or self._last_heard(sender) != command.number:  # M7
-            return
-        if not command.stored:
-            del self._heard[sender]
-            return
-        self._idle[sender] = None
-        if len(self._idle) > MAX_IDLE_SENDERS:
-            oldest = next(iter(self._idle))
-            del self._idle[oldest], self._heard[oldest]
+        self._inbox.forget(command)
 
     def snapshot(self) -> bytes:
         """Return the whole state, or nothing if there never was a message."""
-        if not (self._last or self._sent or self.timers or self._heard):
+        receipts = self._inbox.receipts
+        if not (self._last or self._sent or self.timers or receipts):
             return b""
         due = [(receiver, list(messages)) for receiver, messages in self.due.items()]
-        state = _Snapshot(self._last, self._sent, due, [*self.timers.values()], self._heard, self.failed, self.failures)
+        state = _Snapshot(self._last, self._sent, due, [*self.timers.values()], receipts, self.failed, self.failures)
         state.checkouts, state.names = [*self._checkouts.items()], self._names
-        state.pinned, state.idle = [*self._pinned], [*self._idle]
+        state.pinned, state.idle = [*self._inbox.pinned], [*self._inbox.idle]
         return ENCODE(state)
 
     def digest(self) -> int:
@@ -545,13 +365,6 @@ def _next_batch(due: deque[Message], command: Collect) -> list[Message]:
     return taken
 
 
-def _forgotten(message: Message) -> Receipt:
-    """Return the receipt for a dispatcher that is late, or a sender that was restored from a backup."""
-    if message.then is None:
-        return Receipt(message.number)
-    return failure(message, EnvironmentProblem("the message was carried out before, and its answer is not kept"))
-
-
 class _Snapshot(msgspec.Struct, array_like=True):
     """The stored form of `Mail`. In format 3 it ends after ``failures``.
 
@@ -578,4 +391,3 @@ class _Snapshot(msgspec.Struct, array_like=True):
 _NUMBER = attrgetter("number")
 _UNKNOWN_ANSWER = ENCODE(None)
 _decode = msgspec.msgpack.Decoder(_Snapshot).decode
-read_command: Callable[[bytes], MailCommand] = msgspec.msgpack.Decoder(MailCommand).decode

@@ -14,7 +14,8 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.calls import Raised, may_import
 from rayrdma.replication.serde.conversion import lacking_field, with_classes_of
 from rayrdma.replication.serde.values import CHANGEABLE, dump, load
-from rayrdma.replication.state_machine.outbox import ITSELF, Mail, Message, Receiver
+from rayrdma.replication.state_machine.outbox import Mail
+from rayrdma.replication.state_machine.outbox_records import ITSELF, Message, Receiver
 
 MAX_REASON_CHARS = 200
 _CLASS_BY_VALUE = b"_make_skeleton_"

@@ -19,7 +19,7 @@ from rayrdma.replication.consensus.interface import UPGRADE, OtherCode
 from rayrdma.replication.serde.calls import error_class_name, error_in
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.outbox import MAIL, Receipt
+from rayrdma.replication.state_machine.outbox_records import MAIL, Receipt
 from rayrdma.version import FORMAT
 
 MAX_RESULT_BYTES = 256

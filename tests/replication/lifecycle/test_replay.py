@@ -17,7 +17,7 @@ from rayrdma.replication.lifecycle import replay
 from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.state_machine import outcomes
 from rayrdma.replication.state_machine.actor_machine import ObjectMachine
-from rayrdma.replication.state_machine.outbox import MAIL, Message, Receive
+from rayrdma.replication.state_machine.outbox_records import MAIL, Message, Receive
 
 LIBRARY = SimpleNamespace(function=None)
 

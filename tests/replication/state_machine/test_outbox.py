@@ -5,15 +5,16 @@ from collections import Counter, defaultdict
 from contextlib import suppress
 from itertools import count
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 
 from rayrdma.mutants.diff import read_patches
-from rayrdma.mutants.mutant import mutate
-from rayrdma.replication.state_machine import outbox
+from rayrdma.replication.state_machine import delivery_attempt, inbox, outbox, outbox_records
+from tests.merged_modules import merged, merged_mutant
 from tests.schedules import schedules
 
+MODULES = outbox_records, delivery_attempt, inbox, outbox
+REAL = merged(MODULES)
 NAMES, GONE = "ab", b"gone"
 
 
@@ -57,7 +58,7 @@ class Object:
 class World:
     """Each command of a courier is a turn. ``flushes`` says after which ones an object is stored (M4)."""
 
-    def __init__(self, seed, module=outbox, flushes=("Collect", "Receive")):
+    def __init__(self, seed, module=REAL, flushes=("Collect", "Receive")):
         self.rng, self.module, self.flushes, self.numbers = random.Random(seed), module, flushes, count()
         self.cancels = self.rng.choice([0, 3])
         self.living = {name: Object(self, name) for name in NAMES}
@@ -200,7 +201,7 @@ def test_a_receiver_forgets_senders_whose_messages_are_settled():
 
 
 def test_a_receiver_remembers_the_latest_stored_senders_for_their_backups(monkeypatch):
-    monkeypatch.setattr(outbox, "MAX_IDLE_SENDERS", 5)
+    monkeypatch.setattr(inbox, "MAX_IDLE_SENDERS", 5)
     world = CalmWorld(0)
     receiver, senders = world.living["a"], [world.deliver(stored=True) for _ in range(50)]
     receiver.store()
@@ -219,7 +220,7 @@ def attack(world=World, **options):
 
 @pytest.mark.parametrize("mistake", read_patches(Path(__file__).with_name("outbox.diff")), ids=lambda each: each.name)
 def test_a_mistake_is_caught(mistake):
-    module = SimpleNamespace(**mutate(outbox, mistake.name, mistake.edits, {}))
+    module = merged_mutant(MODULES, mistake.name, mistake.edits)
     with pytest.raises(AssertionError, match=mistake.told_by):
         attack(CalmWorld if mistake.told_by == "E5" else World, module=module)
 

@@ -14,7 +14,8 @@ from rayrdma.replication.pools.pool_machine import TOGETHER
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.replication.state_machine.context import call_inside
-from rayrdma.replication.state_machine.outbox import ITSELF, MAIL, Collect, Mail, Message, Receipt, Receive, Receiver
+from rayrdma.replication.state_machine.outbox import Mail
+from rayrdma.replication.state_machine.outbox_records import ITSELF, MAIL, Collect, Message, Receipt, Receive, Receiver
 from tests.actors.outbox import Outbox
 
 OTHER, TASK = Receiver("other"), Receiver(f"{__name__}.task", plain=True)

@@ -15,7 +15,7 @@ from rayrdma.replication.consensus.interface import NEVER, UPGRADE, Moment
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.outbox import ITSELF, MAIL, Collect, FallDue, Message, Receipt, Receive
+from rayrdma.replication.state_machine.outbox_records import ITSELF, MAIL, Collect, FallDue, Message, Receipt, Receive
 
 
 class Diary:

@@ -19,7 +19,7 @@ from rayrdma.cli import main
 from rayrdma.model.errors import UsageError
 from rayrdma.storage.credentials import keyring
 from rayrdma.storage.files import files_in
-from rayrdma.storage.journal import Get, Put
+from rayrdma.storage.operations import Get, Put
 from rayrdma.storage.paths import absolute
 from tests.actors.leftovers import wait_for
 from tests.actors.objects.persistence.test_bucket import USER, Server, server  # noqa: F401 - a fixture

@@ -17,7 +17,8 @@ from rayrdma.actors.objects.replica.checkpoints import COLLECTION_JOB, SNAPSHOT_
 from rayrdma.actors.ray_support.nodes import named
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.storage.files import Folder, StorageProblem, files_in
-from rayrdma.storage.journal import Epochs, Journal, Operation
+from rayrdma.storage.journal_writer import Journal
+from rayrdma.storage.operations import Epochs, Operation
 from tests.actors.leftovers import wait_for
 from tests.actors.objects.hosting.test_manager_recovery import shop_in
 from tests.actors.objects.persistence.test_storing import begin, leading, sell, spec_of, stored_slots

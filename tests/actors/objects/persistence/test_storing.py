@@ -55,8 +55,13 @@ from rayrdma.replication.consensus.interface import UPGRADE, OtherCode
 from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.lifecycle.replay import read_stored_batch
 from rayrdma.replication.serde.calls import pack
+from rayrdma.storage.epochs import claim
+from rayrdma.storage.file_names import snapshot_name
 from rayrdma.storage.files import files_in, run
-from rayrdma.storage.journal import Get, Journal, Moved, Put, SignOfLife, claim, read_epoch, snapshot_name
+from rayrdma.storage.journal import Moved, SignOfLife
+from rayrdma.storage.journal_reader import read_epoch
+from rayrdma.storage.journal_writer import Journal
+from rayrdma.storage.operations import Get, Put
 from rayrdma.storage.paths import place_of
 from tests.actors import decorated_shop
 from tests.actors.leftovers import wait_for

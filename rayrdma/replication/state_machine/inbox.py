@@ -1,0 +1,72 @@
+"""The receiver's side of message delivery, which filters out duplicates.
+
+The rules M1 to M7 are defined in `rayrdma.replication.state_machine.outbox`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+
+from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.state_machine.outbox_records import (
+    Forget,
+    Message,
+    Receipt,
+    Receive,
+    failure,
+)
+
+MAX_IDLE_SENDERS = 1_000
+"""Stored senders that a receiver remembers after `Forget`, in case one is restored from a backup."""
+
+
+class Inbox:
+    """The receipts that an actor keeps for each sender, so that it executes no message twice.
+
+    Attributes:
+        receipts: by sender, the receipts that the sender may not have processed yet, in ascending order of number.
+        pinned: an ordered set of the senders that can never be forgotten, because a late duplicate may still arrive.
+        idle: an ordered set of the stored senders that may be forgotten, oldest first.
+    """
+
+    def __init__(self, receipts: dict[str, list[Receipt]], pinned: Iterable[str], idle: Iterable[str]) -> None:
+        self.receipts, self.pinned, self.idle = receipts, dict.fromkeys(pinned), dict.fromkeys(idle)
+
+    def last_number(self, sender: str) -> int:
+        """Return the number of the last message from a sender that was executed, or 0 if none is remembered."""
+        receipts = self.receipts.get(sender)
+        return receipts[-1].number if receipts else 0
+
+    def receive(self, command: Receive, execute: Callable[[list[Message]], list[Receipt]]) -> list[Receipt]:
+        """Pass the messages that are not duplicates to ``execute``, and return a receipt for every message."""
+        sender = command.sender
+        kept, last = self.receipts.get(sender, []), self.last_number(sender)  # M2
+        if any(message.in_doubt for message in command.messages):
+            self.pinned[sender] = None  # M7
+            self.idle.pop(sender, None)
+        if new := execute([message for message in command.messages if message.number > last]):
+            first = command.messages[0].number  # the sender has durably processed all earlier receipts (M4)
+            kept = self.receipts[sender] = [receipt for receipt in kept if receipt.number >= first] + new
+            self.idle.pop(sender, None)
+        known = {receipt.number: receipt for receipt in kept}
+        return [known.get(message.number) or _forgotten(message) for message in command.messages]
+
+    def forget(self, command: Forget) -> None:
+        """Drop a sender's receipts if no duplicate can arrive. A stored sender is only marked as idle."""
+        sender = command.sender
+        if sender in self.pinned or self.last_number(sender) != command.number:  # M7
+            return
+        if not command.stored:
+            del self.receipts[sender]
+            return
+        self.idle[sender] = None
+        if len(self.idle) > MAX_IDLE_SENDERS:
+            oldest = next(iter(self.idle))
+            del self.idle[oldest], self.receipts[oldest]
+
+
+def _forgotten(message: Message) -> Receipt:
+    """Return the receipt for a dispatcher that is late, or a sender that was restored from a backup."""
+    if message.then is None:
+        return Receipt(message.number)
+    return failure(message, EnvironmentProblem("the message was carried out before, and its answer is not kept"))

@@ -1,0 +1,159 @@
+"""The records of messages between actors, and the commands with which a dispatcher delivers them.
+
+The rules M1 to M7 are defined in `rayrdma.replication.state_machine.outbox`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import TypeAlias
+
+import msgspec
+
+from rayrdma.model.regions import Record
+from rayrdma.replication.serde.calls import error_in, raised
+
+MAIL = "the mail: "
+"""The prefix of the method name in every dispatcher command. Stored logs contain it, so it must never change."""
+
+
+class Receiver(Record, frozen=True):
+    """The address of a message.
+
+    Attributes:
+        name: the name of a replicated actor, or of a Ray task or Ray actor; empty for the sender itself.
+        origin: the receiving actor's id; empty to address whichever actor has the name at delivery.
+        storage_path: where the receiving actor is stored; empty if it is not stored.
+        plain: whether the receiver is a Ray task or a plain Ray actor. Those may get a message twice.
+    """
+
+    name: str = ""
+    origin: str = ""
+    storage_path: str = ""
+    plain: bool = False
+
+
+ITSELF = Receiver()
+
+
+class Message(Record, frozen=True):
+    """A call that a dispatcher is to make on behalf of the sender.
+
+    Attributes:
+        method: the name of the receiver's method.
+        arguments: the packed arguments.
+        then: the sender's method that gets the result, and its packed leading arguments; None for no callback.
+        callee: the pickled Ray task or Ray actor; empty if the receiver is a replicated actor.
+        answer: in a callback, the packed result of the earlier message. It is passed as the last argument.
+        number: higher than the number of every message that fell due earlier; 0 until this one falls due.
+        in_doubt: whether an earlier attempt may have delivered the message, or still may (M5).
+        cancelled: whether it was cancelled while a Ray task or actor may have been running it. It is not retried.
+    """
+
+    method: str
+    arguments: bytes
+    then: tuple[str, bytes] | None = None
+    callee: bytes = b""
+    answer: bytes = b""
+    number: int = 0
+    in_doubt: bool = False
+    cancelled: bool = False
+
+
+class Timer(Record, frozen=True):
+    """A message that is not due yet.
+
+    Attributes:
+        name: the id by which it is cancelled. Timers with equal due times fall due in the order of their names.
+        due: the log time at which it falls due, in nanoseconds.
+        every: the period of a repeating timer, in nanoseconds; 0 if it does not repeat.
+        digest: a hash of the call, which replicas compare because equal arguments may pickle to different bytes.
+    """
+
+    name: str
+    due: int
+    every: int
+    receiver: Receiver
+    message: Message
+    digest: int = 0
+
+
+class Cancellation(Record, frozen=True):
+    """A call of `Mail.cancel`, and what it returned."""
+
+    name: str
+    removed: bool
+
+
+Outgoing: TypeAlias = Timer | Cancellation | str
+"""What a method has sent or cancelled. A string is a cancellation logged in format 3, which only removes a timer."""
+
+
+class Receipt(Record, frozen=True):
+    """The result of delivering a message.
+
+    Attributes:
+        number: the message's number.
+        answer: the packed result if the message has a ``then`` callback, and otherwise empty.
+        error: the text of the exception that the receiver raised; empty if it returned.
+    """
+
+    number: int
+    answer: bytes = b""
+    error: str = ""
+
+
+class FallDue(Record, frozen=True):
+    """A command to the sender: turn the timers whose time has come into due messages."""
+
+
+class Collect(Record, frozen=True):
+    """A command to the sender: settle these receipts, and return the next messages for this receiver.
+
+    The attempt thereby declares that the other messages it held were not completed, and never will be by this attempt.
+    The result is None if another attempt has taken over.
+
+    Attributes:
+        attempt: a random number; 0 in commands logged in format 3.
+        limits: how many messages to take, by method; one of any other method. None: as many as fit.
+        last: take no messages, because the attempt ends.
+    """
+
+    receiver: Receiver
+    receipts: Sequence[Receipt]
+    attempt: int = 0
+    limits: dict[str, int] | None = None
+    last: bool = False
+
+
+class Receive(Record, frozen=True):
+    """A command to the receiver: execute those messages that are new to it, and return the receipts of all.
+
+    Attributes:
+        sender: the key under which the receiver tracks the sender; empty if the actor sent the messages to itself.
+    """
+
+    sender: str
+    messages: Sequence[Message]
+
+
+class Forget(Record, frozen=True):
+    """A command to the receiver: the sender has settled the receipts up to this number (M7).
+
+    Attributes:
+        stored: whether a backup of the sender may exist, in which these messages still wait.
+    """
+
+    sender: str
+    number: int
+    stored: bool
+
+
+MailCommand = FallDue | Collect | Receive | Forget
+read_command: Callable[[bytes], MailCommand] = msgspec.msgpack.Decoder(MailCommand).decode
+
+
+def failure(message: Message, error: BaseException) -> Receipt:
+    """Return the receipt of a message that has failed with an exception."""
+    answer = raised(error)
+    return Receipt(message.number, answer if message.then else b"", error_in(answer))

@@ -1,0 +1,69 @@
+"""The names of the journal's files, and what can be concluded from a listing alone.
+
+Each epoch is a directory with an eight-digit number. Slots in file names have twenty digits::
+
+    claim-NONCE           a cluster's claim of the epoch; ``claim-end`` means that the actor was stopped
+    alive-NONCE           one leader's heartbeat
+    SLOT.snapshot         the state after that slot
+    SLOT-NONCE.batches    a stream of one leader's batches, starting at that slot
+    FILE.past-TIME        marks FILE as superseded at that time, and retained only for point-in-time restores
+"""
+
+from __future__ import annotations
+
+import math
+import re
+from collections.abc import Iterable, Sequence
+
+SNAPSHOT_FILE = re.compile(r"\d{8}/(\d{20})\.snapshot")
+CLAIM_FILE = re.compile(r"\d{8}/claim-\w+")
+PAST_MARKER_FILE = re.compile(r"(.+)\.past-(\d+)")
+HEARTBEAT_FILE = re.compile(r"\d{8}/alive-\w+")
+STREAM_FILE = re.compile(r"\d{8}/(\d{20})-(\w+)\.batches")
+
+
+def snapshot_name(epoch: int, slot: int) -> str:
+    """Return the file name of an epoch's snapshot of the state after a slot."""
+    return f"{epoch:08}/{slot:020}.snapshot"
+
+
+def claim_name(epoch: int, nonce: str) -> str:
+    """Return the name of the file with which the cluster that drew ``nonce`` claims an epoch."""
+    return f"{epoch:08}/claim-{nonce}"
+
+
+def stop_marker_name(epoch: int) -> str:
+    """Return the name of the special claim that records that the actor was stopped before this epoch."""
+    return f"{epoch:08}/claim-end"
+
+
+def files_by_slot(pattern: re.Pattern[str], names: Iterable[str]) -> dict[str, int]:
+    """Return the slot in each file name that matches a pattern, by name and in ascending order of slots."""
+    found = {name: int(match[1]) for name in names if (match := pattern.fullmatch(name))}
+    return dict(sorted(found.items(), key=lambda file: (file[1], file[0])))
+
+
+def without_past(names: Sequence[str]) -> list[str]:
+    """Return the names without those that a marker file retains only for point-in-time restores."""
+    past = {match[1] for name in names if (match := PAST_MARKER_FILE.fullmatch(name))}
+    return [name for name in names if name not in past]
+
+
+def finished_files(names: Iterable[str]) -> list[str]:
+    """Return the names without those of temporary files, whose writes have not completed."""
+    return [name for name in names if not name.endswith(".new")]
+
+
+def stream_ends(names: Iterable[str]) -> dict[str, float]:
+    """Return an upper bound on the slots of each stream. A writer's stream ends before its next one starts."""
+    ends: dict[str, float] = {}
+    next_starts: dict[str, int] = {}
+    for name, first in reversed(files_by_slot(STREAM_FILE, names).items()):
+        writer = name.partition("-")[2]
+        ends[name], next_starts[writer] = next_starts.get(writer, math.inf) - 1, first
+    return dict(reversed(ends.items()))
+
+
+def streams_after(names: Iterable[str], slot: int) -> list[str]:
+    """Return the streams that, judging by their names, may have batches after a slot."""
+    return [name for name, end in stream_ends(names).items() if end > slot]

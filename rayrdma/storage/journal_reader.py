@@ -1,0 +1,181 @@
+"""Reads a stored actor's journal: its latest state, its state at a past time, and its claims and heartbeats.
+
+A reader reports a gap instead of returning an older state (rule K6 in `rayrdma.storage.journal`). The owner may delete
+files during a read, in which case the reader starts again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
+
+import msgspec
+
+from rayrdma.storage.file_names import (
+    CLAIM_FILE,
+    HEARTBEAT_FILE,
+    SNAPSHOT_FILE,
+    STREAM_FILE,
+    files_by_slot,
+    stop_marker_name,
+    streams_after,
+    without_past,
+)
+from rayrdma.storage.journal import NO_CLAIM, Batches, Claim, Incomplete, SignOfLife, Stored
+from rayrdma.storage.operations import Epochs, Get, List, Read, Steps
+
+_decode_batches: Callable[[bytes], Batches] = msgspec.msgpack.Decoder(Batches).decode
+_decode_claim: Callable[[bytes], Claim] = msgspec.msgpack.Decoder(Claim).decode
+_decode_heartbeat: Callable[[bytes], SignOfLife] = msgspec.msgpack.Decoder(SignOfLife).decode
+
+
+class FileVanished(Exception):
+    """A file was deleted after it was listed, because a newer snapshot covers it. The reader must list again."""
+
+
+def read_newest(epochs: Iterable[int]) -> Steps[Stored | None]:
+    """Return the actor's latest state, or None if nothing was stored, or nothing since the actor was stopped.
+
+    Args:
+        epochs: the numbers of all epochs, highest first.
+
+    Raises:
+        Incomplete: a file that is needed is missing or damaged.
+    """
+    for epoch in epochs:
+        if (stored := (yield from read_epoch(epoch))) is not None:
+            return stored
+        if stop_marker_name(epoch) in (yield List(epoch)):  # what is left of earlier ones was to be deleted
+            break
+    return None
+
+
+def read_epoch(epoch: int) -> Steps[Stored | None]:
+    """Return the last state of an epoch, or None if the epoch has not started.
+
+    Raises:
+        Incomplete: something is missing or damaged.
+    """
+    while True:
+        sign = yield from read_sign(epoch)  # first, so that the listing has everything that the heartbeat reports
+        names = without_past((yield List(epoch)))
+        if not (snapshots := files_by_slot(SNAPSHOT_FILE, names)):
+            if sign is not None or files_by_slot(STREAM_FILE, names):
+                raise Incomplete(f"all snapshots of epoch {epoch} are missing")
+            return None
+        with suppress(FileVanished):
+            slot, state = yield from _read_snapshot(epoch, snapshots)
+            tails = yield from read_pieces(streams_after(names, slot), tail=True)
+            needed = [name for name, pieces in tails.items() if not 0 < last_slot_in(pieces) <= slot]
+            batches, sure, streams = yield from _read_streams(needed)
+            sure = max(sure, 0 if sign is None else sign.stored)
+            sure = max(sure, *snapshots.values())  # a damaged snapshot may have been the only copy of its last slots
+            last = slot
+            while last + 1 in batches:
+                last += 1
+            if last < sure:
+                raise Incomplete(f"slots {last + 1} to {sure} of epoch {epoch} are missing")
+            return Stored(epoch, slot, state, tuple(batches[each] for each in range(slot + 1, last + 1)), streams)
+
+
+def read_at(time: float, time_of: Callable[[bytes], float]) -> Steps[Stored | None]:
+    """Return the actor's state at a past time, or None if it did not exist yet or that epoch has been deleted.
+
+    Args:
+        time: the point in time, in seconds since 1970.
+        time_of: returns the time of an encoded batch, in the same unit.
+
+    Raises:
+        Incomplete: only earlier and later states are still stored.
+    """
+    for epoch in sorted((yield Epochs()), reverse=True):
+        while (began := (yield from read_claim(epoch))) is not None and began.time <= time:
+            with suppress(FileVanished):
+                return (yield from _read_epoch_at(epoch, time, time_of))
+    return None
+
+
+def _read_epoch_at(epoch: int, time: float, time_of: Callable[[bytes], float]) -> Steps[Stored]:
+    names = yield List(epoch)
+    if not (snapshots := files_by_slot(SNAPSHOT_FILE, names)):
+        raise FileVanished
+    batches, _, streams = yield from _read_streams(files_by_slot(STREAM_FILE, names))
+    if later := [slot for slot, batch in batches.items() if time_of(batch) > time]:
+        last = min(later) - 1
+        sure = last in batches or last == min(snapshots.values())  # else it may have been another one by then
+    else:
+        last, sure = max((*batches, *snapshots.values())), True
+    slot, state = yield from _read_snapshot(epoch, {name: slot for name, slot in snapshots.items() if slot <= last})
+    if not sure or not {*range(slot + 1, last + 1)} <= {*batches}:
+        raise Incomplete("what it was then is not kept any more")
+    return Stored(epoch, slot, state, tuple(batches[each] for each in range(slot + 1, last + 1)), streams)
+
+
+def read_sign(epoch: int) -> Steps[SignOfLife | None]:
+    """Return the newest heartbeat of an epoch, with the highest slot that any heartbeat reports, or None."""
+    files = yield Read(tuple(filter(HEARTBEAT_FILE.fullmatch, (yield List(epoch)))))
+    if not (signs := [_decode_heartbeat(pieces[0]) for pieces in files if pieces and pieces[0] is not None]):
+        return None
+    newest = max(signs, key=lambda sign: sign.time)
+    return msgspec.structs.replace(newest, stored=max(sign.stored for sign in signs))
+
+
+def read_claim(epoch: int) -> Steps[Claim | None]:
+    """Return an epoch's claim; `NO_CLAIM` if its file is damaged; None if the epoch has not started."""
+    names = yield List(epoch)
+    if not files_by_slot(SNAPSHOT_FILE, names):
+        return None
+    for name in names:
+        if CLAIM_FILE.fullmatch(name) and (pieces := (yield Get(name))):
+            return _decode_claim(pieces[0])
+    return NO_CLAIM
+
+
+def read_about() -> Steps[Claim | None]:
+    """Return the claim of the last epoch that has started, or None if there is none or the actor was stopped."""
+    for epoch in sorted((yield Epochs()), reverse=True):
+        if (found := (yield from read_claim(epoch))) is not None or stop_marker_name(epoch) in (yield List(epoch)):
+            return found
+    return None
+
+
+def _read(name: str) -> Steps[list[bytes]]:
+    """Return the intact pieces of a file. Raise `FileVanished` if it does not exist."""
+    if (pieces := (yield Get(name))) is None:
+        raise FileVanished
+    return [piece for piece in pieces if piece is not None]
+
+
+def _read_snapshot(epoch: int, snapshots: dict[str, int]) -> Steps[tuple[int, bytes]]:
+    """Return the slot and content of the newest intact snapshot. Raise `Incomplete` if all are damaged."""
+    for name in reversed(snapshots):
+        if pieces := (yield from _read(name)):
+            return snapshots[name], pieces[0]
+    raise Incomplete(f"all snapshots of epoch {epoch} are damaged")
+
+
+def read_pieces(streams: Iterable[str], tail: bool = False) -> Steps[dict[str, list[Batches | None]]]:
+    """Return the pieces of each stream, with None for a damaged one."""
+    names = tuple(streams)
+    if None in (files := (yield Read(names, tail))):
+        raise FileVanished
+    decoded = ([None if piece is None else _decode_batches(piece) for piece in pieces] for pieces in files)
+    return dict(zip(names, decoded, strict=True))
+
+
+def last_slot_in(pieces: Iterable[Batches | None]) -> int:
+    """Return the highest slot in the intact pieces of a stream, or 0 if there are none."""
+    return max((piece.first + len(piece.batches) - 1 for piece in pieces if piece is not None), default=0)
+
+
+def batches_in(streams: Mapping[str, Sequence[Batches | None]]) -> tuple[dict[int, bytes], int]:
+    """Return the batch of each slot, and the last slot that the pieces report as durable (K6)."""
+    intact = [piece for pieces in streams.values() for piece in pieces if piece is not None]
+    batches = {slot: batch for piece in intact for slot, batch in enumerate(piece.batches, piece.first)}
+    return batches, max((piece.first - 1 for piece in intact), default=0)
+
+
+def _read_streams(names: Iterable[str]) -> Steps[tuple[dict[int, bytes], int, dict[str, int]]]:
+    """Return the batch of each slot, the last slot that is reported as durable, and the last slot in each stream."""
+    streams = yield from read_pieces(names)
+    return *batches_in(streams), {name: last_slot_in(pieces) for name, pieces in streams.items()}

@@ -1,0 +1,207 @@
+"""A leader's writes to the journal of a stored actor: batches, snapshots, heartbeats and garbage collection.
+
+The rules K1 to K7 are defined in `rayrdma.storage.journal`.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+from rayrdma.model.regions import ENCODE
+from rayrdma.storage.epochs import files_after
+from rayrdma.storage.file_names import (
+    PAST_MARKER_FILE,
+    SNAPSHOT_FILE,
+    STREAM_FILE,
+    files_by_slot,
+    snapshot_name,
+    stream_ends,
+    streams_after,
+    without_past,
+)
+from rayrdma.storage.journal import Batches, Incomplete, Moved, SignOfLife
+from rayrdma.storage.journal_reader import (
+    FileVanished,
+    batches_in,
+    last_slot_in,
+    read_pieces,
+)
+from rayrdma.storage.operations import Append, Delete, Epochs, List, Put, Steps, Sync
+
+SNAPSHOTS = 2
+"""Snapshots that an epoch retains besides its first: the newest, and a fallback in case that is damaged."""
+CHECKPOINTS_PER_RETENTION = 8
+CHECKPOINT_BYTES = 1 << 20
+"""With a retention time, a snapshot is retained for `read_at` this often, or after this many bytes of batches."""
+
+
+def keep(epoch: int, slot: int, state: bytes) -> Steps[None]:
+    """Write a snapshot of the state after a slot. Any replica may, once the slot is decided, even if not yet stored."""
+    yield Put(snapshot_name(epoch, slot), state)
+
+
+class Journal:
+    """The writes of one leader of an epoch. It is not thread-safe, and must be discarded after an exception.
+
+    Args:
+        nonce: unique to this journal.
+    Attributes:
+        stored: the last slot up to which all batches are durable.
+    """
+
+    def __init__(self, epoch: int, nonce: str) -> None:
+        self.epoch, self._nonce = epoch, nonce
+        # Each leader has its own heartbeat file, because a predecessor may still write one with a lower slot.
+        self._sign = f"{epoch:08}/alive-{nonce}"
+        self.stored = 0
+        self._stream = ""  # the one that is open for appending
+        self._decided = 0  # predecessors write nothing beyond this slot
+        self._inherited: Mapping[str, int] = {}  # an upper bound on the slots of each stream that predecessors left
+        self._checkpoint_time, self._bytes_since_checkpoint = -math.inf, 0
+
+    def begin(self, decided: int, known: int = 0) -> Steps[None]:
+        """K2, K7: find out what is stored, and make it durable. The caller must then store the rest up to ``decided``.
+
+        This reads only the end of each stream, so the number of sequential requests does not grow with the streams.
+
+        Args:
+            decided: the last slot that was decided when this leader took over.
+            known: the ``stored`` of an earlier journal. Without it, each retry after an error would add a file.
+        Raises:
+            Moved: another cluster owns the actor.
+        """
+        while True:
+            names = without_past((yield List(self.epoch)))
+            if not (snapshots := files_by_slot(SNAPSHOT_FILE, names)):
+                yield from self.expect_epoch()
+                raise self._gone()
+            slot = max(snapshots.values())
+            with suppress(FileVanished):
+                tails = yield from read_pieces(streams_after(names, slot), tail=True)
+                break
+        yield Sync(self.epoch)
+        last, (batches, durable) = _last_contiguous_slot(slot, tails), batches_in(tails)
+        durable = max(durable, known)
+        # A stream that starts by `decided` is either a predecessor's, or a successor's that never grows (see `store`).
+        self._decided, bound = decided, max([decided, *map(last_slot_in, tails.values())])
+        self._inherited = {name: bound for name, first in files_by_slot(STREAM_FILE, names).items() if first <= decided}
+        self.stored = min(last, max(slot, durable))
+        if self.stored < last:
+            yield from self.store([batches[each] for each in range(self.stored + 1, last + 1)])
+        else:
+            yield from self.expect_epoch()
+
+    def store(self, batches: Sequence[bytes]) -> Steps[None]:
+        """K1: store the next slots. When this returns, they may be acknowledged.
+
+        Raises:
+            Moved: another cluster owns the actor.
+        """
+        first, last = self.stored + 1, self.stored + len(batches)
+        piece = ENCODE(Batches(first, tuple(batches)))
+        if first <= self._decided:  # a deposed leader takes this stream for a predecessor's, so it must never grow
+            yield Put(self._stream_name(first), piece)
+        else:
+            self._stream = self._stream or self._stream_name(first)
+            yield Append(self._stream, piece)
+        self._bytes_since_checkpoint += len(piece)
+        yield from self.expect_epoch()
+        self.stored = last
+
+    def _stream_name(self, first: int) -> str:
+        return f"{self.epoch:08}/{first:020}-{self._nonce}.batches"
+
+    def jump(self, slot: int, state: bytes) -> Steps[None]:
+        """Store a snapshot in place of the missing batches up to ``slot``, if this leader no longer has them (K2)."""
+        yield from keep(self.epoch, slot, state)
+        yield from self.expect_epoch()
+        self.stored = slot
+
+    def expect_epoch(self) -> Steps[None]:
+        """K3: raise Moved if another cluster owns the actor. This covers only writes that have already returned."""
+        epochs = yield Epochs()
+        if max(epochs, default=0) > self.epoch and (yield from files_after(self.epoch, epochs)):
+            raise Moved
+        if self.epoch not in epochs:
+            raise self._gone()
+
+    def _gone(self) -> Incomplete:
+        return Incomplete(f"epoch {self.epoch} is not there; all machines need the same storage_path, with its files")
+
+    def sign(self, host: str, pid: int, time: float, pid_namespace: str = "") -> Steps[None]:
+        """Write a heartbeat, and check that this cluster still owns the actor.
+
+        Raises:
+            Moved: another cluster owns the actor. This also stops a leader that only serves reads from stale state.
+        """
+        yield Put(self._sign, ENCODE(SignOfLife(host, pid, time, self.stored, pid_namespace)))
+        yield from self.expect_epoch()
+
+    def tidy(self, now: float = 0.0, keep: float = 0.0) -> Steps[None]:
+        """K5: close the current stream, and return the steps that delete what snapshots cover.
+
+        The steps share no state with this journal. Another thread may run them while this one stores, or drop them.
+
+        Args:
+            keep: seconds for which `read_at` must be able to return every state.
+        """
+        self._stream = ""
+        checkpoint = (
+            not keep
+            or now >= self._checkpoint_time + keep / CHECKPOINTS_PER_RETENTION
+            or self._bytes_since_checkpoint >= CHECKPOINT_BYTES
+        )
+        if checkpoint:
+            self._checkpoint_time, self._bytes_since_checkpoint = now, 0
+        return _collect_garbage(self.epoch, self._nonce, self.stored, self._inherited, now, keep, checkpoint)
+
+
+def _last_contiguous_slot(slot: int, tails: Mapping[str, Sequence[Batches | None]]) -> int:
+    """Return the last slot up to which streams continue a snapshot without a gap. Unread pieces count as intact."""
+    spans = []
+    for name, first in files_by_slot(STREAM_FILE, tails).items():
+        start: int | None = first
+        for piece in tails[name]:
+            if piece is not None:
+                spans.append((start or piece.first, last_slot_in([piece])))
+            start = None
+    for first, last in sorted(spans):
+        if first <= slot + 1:
+            slot = max(slot, last)
+    return slot
+
+
+def _collect_garbage(
+    epoch: int, nonce: str, stored: int, inherited: Mapping[str, int], now: float, keep: float, checkpoint: bool
+) -> Steps[None]:
+    """Delete the files that two snapshots cover, or mark them as past for ``keep`` seconds.
+
+    Args:
+        nonce, stored: the journal of this nonce has closed all its streams that start by this slot.
+        inherited: upper bounds on the slots of other journals' streams.
+        checkpoint: whether to mark files. Between checkpoints, streams stay and extend the oldest unmarked snapshot,
+            so the snapshots after that one need not be retained.
+    """
+    names = yield List(epoch)
+    if not (snapshots := files_by_slot(SNAPSHOT_FILE, present := without_past(names))):
+        return
+    yield Sync(epoch)  # K7: the snapshots may be another replica's
+    for mark in filter(None, map(PAST_MARKER_FILE.fullmatch, names)):
+        if int(mark[2]) < now - keep:
+            yield Delete(mark[1])
+            yield Delete(mark[0])
+    old = [*snapshots][1:-SNAPSHOTS]  # a manager that restarts needs the first one
+    for name in old[1:]:
+        yield Delete(name)
+    if not checkpoint:
+        return
+    covered = [*snapshots.values()][-SNAPSHOTS:][0]
+    past, ends = old[:1], stream_ends(names)
+    for name, first in files_by_slot(STREAM_FILE, present).items():
+        closed = name.endswith(f"-{nonce}.batches") and first <= stored
+        if min(ends[name], stored if closed else inherited.get(name, math.inf)) <= covered:
+            past.append(name)
+    for name in past:
+        yield Put(f"{name}.past-{int(now)}", b"") if keep else Delete(name)

@@ -1,0 +1,71 @@
+"""The operations that the journal performs. `rayrdma.storage.files` runs them on a directory or a bucket."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import Any, TypeVar
+
+from rayrdma.model.regions import Record
+
+T = TypeVar("T")
+
+
+class Epochs(Record, frozen=True):
+    """Return the numbers of all epochs that have a file. Epochs without files may be included."""
+
+
+class List(Record, frozen=True):
+    """Return the names of all files and streams of an epoch. An unfinished file's name ends with ``.new``."""
+
+    epoch: int
+
+
+class Get(Record, frozen=True):
+    """Return the intact pieces of a file or stream, or None if it does not exist.
+
+    A damaged piece is returned as None if an intact one follows. At the end it is omitted, like a torn write.
+    """
+
+    name: str
+
+
+class Read(Record, frozen=True):
+    """Return what `Get` would for each name, reading concurrently. Pieces added since the last `List` may be omitted.
+
+    Attributes:
+        tail: whether the last piece of each stream is enough. The storage may return more.
+    """
+
+    names: tuple[str, ...]
+    tail: bool = False
+
+
+class Put(Record, frozen=True):
+    """Write a file of one piece, atomically."""
+
+    name: str
+    data: bytes
+
+
+class Append(Record, frozen=True):
+    """Add a piece to a stream, creating it if necessary. A piece that is added to a deleted stream may be lost."""
+
+    name: str
+    data: bytes
+
+
+class Delete(Record, frozen=True):
+    """Remove a file or stream if it exists. A power loss may undo this until the next `Sync`."""
+
+    name: str
+
+
+class Sync(Record, frozen=True):
+    """Make the names that an epoch has now durable, whoever created or deleted them."""
+
+    epoch: int
+
+
+Operation = Epochs | List | Get | Read | Put | Append | Delete | Sync
+Steps = Generator[Operation, Any, T]
+"""A generator that yields storage operations, is sent the result of each, and returns a value of its own."""
