@@ -36,6 +36,7 @@ import cloudpickle
 import msgspec
 from ray.actor import ActorClass
 
+# Stored pickles refer to `Handle` and `Method` by the name of this module.
 from rayrdma.actors.objects.api.handle import Handle as Handle
 from rayrdma.actors.objects.api.handle import Method as Method
 from rayrdma.actors.objects.code.bundle import code_of, modules_in
