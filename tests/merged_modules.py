@@ -15,7 +15,5 @@ def merged(modules: Sequence[ModuleType]) -> SimpleNamespace:
 
 def merged_mutant(modules: Sequence[ModuleType], name: str, edits: Iterable[Edit]) -> SimpleNamespace:
     """Return the globals of edited copies of the modules. No module may import a later one."""
-    # An edit may use a name that its own module does not import.
-    helpers = {key: value for key, value in vars(merged(modules)).items() if not key.startswith("__")}
-    mutate(modules[-1], name, edits, helpers, modules[:-1])
+    mutate(modules[-1], name, edits, {}, modules[:-1])
     return merged([sys.modules[f"{module.__name__}[{name}]"] for module in modules])
