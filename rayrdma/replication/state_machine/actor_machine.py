@@ -30,7 +30,7 @@ from rayrdma.replication.consensus.interface import CLASS_VERSION, HUGE, NEVER, 
 from rayrdma.replication.serde.calls import LACKING, error_in, may_import, raised, unpack, unreadable, with_answer
 from rayrdma.replication.serde.digest import cached_names, digest
 from rayrdma.replication.serde.values import dump, expect_copies, load, load_snapshot
-from rayrdma.replication.state_machine.context import CURRENT_CONTEXT, forbidden_call_error
+from rayrdma.replication.state_machine.context import enter_context, forbidden_call_error, leave_context
 from rayrdma.replication.state_machine.dry_run import dry_run_command, dry_run_read, pack_refusal
 from rayrdma.replication.state_machine.methods import check_read_only, find_method
 from rayrdma.replication.state_machine.outbox import TOGETHER, Mail
@@ -113,7 +113,7 @@ class ObjectMachine:
             self._tried = None
         if self._can_cache and moment is not NEVER:
             self._forget_reads()
-        before = CURRENT_CONTEXT.set(self)
+        before = enter_context(self)
         try:
             return self.carry_out(method, arguments)
         except BaseException as error:
@@ -123,7 +123,7 @@ class ObjectMachine:
                 raise
             return raised(error)
         finally:
-            CURRENT_CONTEXT.reset(before)
+            leave_context(before)
             if self._can_cache and moment is not NEVER:
                 self._note_cached()
             if self.outgoing:
@@ -133,13 +133,13 @@ class ObjectMachine:
     @contextmanager
     def inside(self, moment: Moment) -> Iterator[None]:
         """Have what runs in this block count as a method of the object, at this moment."""
-        self.moment, self.waiting, before = moment, self.mail.waiting, CURRENT_CONTEXT.set(self)
+        self.moment, self.waiting, before = moment, self.mail.waiting, enter_context(self)
         if moment is not NEVER:
             self._forget_reads()
         try:
             yield
         finally:
-            CURRENT_CONTEXT.reset(before)
+            leave_context(before)
             if moment is not NEVER:
                 self._note_cached()
 
@@ -260,7 +260,7 @@ class ObjectMachine:
         """What the command `UPGRADE` would do now: the digest of the object that it makes, or its exception."""
         self.moment = moment
         self._forget_reads()
-        before = CURRENT_CONTEXT.set(self)
+        before = enter_context(self)
         try:
             (version,), _ = load(arguments)
             value = self._converted(version, trial=True)
@@ -271,7 +271,7 @@ class ObjectMachine:
         except Exception as error:
             return pack_refusal(error)
         finally:
-            CURRENT_CONTEXT.reset(before)
+            leave_context(before)
 
     def _upgrade(self, version: bytes) -> None:
         tried, value = self._tried or (None, None)

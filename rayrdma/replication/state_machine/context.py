@@ -43,9 +43,15 @@ class MethodContext(Protocol):
         """Call another actor of the same pool, as described for `call_inside`."""
 
 
-CURRENT_CONTEXT: ContextVar[MethodContext] = ContextVar("the context of the running replicated method")
+_CONTEXT: ContextVar[MethodContext] = ContextVar("the context of the running replicated method")
 """The context of the replicated method that this thread is running. Unset outside of such a method."""
 _SYSTEM_RANDOM = Random()
+
+# Every command calls both, so they are the bound methods themselves and not wrappers.
+enter_context = _CONTEXT.set
+"""Mark this thread as running a replicated method in the given context. Return a token for `leave_context`."""
+leave_context = _CONTEXT.reset
+"""Restore the context that was current before the `enter_context` call that returned the token."""
 
 
 def running(what: str) -> MethodContext | None:
@@ -57,7 +63,7 @@ def running(what: str) -> MethodContext | None:
     Raises:
         UsageError: the running method is read-only, so it has no log timestamp.
     """
-    context = CURRENT_CONTEXT.get(None)
+    context = _CONTEXT.get(None)
     if context is not None and context.moment is NEVER:
         raise UsageError(f"{what} needs a place in the log, which a method with @rayrdma.read has not; leave that out")
     return context
@@ -105,7 +111,7 @@ def random() -> Random:
 
 def is_inside() -> bool:
     """Return whether this thread is running a replicated method."""
-    return CURRENT_CONTEXT.get(None) is not None
+    return _CONTEXT.get(None) is not None
 
 
 def call_inside(name: str, origin: str, method: str, arguments: bytes) -> bytes:
@@ -118,12 +124,12 @@ def call_inside(name: str, origin: str, method: str, arguments: bytes) -> bytes:
     Raises:
         UsageError: the two actors are not in the same pool.
     """
-    return CURRENT_CONTEXT.get().call_neighbour(name, origin, method, arguments)
+    return _CONTEXT.get().call_neighbour(name, origin, method, arguments)
 
 
 def expect_outside(what: str = "replicated actors") -> None:
     """Raise UsageError inside a replicated method, where a call to ``what`` would be repeated by every replica."""
-    if (context := CURRENT_CONTEXT.get(None)) is not None:
+    if (context := _CONTEXT.get(None)) is not None:
         raise forbidden_call_error(context, what)
 
 
@@ -133,7 +139,7 @@ def expect_no_step(what: str) -> None:
     Args:
         what: the operation as a verb phrase, for the error message.
     """
-    if (context := CURRENT_CONTEXT.get(None)) is not None:
+    if (context := _CONTEXT.get(None)) is not None:
         raise UsageError(f"a method of {type(context.value).__name__} can not {what}; have its caller do that")
 
 
