@@ -1,4 +1,7 @@
-"""Whether a run goes the same way again: a protocol has no clock, no randomness and no memory but what it is given."""
+"""The determinism check: two runs with the same seed must produce the same trace.
+
+A protocol may use only the clock, randomness and state that the simulator gives it.
+"""
 
 from __future__ import annotations
 
@@ -9,23 +12,23 @@ from rayrdma.model.errors import ProtocolError
 from rayrdma.model.protocol import Protocol
 
 Lines = Sequence[bytes]
-"""A trace, line by line, as `rayrdma.model.trace.encode_trace` writes it; and what was wrong with the run."""
+"""A run as lines: its trace, as `rayrdma.model.trace.encode_trace` writes it, followed by its violations."""
 WIDTH = 120
-"""The most characters of an event that an error shows."""
+"""The maximum number of characters of an event that an error message shows."""
 
 
 def expect_same(protocol: type[Protocol], seed: int, one: Lines, other: Lines) -> None:
-    """Hold two runs of one seed against each other.
+    """Check that two runs with the same seed produced the same lines.
 
     Raises:
-        ProtocolError: they went different ways; the text says from which event on.
+        ProtocolError: the runs differ. The message shows the first event at which they do.
     """
     for number, (event, instead) in enumerate(zip_longest(one, other, fillvalue=b"the end"), 1):
         if event != instead:
             raise ProtocolError(
-                f"{protocol.name} does not go the same way twice: event {number} of seed {seed} was "
-                f"{_short(event)} and then {_short(instead)}; it uses a clock or randomness of its own, the order of a "
-                "set, or something kept from run to run; use process.rng, process.sleep and what self holds"
+                f"{protocol.name} is not deterministic: event {number} of seed {seed} was {_short(event)} in one run "
+                f"and {_short(instead)} in another. It depends on its own clock or randomness, the order of a set, or "
+                "state kept between runs. Use process.rng and process.sleep, and keep state on self."
             )
 
 

@@ -1,4 +1,4 @@
-"""Runs a scenario in the simulator, records its choices, and replays them."""
+"""The simulator's entry point: run a scenario, record the schedule's choices, and replay them."""
 
 from __future__ import annotations
 
@@ -25,12 +25,14 @@ K = TypeVar("K", bound=Kernel)
 
 
 class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
-    """Everything that a schedule chose in one round.
+    """A recording of everything that a schedule chose in one round.
 
     Attributes:
-        order: of a run whose events were chosen one by one, which of the pending ones came next; its delays are those
-            of the common case.
-        events: of such a run, the most that happened.
+        delays: every delay that the schedule returned, in order.
+        leaderships, stabilises, detection: Omega's outputs, when it becomes accurate, and its crash detection delay.
+        order: if a chooser picked the events one by one, the position that it picked each time; all delays are then 1.
+            None if the delays decided the order.
+        events: the maximum number of events to replay when ``order`` is set.
     """
 
     delays: list[int]
@@ -47,10 +49,14 @@ class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class SimulatedRound(msgspec.Struct, frozen=True):
-    """One round: what it left, the choices that made it so, and whether it came to an end by itself.
+    """The result of one simulated round.
 
     Attributes:
-        never_struck: the crashes, restarts, pauses and partitions that have not struck, in this round or an older one.
+        observation: the `Observation` that the checks inspect.
+        choices: the recording from which the round can be replayed.
+        quiescent: True if the round ended because no event was left, False if it hit the event limit.
+        events: the number of events that were handled.
+        never_struck: the crashes, restarts, pauses and partitions that had no effect in this or any earlier round.
     """
 
     observation: Any
@@ -61,7 +67,7 @@ class SimulatedRound(msgspec.Struct, frozen=True):
 
 
 def make_schedule(scenario: Scenario, round: int) -> Schedule:
-    """The schedule that a scenario names, seeded for one round."""
+    """Return the schedule that the scenario names, seeded for the given round."""
     seed = scenario.seed * 1_000_003 + round
     if scenario.schedule == "jitter":
         return Jitter(seed, scenario.n, contenders=2, until=40)
@@ -78,7 +84,7 @@ def kernel_of(
     world: World | None = None,
     trace: bool = True,
 ) -> K:
-    """The kernel for one round of a scenario."""
+    """Create a kernel of class ``kind`` for one round of a scenario."""
     return kind(
         scenario.protocol,
         scenario.inputs,
@@ -97,10 +103,11 @@ def kernel_of(
 def simulate(
     scenario: Scenario, recorded: list[Choices] | None = None, by: Schedule | None = None
 ) -> Iterator[SimulatedRound]:
-    """Run the rounds of a scenario one after the other; whoever crashed stays dead.
+    """Run the rounds of a scenario in order, and yield each result. Crashes carry over to later rounds.
 
-    With ``recorded``, every round makes the choices of that recording; else ``by`` chooses, if it is given, and not the
-    schedule that the scenario names.
+    Args:
+        recorded: the choices to replay, one entry per round.
+        by: the schedule to use instead of the one that the scenario names. Ignored if ``recorded`` is given.
     """
     world, network = World(), Network(scenario.faults)
     missing = [fault for fault in scenario.faults if isinstance(fault, Crash | Partition | Pause | Restart)]
@@ -110,7 +117,7 @@ def simulate(
         elif round < len(recorded):
             schedule = recorded[round].schedule()
         else:
-            raise UsageError(f"the recording has {len(recorded)} rounds, the run goes on")
+            raise UsageError(f"the recording has {len(recorded)} rounds, but the run has more")
         if recorded is None and network:
             schedule = Parted(schedule, network, world.time)
         recorder = Recorder(schedule)

@@ -1,4 +1,4 @@
-"""Makes planned faults happen: crashes, pauses, lost completions, wrong clocks, and who is Byzantine."""
+"""Fault injection in the simulator: crashes, pauses, lost completions, clock skew and Byzantine processes."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from .world import FAULT, VirtualClock, World
 
 
 class Faults:
-    """The faults of one run; what its world has behind it does not happen again.
+    """The fault injector of one run. Faults that the `World` records from earlier instances are not repeated.
 
     Attributes:
-        at_memories: whether `answered` has anything to say.
+        at_memories: whether any fault is triggered by operations at a memory. If False, the kernel can skip `answered`.
     """
 
     def __init__(
@@ -69,7 +69,7 @@ class Faults:
         else:
             self._timeline.at(math.ceil(fault.at), FAULT, self.crash, fault)
 
-    # Events
+    # Event handlers
 
     def crash(self, fault: Crash) -> None:
         if fault.memory is not None:
@@ -85,7 +85,7 @@ class Faults:
             self._timeline.trace.append(Crashed(self._timeline.now, what, number))
 
     def pause(self, fault: Pause) -> None:
-        """A process stops for a while, unless that is over: events may come in another order than was planned."""
+        """Pause a process, unless this pause's resume event was already handled: an explorer may reorder the two."""
         process = self._processes[fault.process]
         if fault not in self._over and not process.crashed and process.held is None:
             process.held = deque()
@@ -94,7 +94,7 @@ class Faults:
                 self._timeline.trace.append(Paused(self._timeline.now, process.id))
 
     def resume(self, fault: Pause) -> None:
-        """It goes on, and what came meanwhile comes to it."""
+        """Resume a paused process, and deliver the events that were held for it during the pause."""
         self._over.append(fault)
         process = self._processes[fault.process]
         if process.crashed or process.held is None:
@@ -108,17 +108,21 @@ class Faults:
             handler(argument)
         self._omega.notice()
 
-    # What depends on what the others do
+    # Faults that trigger after a number of operations
 
     def count(self, process: SimulatedProcess, *names: str) -> None:
-        """A process has issued an operation, which has these names; it may die of it."""
+        """Count an operation that the process issued under each of ``names``, and crash the process if that is due."""
         for name in names:
             for after, fault in process.watched:
                 if after.operation == name and not process.crashed and self._is_it(after, "process", process.id):
                     self.crash(fault)
 
     def answered(self, operation: Operation) -> bool:
-        """Whether its process hears of an operation that took effect: the memory may die of it, or a loss begin."""
+        """Count an operation that took effect, and return whether its response reaches the process.
+
+        Return False if the memory has crashed, or if the process is losing this memory's completions. The operation
+        itself may trigger either fault.
+        """
         process, memory, names = operation.process.id, operation.memory, (NAMES[operation.kind], "operation")
         for name in names:
             for after, fault in self._memories:
@@ -132,13 +136,13 @@ class Faults:
         return loss is None or (process, memory) not in self._world.deaf
 
     def _is_it(self, after: After, whose: str, number: int) -> bool:
-        """Count one more; whether it is the one that was meant."""
+        """Increment the counter for ``after``'s operation, and return whether it has just reached ``after.count``."""
         counts, key = self._world.counts, (whose, number, after.operation)
         counts[key] = counts.get(key, 0) + 1
         return counts[key] == after.count
 
     def by_clock(self, process: int, duration: float) -> float:
-        """How long a process's timer of this duration takes."""
+        """Return how long a timer of ``duration`` takes in virtual time, given the process's clock skew."""
         skew = self._skews.get(process)
         return duration if skew is None or self._timeline.now >= skew.until else duration / skew.rate
 
@@ -146,12 +150,12 @@ class Faults:
 def turn_byzantine(
     world: World, protocol: type[Protocol], processes: Sequence[SimulatedProcess], faults: Sequence[Fault], seed: str
 ) -> dict[int, Behaviour]:
-    """What each Byzantine process does instead of its protocol."""
-    lawless = [fault for fault in faults if isinstance(fault, Byzantine)]
-    if lawless and world.plan is None:
-        world.plan = Plan((fault.process for fault in lawless), seed)
+    """Create the behaviour that each Byzantine process runs instead of the protocol. Return them by process id."""
+    byzantine_faults = [fault for fault in faults if isinstance(fault, Byzantine)]
+    if byzantine_faults and world.plan is None:
+        world.plan = Plan((fault.process for fault in byzantine_faults), seed)
     behaviours = {}
-    for fault in lawless:
+    for fault in byzantine_faults:
         assert world.plan is not None
         process = processes[fault.process]
         behaviours[process.id] = fault.does(process, protocol, world.plan)

@@ -1,13 +1,15 @@
-"""The simulator: virtual time, one heap of events, every choice in the hands of a `Schedule`.
+"""The simulator's kernel: an event loop in virtual time in which a `Schedule` chooses every delay.
 
-Theory of operation. An event is (key, sequence, handler, argument) with key = 4 x time + rank, so that at one
-time faults and Omega come first, then effects at memories, then deliveries and responses (algorithms 1.6);
-ties are broken by the order in which events were made. A memory operation issued at t takes effect at
-t + d1 and its response is there at t + d1 + d2; a message is there after d. Effects of a crashed process's
-operations stay in the heap: what was issued may still happen. A crashed memory answers nothing.
+Pending events are kept in one heap as (key, sequence, handler, argument), with key = 4 x time + rank. Among events at
+the same time, faults and outputs of Omega (the leader oracle) come first, then effects at memories, then message
+deliveries and responses (algorithms 1.6). Remaining ties are broken by creation order.
 
-A run has *blocked* when no event is left and a live process has not decided: that is a proof for this
-schedule, not a time-out.
+A memory operation issued at time t takes effect at t + d1, and its response arrives at t + d1 + d2. A message arrives
+after one delay d. When a process crashes, the effects of its operations stay in the heap, because an operation that was
+already issued may still take effect. A crashed memory never responds.
+
+A run is *blocked* if no event is left and a live process has not decided. That verdict is a proof for this schedule,
+not a timeout.
 """
 
 from __future__ import annotations
@@ -47,17 +49,18 @@ EVENT_LIMIT = 1_000_000
 
 
 class Kernel(Engine):
-    """One run of one instance of a protocol.
+    """One simulated run of one instance of a protocol.
 
     Args:
-        inputs: what each process proposes; their number is n.
-        schedule: the adversary.
-        faults: those in ``world`` already happened.
-        seed: of the processes' own random numbers.
-        instance: its number, which signatures cover.
-        regions: instead of the protocol's own.
-        graph: who may reach which memory; None: everybody every one.
-        trace: whether to keep the events.
+        inputs: the value that each process proposes. The length is the number of processes.
+        schedule: the adversary, which chooses the delays and Omega's output.
+        faults: the faults to inject. Those that ``world`` records as past are not injected again.
+        seed: the seed of the processes' own random number generators.
+        instance: the number of this protocol instance. Signatures cover it.
+        regions: the layout of each memory, if it should differ from the protocol's own.
+        graph: the shared-memory graph that limits which process can access which memory. None allows all accesses.
+        world: the state that earlier instances left, such as the time and past crashes. None starts afresh.
+        trace: whether to record a trace of the events.
     """
 
     def __init__(
@@ -84,15 +87,18 @@ class Kernel(Engine):
         self.protocol = protocol
         self.inputs = inputs
         self.instance = instance
-        self.changes = -1  # in memories, counted from the first time that somebody watches them
-        self._changed_at = [0] * memories  # when each of them last changed, by that count
+        self.changes = -1  # The number of memory changes since a process first watched for one, or -1 until then.
+        self._changed_at = [0] * memories  # for each memory, the value of `changes` at its last change
         self._watching: list[tuple[SimulatedProcess, Watch, Change]] = []
-        self._written: Any = self  # what was written last, where, and what a reader finds; itself is never written
+        # A cache of the last write: its value, its region, and the value that a reader would get. The initial `self` is
+        # a sentinel that no protocol ever writes.
+        self._written: Any = self
         self._written_to = ""
         self._read_back: Any = None
-        self._readings: dict[tuple[str, bytes], Any] = {}  # what Byzantine processes wrote, and what readers find
+        # A cache of decoded Byzantine writes, by region name and bytes.
+        self._readings: dict[tuple[str, bytes], Any] = {}
         self._delay, self._answer_delay = schedule.delay, schedule.answer
-        # Bound once: three of four events have one of these handlers.
+        # Bind these methods once, for speed: three in four events use one of them.
         self._on_effect, self._on_response, self._on_delivery = self._effect, self._response, self._delivery
         self.layout = list(regions if regions is not None else protocol.regions(n))
         named = {region.name: region for region in self.layout}
@@ -100,9 +106,9 @@ class Kernel(Engine):
         self.memories = [
             Memory(self.layout if graph is None else graph.regions(memory, self.layout)) for memory in range(memories)
         ]
-        lawless = {fault.process for fault in faults if isinstance(fault, Byzantine)}
+        byzantine_ids = {fault.process for fault in faults if isinstance(fault, Byzantine)}
         self.processes = [
-            (ByzantineProcess if id in lawless else SimulatedProcess)(self, id, n, named, memories, seed, graph)
+            (ByzantineProcess if id in byzantine_ids else SimulatedProcess)(self, id, n, named, memories, seed, graph)
             for id in range(n)
         ]
         for process in self.processes:
@@ -117,10 +123,10 @@ class Kernel(Engine):
                 self.at(math.ceil(fault.at), FAULT, self._restart, fault)
 
     def run(self, event_limit: int = EVENT_LIMIT) -> None:
-        """Start every live process and let everything happen that can; at most ``event_limit`` events.
+        """Start every live process, and handle events until none is left or ``event_limit`` is reached.
 
         Raises:
-            ProtocolError: the protocol did what no protocol may do.
+            ProtocolError: the protocol broke a rule of the model.
         """
         self._begin()
         heap = self._heap
@@ -134,7 +140,7 @@ class Kernel(Engine):
         self.world.time = self.now
 
     def _begin(self) -> None:
-        """Let Omega say what it says, and start every live process."""
+        """Schedule Omega's outputs, and start every live process."""
         self._omega.begin()
         for process, protocol, value in zip(self.processes, self._protocols, self.inputs, strict=True):
             if not process.crashed:
@@ -142,29 +148,33 @@ class Kernel(Engine):
                 self._started[process.id] = process.start(main)
 
     def close(self) -> None:
-        """End the processes that still wait. Left to the garbage collector they would swallow a Ctrl-C.
+        """Stop the coroutines of processes that are still waiting.
+
+        If the garbage collector finalized them instead, a Ctrl-C that arrived meanwhile would be swallowed.
 
         Raises:
-            ProtocolError: one does not end in peace; all others are ended first.
+            ProtocolError: a coroutine failed to stop cleanly. All others are stopped first.
         """
-        wrong: ProtocolError | None = None
+        first_error: ProtocolError | None = None
         for task in self._started.values():
             try:
                 task.fence()
             except ProtocolError as error:
-                wrong = wrong or error
-        if wrong is not None:
-            raise wrong
+                first_error = first_error or error
+        if first_error is not None:
+            raise first_error
 
     @property
     def quiescent(self) -> bool:
-        """Whether nothing can happen any more."""
+        """Whether no event is pending, so that nothing more can happen."""
         return not self._heap
 
     def undecided(self) -> list[SimulatedProcess]:
-        """The live and correct processes that have not decided; of those with clients, who has something left to do.
+        """Return the live, correct processes that have not finished.
 
-        Who started anew may find that all others are done, and need not decide.
+        Normally a process has finished when it has decided. If the protocol has clients or makes no decisions, a
+        process has finished when it is `settled`. Restarted processes are never returned: they may find that all others
+        are done, so they need not decide.
         """
         live = (process for process in self.processes if not (process.crashed or process.byzantine or process.restarts))
         if self.protocol.clients or not self.protocol.decides:
@@ -172,38 +182,41 @@ class Kernel(Engine):
         return [process for process in live if not process.decided]
 
     def settled(self, process: int) -> bool:
-        """Whether this process will never decide, and knows it."""
+        """Return whether the process knows that it will never decide, so that it does not count as blocked."""
         return self._protocols[process].settled
 
     def rounds_taken(self) -> int:
-        """The most rounds of a randomised protocol that one of those who decided took."""
+        """Return the highest round of a randomised protocol that any deciding process reached, or 0."""
         return max((self._protocols[decided.process].rounds_taken for decided in self.decisions), default=0)
 
     def signatures(self) -> dict[int, tuple[int, int]]:
-        """How many each process made and checked, of those that needed any."""
+        """Return (signatures made, signatures verified) for each process that used signatures."""
         used = {process.id: process.__dict__.get("signatures") for process in self.processes}
         return {id: (kept.made, kept.verified) for id, kept in used.items() if kept is not None}
 
-    # What processes ask for
+    # Requests from processes
 
     def issue(self, process: SimulatedProcess, operation: Operation) -> None:
         if process.crashed:
             return
         if operation.kind is WRITE:
-            # The same goes to many memories: it is looked at once.
+            # A process usually writes one value to many memories, so encode and validate the value only once.
             if operation.argument is not self._written or operation.region != self._written_to:
-                # It must fit, as on every transport; and what no correct process can write is as good as nothing.
+                # Encoding checks that the value fits the register, as on a real transport. A Byzantine write is decoded
+                # again, so that readers never see a value that no correct process could have written.
                 region = process.regions[operation.region]
                 data = region.encode(operation.argument)
                 self._read_back = self._reading(region, data) if process.byzantine else operation.argument
-                self._written, self._written_to = operation.argument, operation.region  # only what did fit
+                # Cached only after the value was found to fit.
+                self._written, self._written_to = operation.argument, operation.region
             operation.argument = self._read_back
         elif operation.kind is COMPARE_AND_SWAP:
             process.regions[operation.region].encode(operation.argument[1])
         elif operation.kind is WRITE_RANGE:
             for value in operation.argument:
                 process.regions[operation.region].encode(value)
-        # What a process that polls reads when it is woken was under way already when it was.
+        # A watch stands for continuous polling, so a read that a process issues on waking counts as already in flight
+        # and gets a head start of one delay.
         local = not process.delays_of(operation)
         head_start = 1 if process.woken == self.now and operation.kind in READS and not local else 0
         if self.trace is not None:
@@ -231,7 +244,7 @@ class Kernel(Engine):
             self._faults.count(process, NAMES[operation.kind], "operation")
 
     def _step_locally(self, process: SimulatedProcess, operation: Operation) -> None:
-        """A process reads or writes its own memory: nothing travels, and nobody else comes in between."""
+        """Apply an operation on the process's own memory at once, with no delay and no event in between."""
         if operation.memory in self._dead_memories:
             return
         response = self._apply(operation, operation.register, operation.argument)
@@ -243,14 +256,14 @@ class Kernel(Engine):
         process._respond(operation, response)
 
     def _reading(self, region: Region, data: bytes) -> Any:
-        """What a reader makes of these bytes. A liar writes the same again and again."""
+        """Return the value that a reader decodes from ``data``. Cached, as Byzantine processes repeat their writes."""
         written = region.name, data
         if written not in self._readings:
             self._readings[written] = region.value_of(data)
         return self._readings[written]
 
     def send(self, process: SimulatedProcess, to: int, message: Record, depth: int) -> None:
-        if process.byzantine:  # a live process takes nothing else for a message either
+        if process.byzantine:  # Drop a message that does not parse, as a process on Ray would.
             read = read_message(self.protocol, ENCODE(message))
             if read is None:
                 return
@@ -280,7 +293,7 @@ class Kernel(Engine):
         decided = Decided(self.now, process.id, process.decision, process.decision_depth, process.slot)
         earlier = [one for one in self.decisions if one.process == process.id] if process.restarts else ()
         if any((one.value, one.slot) == (decided.value, decided.slot) for one in earlier):
-            return  # it had, before it started anew
+            return  # the process made the same decision before it restarted
         self.decisions.append(decided)
         if self.trace is not None:
             self.trace.append(decided)
@@ -297,10 +310,10 @@ class Kernel(Engine):
         else:
             self._watching.append((process, watch, change))
 
-    # What happens
+    # Event handlers
 
     def _restart(self, fault: Restart) -> None:
-        """A process loses all but its stable storage, and begins anew; unless it stands still."""
+        """Restart a process with only its stable storage. Skip a process that is crashed, Byzantine or paused."""
         process = self.processes[fault.process]
         if process.crashed or process.byzantine or process.held is not None:
             return
@@ -321,7 +334,14 @@ class Kernel(Engine):
             self._respond(operation, self._apply(operation, operation.register, operation.argument))
 
     def _part(self, so_far: tuple[Operation, int, tuple[Any, ...]]) -> None:
-        """A range takes effect in two parts, between which other operations may; the schedule says how far apart."""
+        """Apply the next part of a range read or write.
+
+        A range operation is not atomic: it takes effect in up to two parts, and other operations may take effect in
+        between. The schedule chooses the gap.
+
+        Args:
+            so_far: the operation, the register at which this part starts, and the values that were read so far.
+        """
         operation, register, values = so_far
         if operation.memory in self._dead_memories:
             return
@@ -340,7 +360,7 @@ class Kernel(Engine):
             self.at(self.now + pause, EFFECT, self._part, rest)
 
     def _apply(self, operation: Operation, register: int, argument: Any) -> Any:
-        """Let an operation take effect, or a part of it, and tell those who wait for a change."""
+        """Apply an operation, or one part of it, wake the processes that watch the memory, and return the response."""
         process, memory = operation.process.id, operation.memory
         response = self.memories[memory].apply(process, operation.kind, operation.region, register, argument)
         if self.trace is not None:
@@ -363,7 +383,9 @@ class Kernel(Engine):
             waiting: list[tuple[SimulatedProcess, Watch, Change]] = []
             for watching in self._watching:
                 if watching[1].memory in (None, memory):
-                    own = watching[0].steps_locally and watching[0].id == memory  # where it looks without a delay
+                    # A process polls its own memory without delay, so it gets no head start: count the write's delay
+                    # here.
+                    own = watching[0].steps_locally and watching[0].id == memory
                     self.at(self.now, DELIVERY, self._changed, (watching, operation.depth + own))
                 else:
                     waiting.append(watching)
@@ -389,7 +411,9 @@ class Kernel(Engine):
         if process.held is not None:
             process.held.append((self._response, answered))
             return
-        if self.trace is not None:  # before the next operation on that memory is issued, and may crash its issuer
+        # Record the response first: handling it issues the next operation on that memory, which may trigger a crash of
+        # this process.
+        if self.trace is not None:
             depth = operation.depth + process.delays_of(operation)
             self.trace.append(Responded(self.now, process.id, operation.memory, operation.number, response, depth))
         process._respond(operation, response)
@@ -429,12 +453,14 @@ class Kernel(Engine):
         if process.held is not None:
             process.held.append((self._changed, woken))
             return
-        if change.abandoned:  # something else woke it: the look that this leads to may have been before the change
+        # Something else already woke the process, and its reads may have preceded the change. Leave `watch.seen` as it
+        # is, so that the next wait reports the change.
+        if change.abandoned:
             return
         watch.seen = self.changes
         process.woken = self.now
-        # The reads that follow are two delays deep from the write that they see: it took one to its effect, and
-        # their answer takes one.
+        # Pass on the write's depth unchanged. The reads that follow add two delays, which is exact: one for the write
+        # to take effect, and one for their response.
         change.complete(None, depth)
         process.run_ready()
         process.woken = -1

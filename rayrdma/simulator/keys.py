@@ -1,7 +1,7 @@
-"""Keys of simulated processes: real Ed25519, the same in every run, with what was computed once remembered.
+"""Signing keys for simulated processes: real Ed25519 keys that are the same in every run, with cached results.
 
-A run is reproduced byte for byte, signatures included, and a hundred thousand runs that sign the same few
-statements do not pay for each of them.
+Fixed keys make a run reproducible byte for byte, signatures included. The caches let a hundred thousand runs that sign
+the same few statements compute each signature only once.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from rayrdma.model.signatures import Identity, Signer, Verifier
 
 
 class RememberingSigner(Signer):
-    """Signs the same bytes once."""
+    """A signer that caches its signature of each statement."""
 
     @lru_cache(maxsize=65_536)  # noqa: B019 - these live as long as the program
     def sign(self, statement: bytes) -> bytes:
@@ -20,7 +20,7 @@ class RememberingSigner(Signer):
 
 
 class RememberingVerifier(Verifier):
-    """Checks the same claim once."""
+    """A verifier that caches the result for each signer, statement and signature."""
 
     @lru_cache(maxsize=65_536)  # noqa: B019 - these live as long as the program
     def valid(self, signer: int, statement: bytes, signature: bytes) -> bool:
@@ -29,7 +29,7 @@ class RememberingVerifier(Verifier):
 
 @cache
 def identities(n: int) -> list[Identity]:
-    """The keys of all processes."""
+    """Return the signing identities of ``n`` processes. Each key is derived from the process id."""
     signers = [RememberingSigner(process, bytes([process % 256, process // 256]) * 16) for process in range(n)]
     verifier = RememberingVerifier({signer.process: signer.public for signer in signers})
     return [Identity(signer, verifier) for signer in signers]

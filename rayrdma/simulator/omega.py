@@ -1,4 +1,4 @@
-"""The failure detector Omega of simulated processes."""
+"""Omega, the failure detector that names a leader to each process, as the simulator provides it."""
 
 from __future__ import annotations
 
@@ -13,10 +13,13 @@ from .world import FAULT, VirtualClock
 
 
 class SimulatedOmega:
-    """Says what the schedule wants until it is accurate, and from then on everywhere the least process that is up.
+    """The Omega failure detector of one run.
+
+    Until it stabilises, Omega outputs whatever leaders the schedule specifies. From then on it is accurate: it names to
+    each process the lowest-numbered process that is neither crashed nor paused.
 
     Attributes:
-        network: who hears nothing of a process takes it for dead.
+        network: the run's partitions. Omega does not name a leader that the process cannot hear from.
     """
 
     def __init__(self, timeline: VirtualClock, schedule: Schedule, processes: Sequence[SimulatedProcess]) -> None:
@@ -27,7 +30,7 @@ class SimulatedOmega:
         self.network = Network()
 
     def begin(self) -> None:
-        """Plan everything that the schedule lets Omega say."""
+        """Schedule the leader changes that the schedule specifies, and the time at which Omega stabilises."""
         timeline, schedule = self._timeline, self._schedule
         for time, process, leader in schedule.leaderships():
             if time == 0:
@@ -37,19 +40,19 @@ class SimulatedOmega:
         timeline.at(timeline.now + schedule.stabilises, FAULT, self.stabilise, None)
 
     def notice(self) -> None:
-        """Somebody crashed, stopped or goes on, or the network changed.
+        """Report that a process crashed, paused or resumed, or that a partition began or ended.
 
-        It finds out a little later, if it is accurate at all by then.
+        Omega recomputes its output after the schedule's detection delay, provided that it has stabilised by then.
         """
         self._timeline.at(self._timeline.now + self._schedule.detection, FAULT, self._look, None)
 
     def elect(self, output: tuple[int, int]) -> None:
-        """An event: a process is told of a leader, unless that would be late."""
+        """Handle a scheduled (process, leader) output. Ignore it if Omega has already stabilised."""
         if not self._accurate:
             self._tell(*output)
 
     def stabilise(self, _: None) -> None:
-        """An event: it is accurate from now on."""
+        """Make Omega accurate from now on, and send every process its correct leader."""
         self._accurate = True
         up = [process.id for process in self._processes if not process.crashed and process.held is None]
         for process in self._processes:

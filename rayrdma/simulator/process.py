@@ -1,4 +1,4 @@
-"""A process of the simulator: what it asks for becomes events of its kernel."""
+"""The simulator's `Process`, which turns operations, messages and timers into events of a kernel."""
 
 from __future__ import annotations
 
@@ -23,10 +23,10 @@ from .world import VirtualClock
 
 
 class Engine(VirtualClock, ABC):
-    """A kernel as its processes know it.
+    """The interface through which simulated processes use their kernel.
 
     Attributes:
-        instance: its number, which signatures cover.
+        instance: the number of this protocol instance. Signatures cover it.
     """
 
     instance: int
@@ -34,27 +34,27 @@ class Engine(VirtualClock, ABC):
 
     @abstractmethod
     def issue(self, process: SimulatedProcess, operation: Operation) -> None:
-        """An operation leaves its process, if that is still alive: it may die within the step that it takes."""
+        """Send an operation to its memory, unless the process has crashed, which can happen in mid-step."""
 
     @abstractmethod
     def send(self, process: SimulatedProcess, to: int, message: Record, depth: int) -> None:
-        """A message leaves its process."""
+        """Send a message from ``process`` to the process with id ``to``."""
 
     @abstractmethod
     def start_timer(self, process: SimulatedProcess, sleep: Sleep, duration: float) -> None:
-        """A process wants to be woken."""
+        """Schedule ``sleep`` to complete after ``duration`` by the process's clock."""
 
     @abstractmethod
     def release(self, memory: int) -> None:
-        """Let a memory end that nobody needs any more."""
+        """Shut down a memory that no process needs any more."""
 
     @abstractmethod
     def await_change(self, process: SimulatedProcess, watch: Watch, change: Change) -> None:
-        """Complete ``change`` at once if something changed since this watch's last look, else when something does."""
+        """Complete ``change`` when the watched memory next changes, or at once if it changed since the last wait."""
 
     @abstractmethod
     def decided(self, process: SimulatedProcess) -> None:
-        """A process has decided."""
+        """Record that the process has decided."""
 
 
 class SimulatedProcess(Process):
@@ -75,10 +75,13 @@ class SimulatedProcess(Process):
         super().__init__(id, n, regions, memories, seed, graph)
         self._kernel = kernel
         self.crashed = False
-        self.held: deque[tuple[Any, Any]] | None = None  # what arrives while it is paused
+        # The (handler, argument) events that arrived during a pause. None if the process is not paused.
+        self.held: deque[tuple[Any, Any]] | None = None
         self.watched: list[tuple[After, Crash]] = []
         self.omega = 0
-        self.woken = -1  # when a change in memory last woke it: reads that it issues then are under way already
+        # The time at which a memory change is waking this process, or -1. Reads issued at that time count as already in
+        # flight, because a watch stands for continuous polling.
+        self.woken = -1
 
     def leader(self) -> int:
         return self.omega
@@ -98,7 +101,7 @@ class SimulatedProcess(Process):
 
     def _send(self, to: int, message: Record, depth: int) -> None:
         if not 0 <= to < self.n:
-            raise ProtocolError(f"p{self.id} sends a message to process {to}, and there are only p0 to p{self.n - 1}")
+            raise ProtocolError(f"p{self.id} sent a message to process {to}, but only p0 to p{self.n - 1} exist")
         if not self.crashed:
             self._kernel.send(self, to, message, depth)
 
@@ -113,7 +116,8 @@ class SimulatedProcess(Process):
 
     def note(self, what: str, value: Any) -> None:
         if self._kernel.trace is not None:
-            kept = deepcopy(value) if isinstance(value, list | dict | set) else value  # the protocol may change it
+            # Copy a mutable value, because the protocol may change it after it is traced.
+            kept = deepcopy(value) if isinstance(value, list | dict | set) else value
             self._kernel.trace.append(Noted(self._kernel.now, self.id, what, kept))
 
     def refuse(self, liar: int, why: str) -> None:
@@ -121,14 +125,15 @@ class SimulatedProcess(Process):
             self._kernel.trace.append(Refused(self._kernel.now, self.id, liar, why))
 
     def _on_decide(self) -> None:
-        if self.crashed or self.byzantine:  # it died within this step; or what it decides binds nobody
+        # Discard the decision if the process crashed earlier in this step, or is Byzantine and so binds nobody.
+        if self.crashed or self.byzantine:
             self.decided = False
         else:
             self._kernel.decided(self)
 
 
 class ByzantineProcess(SimulatedProcess):
-    """One that can lie in everything but in who it is."""
+    """A Byzantine process. It may do anything except change its id to impersonate another process."""
 
     byzantine = True
 

@@ -1,4 +1,4 @@
-"""A finished kernel as an observation for the checks."""
+"""Inspection of a finished kernel: the `Observation` for the checks, and which faults had an effect."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from rayrdma.model.trace import Crashed, Event, LeaderChanged, Paused, Restarted
 from .kernel import Kernel
 
 OF_FAULTS = Crashed | Paused | Resumed | LeaderChanged
-"""Events that happen whether or not anybody is left to notice them."""
+"""Trace events that occur even if no process is active any more, and so do not show that the run was in progress."""
 
 
 def observe(kernel: Kernel) -> Observation:
-    """What the checks get to see of a finished kernel."""
+    """Return the `Observation` of a finished kernel, which the checks take as input."""
     at_rest = kernel.quiescent and 2 * len(kernel.world.dead_memories) < len(kernel.memories)
     up = [process.id for process in kernel.processes if not (process.crashed or process.byzantine)]
     blocked = {process.id: process.current.waiting_for() for process in kernel.undecided()}
@@ -26,7 +26,7 @@ def observe(kernel: Kernel) -> Observation:
         regions=kernel.layout,
         graph=kernel.graph,
         inputs=kernel.inputs,
-        decisions=tuple(kernel.decisions),  # a check can not change them
+        decisions=tuple(kernel.decisions),  # a tuple, so that a check cannot modify it
         undecided=blocked if kernel.quiescent else {},
         trace=None if kernel.trace is None else tuple(kernel.trace),
         byzantine=frozenset(process.id for process in kernel.processes if process.byzantine),
@@ -37,18 +37,18 @@ def observe(kernel: Kernel) -> Observation:
 
 
 def strikes(fault: Crash | Partition | Pause | Restart, kernel: Kernel) -> bool:
-    """Whether a fault meets anything in this run: what is planned for later than its end comes when all is over."""
+    """Return whether a fault affected this run. One that came after the protocol had finished did not."""
     trace = kernel.trace or []
     if isinstance(fault, Partition):
         return any(fault.at <= event.time < fault.until and not isinstance(event, OF_FAULTS) for event in trace)
-    came = next((place for place, event in enumerate(trace) if _is_of(fault, event)), None)
+    position = next((index for index, event in enumerate(trace) if _is_of(fault, event)), None)
     if isinstance(fault, Crash):
-        if came is None:  # never, or in an older instance
+        if position is None:  # the crash never happened, or happened in an earlier instance
             return fault.process in kernel.world.dead_processes or fault.memory in kernel.world.dead_memories
         decided = fault.process is None or kernel.processes[fault.process].decided
         if isinstance(fault.at, After) or kernel.undecided() or not decided:
             return True
-    return came is not None and any(not isinstance(event, OF_FAULTS) for event in trace[came:])
+    return position is not None and any(not isinstance(event, OF_FAULTS) for event in trace[position:])
 
 
 def _is_of(fault: Crash | Pause | Restart, event: Event) -> bool:
@@ -59,4 +59,5 @@ def _is_of(fault: Crash | Pause | Restart, event: Event) -> bool:
         return isinstance(event, Crashed) and (event.what, event.number) == party
     if not isinstance(event, Paused) or event.process != fault.process:
         return False
-    return math.ceil(fault.at) <= event.time <= math.ceil(fault.until)  # an instance may begin in the middle of it
+    # An instance may begin in the middle of a pause, so the event can be later than the planned start.
+    return math.ceil(fault.at) <= event.time <= math.ceil(fault.until)

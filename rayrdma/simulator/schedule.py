@@ -1,6 +1,7 @@
-"""Schedules: how long each message and each leg of an operation takes, and what Omega says meanwhile.
+"""Schedules, which choose the delay of each message and memory operation, and the leaders that Omega names.
 
-The model is asynchronous: a schedule may hold anything for any finite time. All times are whole delays.
+A *leg* is one trip: a message, a request to a memory, or the memory's response. The model is asynchronous, so a
+schedule may delay any leg for any finite time. All times are whole numbers of delays.
 """
 
 from __future__ import annotations
@@ -15,7 +16,7 @@ from rayrdma.faults.network import Network
 from rayrdma.model.errors import UsageError
 
 LOST = -1
-"""What a schedule gives as the delay of a message that never arrives."""
+"""The delay that a schedule returns for a message that never arrives."""
 
 
 class OmegaOutput(NamedTuple):
@@ -27,27 +28,32 @@ class OmegaOutput(NamedTuple):
 
 
 class Schedule(ABC):
-    """The adversary of one run.
+    """The adversary of one run, which chooses all delays and the output of Omega, the leader oracle.
 
     Attributes:
-        stabilises: the time from which Omega is accurate: everywhere the least process that is up.
-        detection: delays until Omega notices a crash after that time.
+        stabilises: the time from which Omega is accurate, naming the lowest-numbered live process to everyone.
+        detection: the number of delays that Omega takes to notice a crash once it is accurate.
     """
 
     stabilises: int = 0
     detection: int = 3
 
     def leaderships(self) -> Sequence[OmegaOutput]:
-        """What Omega outputs before it stabilises, in the order of time."""
+        """Return Omega's outputs before it stabilises, in time order."""
         return ()
 
     @abstractmethod
     def delay(self, process: int, memory: int, now: int) -> int:
-        """How long the next leg takes: a request or response between process and memory, or, with ``memory`` -1 - q,
-        a message of this process to process q, which may also be `LOST`. ``now`` counts from the start of the run."""
+        """Return the delay of the next leg.
+
+        Args:
+            process: the process that issues the operation or sends the message.
+            memory: the memory's number, or -1 - q for a message to process q. A message's delay may be `LOST`.
+            now: the time since the start of the run.
+        """
 
     def answer(self, process: int, memory: int, now: int) -> int:
-        """The same for a response alone, where it can take another time than a request."""
+        """Return the delay of a memory's response. Override this if responses and requests take different times."""
         return self.delay(process, memory, now)
 
 
@@ -59,7 +65,7 @@ class Constant(Schedule):
 
 
 class Jitter(Schedule):
-    """Seeded random delays of 1 to ``spread``, and contenders who all believe that they lead until ``until``."""
+    """Seeded random delays of 1 to ``spread``. The first ``contenders`` processes all act as leader until ``until``."""
 
     def __init__(self, seed: int, n: int, spread: int = 12, contenders: int = 1, until: int = 0) -> None:
         self._random = random.Random(seed).random
@@ -75,13 +81,15 @@ class Jitter(Schedule):
 
 
 class Adversary(Schedule):
-    """Runs one process alone on part of the memories, holds back all the others, switches, and comes back.
+    """A schedule that favours one process on a subset of the memories, then switches to another, and often back.
 
-    Uniformly random delays hardly ever build the runs that break a wrong protocol; this does (the rare
-    mistakes of Protected Memory Paxos need a leader that writes on a minority, is deposed, and returns).
-    Time is cut into spans. In each, one process is in focus: Omega names it (to itself, at times to
-    others too), its legs are short except to some slow memories, often half of them; all other legs are long.
-    In half of the runs only two processes come into focus, so that a deposed leader does come back.
+    Uniformly random delays rarely produce the runs that break a buggy protocol. For example, the rare bugs of Protected
+    Memory Paxos need a leader that writes to a minority, is deposed, and returns.
+
+    Time is divided into spans, each with one process in focus. Omega names that process as leader, either to the
+    process alone or to everyone. Its legs are short, except those to some slow memories (often half of them). Most legs
+    of other processes are long. In half of the runs only two processes take turns in focus, so that a deposed leader
+    does return.
     """
 
     def __init__(self, seed: int, n: int, m: int, spans: int = 8) -> None:
@@ -123,16 +131,18 @@ class Adversary(Schedule):
 
 
 class Storm(Schedule):
-    """Leaders change again and again in the midst of what they do, and then it is quiet: for agreement that goes on.
+    """A schedule for long-running agreement, such as a log: leaders change repeatedly mid-operation, then settle.
 
-    Short legs mostly, some very long ones, pairs that are slow for a while, and Omega that names anybody.
+    Most legs are short and some are very long. Some pairs of process and memory are slow for a while, and Omega names
+    arbitrary leaders until it stabilises.
 
-    What a leader writes often reaches a part of the memories only before another process leads; or all of them, but it
-    hears of that only long after, for it is cut off as the other one begins.
+    As a result, a leader's write often reaches only some memories before another process takes over. Or it reaches all
+    of them, but the leader learns that much later, because it is cut off when its successor starts.
 
     Args:
-        processes: how many; the last ones are clients, who are always told whom Omega names.
-        leaders: the first so many may lead.
+        processes: the number of processes. Those after the first ``leaders`` are clients, which always learn of a new
+            leader.
+        leaders: the number of processes that may lead, starting with process 0.
     """
 
     def __init__(self, seed: int, processes: int, memories: int, leaders: int) -> None:
@@ -143,8 +153,10 @@ class Storm(Schedule):
         self.stabilises = rng.choice((120, 240, 480))
         pace = rng.choice((10, 25, 60))
         self._leaderships: list[OmegaOutput] = []
-        self._slow: dict[tuple[int, int], list[tuple[int, int]]] = {}  # by process and memory: from when until when
-        self._cut_off: dict[int, list[tuple[int, int]]] = {}  # by process: the same
+        # The (start, end) intervals in which each (process, memory) link is slow.
+        self._slow: dict[tuple[int, int], list[tuple[int, int]]] = {}
+        # The (start, end) intervals in which each process is cut off from all memories.
+        self._cut_off: dict[int, list[tuple[int, int]]] = {}
         time = before = 0
         while time < self.stabilises:
             leader = rng.randrange(leaders)
@@ -183,7 +195,7 @@ class Storm(Schedule):
 
 
 class Apart(Jitter):
-    """Seeded random delays, but what one side and the others say to each other takes until ``until``."""
+    """Seeded random delays, with messages between ``side`` and the other processes held until time ``until``."""
 
     def __init__(self, seed: int, side: Iterable[int], until: int) -> None:
         super().__init__(seed, n=1)
@@ -197,12 +209,12 @@ class Apart(Jitter):
 
 
 class Parted(Schedule):
-    """Another schedule, on a network that partitions cut.
+    """A wrapper that adds the delays of network partitions to another schedule.
 
     Args:
-        schedule: how long everything takes else.
-        network: between the parties.
-        began: the time at which this run began, by which partitions count.
+        schedule: the schedule that chooses the delays without partitions.
+        network: the partitions between processes and memories.
+        began: the absolute time at which this run began. Partitions are specified in absolute time.
     """
 
     def __init__(self, schedule: Schedule, network: Network, began: int) -> None:
@@ -225,15 +237,16 @@ class Parted(Schedule):
 
 
 class Timely(Schedule):
-    """Some processes are timely, in steps and not in time; all else is as slow as it pleases (Omega, P18, section 5).
+    """A schedule in which some processes are timely and all else is arbitrarily slow (Omega, P18, section 5).
 
-    Time is cut into spans, each longer than the one before. A message that is sent in a span arrives at its end. A
-    process that is not timely is stopped in most spans; in the others it is the fastest. A leg of a timely process
-    takes at most `lag` times as long as the shortest that there is; and this, too, grows without bound.
+    Timeliness is relative to the steps of other processes, not to time. Time is divided into spans of increasing
+    length. A message sent during a span arrives at the span's end. A process that is not timely is stopped in most
+    spans, and is the fastest in the rest. A leg of a timely process takes at most `lag` times as long as the shortest
+    possible leg, which itself grows without bound.
 
     Args:
-        timely: those that are.
-        loss: the probability that a message is lost: the links are fair-lossy.
+        timely: the ids of the timely processes.
+        loss: the probability that a message is lost. Links are fair-lossy.
     """
 
     lag = 3
@@ -249,7 +262,8 @@ class Timely(Schedule):
     def delay(self, process: int, memory: int, now: int) -> int:
         while self._end <= now:
             self._span += 1
-            self._end += self._span**2  # spans grow faster than the shortest leg: they grow in steps, too
+            # Spans grow faster than the shortest leg, so they also grow when measured in steps.
+            self._end += self._span**2
             self._stopped = frozenset(other for other in self._others if self._random() < 0.75)
         draw = self._random()
         shortest = 1 + self._span // 8
@@ -261,7 +275,7 @@ class Timely(Schedule):
 
 
 class Recorded(Schedule):
-    """The choices of an earlier run, once more."""
+    """A schedule that replays the choices that a `Recorder` recorded in an earlier run."""
 
     def __init__(
         self, delays: Sequence[int], leaderships: Sequence[OmegaOutput], stabilises: int, detection: int
@@ -279,15 +293,15 @@ class Recorded(Schedule):
         position = self._next
         if position == len(self._delays):
             raise UsageError(
-                f"the recording ends after {position} choices but the run goes on: "
-                "it was made by another version of the protocol or of rayrdma"
+                f"the recording ends after {position} choices but the run continues: "
+                "it was recorded with another version of the protocol or of rayrdma"
             )
         self._next = position + 1
         return self._delays[position]
 
 
 class Recorder(Schedule):
-    """Another schedule, with every choice written down for `Recorded`."""
+    """A wrapper that records every delay that another schedule chooses, for replay with `Recorded`."""
 
     def __init__(self, schedule: Schedule) -> None:
         self._schedule = schedule

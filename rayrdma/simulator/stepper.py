@@ -1,12 +1,14 @@
-"""The simulator with the order of events in somebody else's hands: any event that is pending may come next.
+"""A kernel in which a *chooser* function picks which pending event happens next.
 
-The model is asynchronous: whatever is under way may take any finite time, so every such order is a run of it. Events
-are offered in the order of the common case, so that choosing the first one again and again is the constant schedule;
-choosing another one makes those before it late. Faults and what Omega says are events like any other: one that is
-planned for some time comes then, or before if it is chosen, or after if others are. A timer is never early, no pause
-begins after its end, and once Omega is accurate it stays so.
+The model is asynchronous: anything in flight may take any finite time, so every order of events is a legal run. Pending
+events are offered in the order of the *common case*, in which every message, request and response takes one delay.
+Always choosing position 0 therefore gives the constant schedule, and choosing a later event delays those before it.
 
-A run is told by its choices, and those are small numbers, most of them 0; that is what makes it easy to shrink.
+Faults and Omega's outputs are events like any other. One that is planned for a given time happens earlier if it is
+chosen, and later if others are. Three rules always hold: a timer never fires early, a pause never begins after its end,
+and Omega stays accurate once it has stabilised.
+
+A run is fully described by its list of choices. They are small numbers, mostly 0, which makes a run easy to shrink.
 """
 
 from __future__ import annotations
@@ -21,13 +23,13 @@ from .kernel import EVENT_LIMIT, Kernel
 from .schedule import Constant, OmegaOutput
 
 Entry = tuple[int, int, Any, Any]
-"""A pending event: when it is due, its number, what handles it, and of what."""
+"""A pending event: (4 x due time + rank, sequence number, handler, the handler's argument)."""
 Chooser = Callable[[Sequence[Entry]], int]
-"""Which of the pending events comes next: its position."""
+"""A function that takes the sorted pending events and returns the position of the one to handle next."""
 
 
 class Given(Constant):
-    """The common case but for Omega, which says what it is told to until it ``stabilises``."""
+    """A constant schedule in which Omega outputs the given ``leaderships`` until time ``stabilises``."""
 
     def __init__(self, leaderships: Sequence[OmegaOutput] = (), stabilises: int = 0) -> None:
         self._leaderships = leaderships
@@ -38,12 +40,12 @@ class Given(Constant):
 
 
 class Stepper(Kernel):
-    """A kernel whose next event is chosen.
+    """A kernel whose next event is picked by a chooser.
 
     Attributes:
-        choices: that were made, up to the last one that is not 0.
-        numbers: of the events, in the order in which they came.
-        event_limit: the most events of the run; whoever lowers it meanwhile ends the run sooner.
+        choices: the positions that were chosen, without trailing zeros.
+        numbers: the sequence numbers of the handled events, in the order in which they were handled.
+        event_limit: the maximum number of events. Lowering it during the run ends the run earlier.
     """
 
     choices: list[int]
@@ -51,10 +53,10 @@ class Stepper(Kernel):
     event_limit: int
 
     def run_by(self, choose: Chooser, event_limit: int = EVENT_LIMIT) -> None:
-        """As `run`, but ``choose`` says what comes next.
+        """Run the protocol, calling ``choose`` to pick each next event.
 
         Raises:
-            ProtocolError: the protocol did what no protocol may do.
+            ProtocolError: the protocol broke a rule of the model.
         """
         self.choices, self.numbers, self.event_limit = [], [], event_limit
         choices, numbers = self.choices, self.numbers
@@ -65,13 +67,14 @@ class Stepper(Kernel):
             self._begin()
             now = self.now
             while pending and len(numbers) < self.event_limit:
-                if choose is first:  # which needs no others in order
+                if choose is first:  # fast path: popping the heap needs no sorting
                     key, number, handler, argument = heappop(pending)
                 else:
-                    if self._sequence != sorted_until:  # somebody pushed
-                        pending.sort()  # still a heap, for whoever pushes
+                    if self._sequence != sorted_until:  # new events were pushed since the last sort
+                        pending.sort()  # a sorted list is a valid heap, so heappush keeps working
                         sorted_until = self._sequence
-                    choice = choose(pending)  # also where there is no choice: choices are counted
+                    # Ask even if only one event is pending, because choosers count their calls.
+                    choice = choose(pending)
                     key, number, handler, argument = pending.pop(choice)
                     choices.append(choice)
                     if choice:
@@ -80,7 +83,8 @@ class Stepper(Kernel):
                 if time > now:
                     self.now = now = time
                 elif rank < latest:
-                    self.now = now = now + 1  # at each time effects come before deliveries
+                    # Advance the time, because within one time step effects must come before deliveries.
+                    self.now = now = now + 1
                 latest = rank
                 numbers.append(number)
                 handler(argument)
@@ -90,7 +94,7 @@ class Stepper(Kernel):
             del self.choices[last:]
 
     def run_shown(self, show: Callable[[Sequence[Entry]], object], event_limit: int = EVENT_LIMIT) -> None:
-        """As `run`, at the times of the schedule; before each event ``show`` gets all that are pending, it first."""
+        """Run with the schedule's timing. Before each event, pass ``show`` the pending events, with that one first."""
         self._begin()
         pending = self._heap
         while pending and self.events < event_limit:
@@ -102,11 +106,11 @@ class Stepper(Kernel):
             self.events += 1
 
     def pending(self) -> list[Entry]:
-        """The events that may come next, in the order of the common case."""
+        """Return the pending events, sorted by when they are due."""
         return sorted(self._heap)
 
     def protocol_of(self, process: int) -> Protocol:
-        """The object that a process runs now."""
+        """Return the protocol instance that the process currently runs. A restart replaces it."""
         return self._protocols[process]
 
 
@@ -116,7 +120,7 @@ def first(pending: Sequence[Entry]) -> int:
 
 
 class Follow:
-    """The choices of an earlier run; after them, and where there are fewer to choose from, the common case."""
+    """A chooser that replays recorded positions. It picks position 0 if one is out of range, or when they run out."""
 
     def __init__(self, choices: Sequence[int]) -> None:
         self._choices = iter(choices)
@@ -127,7 +131,7 @@ class Follow:
 
 
 class Trail:
-    """The events of another run of the same, in the order in which they came there."""
+    """A chooser that repeats another run of the same scenario, given that run's event sequence numbers in order."""
 
     def __init__(self, numbers: Sequence[int]) -> None:
         self._numbers = iter(numbers)

@@ -1,9 +1,11 @@
-"""Ends a step that does not give way: a loop without end, a sleep by the wall clock, a wait for the world outside.
+"""A watchdog that interrupts a protocol step that never yields: an endless loop, a real sleep or blocking I/O.
 
-Whatever a simulated process waits for is an event of its kernel, so that no step takes time; and a check of the user's
-own must end. While a run is under way an alarm looks now and then which step that is, and once it has been the same one
-too often it raises in it. Nothing is counted between the looks, so a run costs no more than the setting of the alarm.
-They are counted, not timed: a machine that stood still is no fault of the protocol's.
+A simulated process waits only for events of its kernel, so each step should take almost no wall-clock time. A
+user-defined check must terminate too. During a run, a periodic SIGALRM samples which step is executing. If it finds the
+same step too many times in a row, the handler raises an exception inside that step.
+
+Nothing is tracked between samples, so the only cost to a run is setting the alarm. The watchdog counts samples instead
+of measuring elapsed time, so that a suspended host is not blamed on the protocol.
 """
 
 from __future__ import annotations
@@ -31,33 +33,33 @@ P = ParamSpec("P")
 R = TypeVar("R")
 
 SECONDS, LOOKS = 5.0, 10
-"""How long one step may take, and how often it is looked at meanwhile."""
+"""The time in seconds that one step may take, and the number of samples within that time."""
 FLOOD = 500_000
-"""The most events that one step may ask for: each takes room."""
+"""The maximum number of events that one step may schedule. More would exhaust RAM before the step times out."""
 CHECK_SECONDS = 30.0
-"""How long one of the user's own checks may take on one run."""
+"""The time in seconds that a user-defined check may take on one run."""
 _ENGINE = {method.__code__ for method in (Kernel.run, Stepper.run_by, Kernel._begin, Kernel.close, ask)}
 _TASK = {method.__code__ for method in (Task.step, Task.fence)}
 
 
 def steps(engine: Callable[P, R]) -> Callable[P, R]:
-    """Mark a method of an engine: what it calls is a step of a protocol."""
+    """Register an engine method, so that the watchdog treats each call that the method makes as a protocol step."""
     _ENGINE.add(engine.__code__)
     return engine
 
 
 class _Stuck(BaseException):
-    """Raised in the step: no error that a protocol may catch, as it catches its own."""
+    """The exception raised inside a stuck step. A BaseException, so that ``except Exception`` does not swallow it."""
 
 
 class Watchdog:
-    """A context for one run or many, of which the protocol's steps are watched; within another one it costs nothing.
+    """A context manager that watches the protocol steps of one or more runs. Nested inside another, it does nothing.
 
-    There are alarms in the main thread only: in another one nothing is watched. Somebody else's alarm is put off until
-    they are over.
+    Signals reach only the main thread, so nothing is watched in other threads. An alarm that other code had set is
+    postponed until the context exits.
 
     Raises:
-        NotGivingWay: a step took too long.
+        NotGivingWay: a step ran too long without yielding.
     """
 
     _under_way = False
@@ -98,40 +100,42 @@ class Watchdog:
     def _look(self, number: int, frame: FrameType | None) -> None:
         lines = _within(frame)
         if not lines or any(line[0].f_globals.get("__name__") == "bdb" for line in lines):
-            self._step = None  # between steps; or in a debugger, where it is a person who takes the time
+            self._step = None  # The engine is between steps, or a person is stepping through a debugger.
             return
         step = lines[0][0]
         assert step.f_back is not None
-        asked = getattr(step.f_back.f_locals.get("self"), "_sequence", 0)
+        scheduled = getattr(step.f_back.f_locals.get("self"), "_sequence", 0)
         if step is not self._step:
-            self._step, self._looks, self._asked = step, 0, asked
+            self._step, self._looks, self._asked = step, 0, scheduled
             return
         self._looks += 1
         seconds = self._looks * SECONDS / LOOKS
         if step.f_back.f_code is ask.__code__:
             if seconds >= CHECK_SECONDS and any(map(is_protocols, lines)):
-                raise _Stuck(f"the check {step.f_code.co_name} has not ended for {seconds:.3g} s ({place(lines)})")
+                raise _Stuck(f"the check {step.f_code.co_name} has not returned after {seconds:.3g} s ({place(lines)})")
             return
         task = next((line[0].f_locals["self"] for line in reversed(lines) if line[0].f_code in _TASK), None)
-        if task is None or not any(map(is_protocols, lines)):  # between two tasks, which there may be without end
+        # Keep the count and try again at the next sample: a step may run endlessly many tasks, and this sample fell
+        # between two of them or in library code.
+        if task is None or not any(map(is_protocols, lines)):
             return
-        if self._looks >= LOOKS or asked - self._asked > FLOOD:
-            # A task that was about to start then never does, and nobody needs to know.
+        if self._looks >= LOOKS or scheduled - self._asked > FLOOD:
+            # A task that was about to start never will. Suppress the warning about its coroutine.
             self._quiet.enter_context(warnings.catch_warnings())
             warnings.filterwarnings("ignore", r"coroutine .* was never awaited", RuntimeWarning)
             raise _Stuck(
-                f"p{task.process.id} has not given way for {seconds:.3g} s ({place(lines)}): no step of a protocol "
-                "takes time; end the loop, or await what a Process gives, such as process.sleep"
+                f"p{task.process.id} has not yielded for {seconds:.3g} s ({place(lines)}): a protocol step must not "
+                "block or loop forever. End the loop, or await a Process method such as process.sleep."
             )
 
     def _unheard(self, what: sys.UnraisableHookArgs, /) -> None:
-        """The step was in a finalizer or a callback of the collector, which no error leaves: the next look raises."""
+        """Ignore a `_Stuck` that cannot propagate out of a finalizer or GC callback. The next sample retries."""
         if not isinstance(what.exc_value, _Stuck):
             self._unraisable(what)
 
 
 def _within(frame: FrameType | None) -> list[Line]:
-    """The lines under way inside of the engine's present step, the outermost first; none between two steps."""
+    """Return the stack frames of the engine's current step, outermost first, or an empty list between steps."""
     lines: list[Line] = []
     while frame is not None:
         lines.append((frame, frame.f_lineno))

@@ -1,4 +1,4 @@
-"""Virtual time: one heap of what is to happen, the trace of what did, and what outlives a run."""
+"""Virtual time: the heap of pending events, the trace, and the state that carries over between runs."""
 
 from __future__ import annotations
 
@@ -10,31 +10,36 @@ from rayrdma.faults.behaviour import Plan
 from rayrdma.model.trace import Event
 
 FAULT, EFFECT, DELIVERY = 0, 1, 2
-"""The ranks of events: of those at one time, which come first."""
+"""Event ranks. Among events at the same time, the lower rank is handled first."""
 
 
 @dataclass
 class World:
-    """What one instance of a protocol leaves to the next one: the time, who is dead or deaf, what was counted.
+    """The state that carries over from one instance of a protocol to the next.
 
-    Byzantine processes have their plan from there, and remember in it what they saw of older instances.
+    Attributes:
+        time: the virtual time at which the last instance ended.
+        dead_processes, dead_memories: the ids of the processes and memories that have crashed.
+        deaf: (process, memory) pairs in which the process no longer receives the memory's responses.
+        counts: operation counts, for faults that trigger after the k-th operation.
+        plan: the plan that the Byzantine processes share. It includes what they saw in earlier instances.
     """
 
     time: int = 0
     dead_processes: set[int] = field(default_factory=set)
     dead_memories: set[int] = field(default_factory=set)
-    deaf: set[tuple[int, int]] = field(default_factory=set)  # a process hears nothing more of a memory
+    deaf: set[tuple[int, int]] = field(default_factory=set)
     counts: dict[tuple[str, int, str], int] = field(default_factory=dict)
     plan: Plan | None = None
 
 
 class VirtualClock:
-    """The time of one run, and its events.
+    """The virtual time and the pending events of one run.
 
     Attributes:
-        world: in which it takes place.
-        now: the time, in delays.
-        trace: what happened so far, if it is kept.
+        world: the state that this run shares with earlier and later instances.
+        now: the current time, in delays.
+        trace: the events recorded so far, or None if tracing is off.
     """
 
     def __init__(self, world: World, trace: bool) -> None:
@@ -45,6 +50,6 @@ class VirtualClock:
         self._sequence = 0
 
     def at(self, time: int, rank: int, handler: Any, argument: Any) -> None:
-        """Let ``handler(argument)`` happen at ``time``, or now if that is over."""
+        """Schedule the call ``handler(argument)`` for ``time``, or for now if that time has passed."""
         self._sequence += 1
         heappush(self._heap, (max(time, self.now) << 2 | rank, self._sequence, handler, argument))

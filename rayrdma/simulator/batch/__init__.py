@@ -1,5 +1,5 @@
-"""HBO for up to 100,000 processes: the phases of all of them at once, on arrays.
+"""Batch simulation of HBO (hybrid Ben-Or consensus) for up to 100,000 processes, each phase on whole arrays.
 
-`kernels` draws what is random and hears messages, `shard` holds some of the processes, `rounds` leads shards through
-the phases. None of them knows where the shards are: in this process, or each in an actor of its own.
+`kernels` makes the random draws and receives messages, `shard` holds a range of the processes, and `rounds` drives the
+shards through the phases. None of them depends on whether the shards run in this process or each in its own Ray actor.
 """

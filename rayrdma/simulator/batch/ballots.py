@@ -1,12 +1,13 @@
-"""One decision of m&m Paxos by very many processes: who speaks for which memory, and what the leader hears when.
+"""Batch simulation of one decision of m&m (message-and-memory) Paxos among very many processes.
 
-The same algorithm as the protocol `mm-paxos`, phase by phase. If process 0 is alive it leads, and needs one phase. If
-it crashed, it did so while its first request was under way: each survivor got that or not, by a coin, and spoke for all
-memories in its reach. Then the least survivor takes over and needs two phases.
+The algorithm is that of the `mm-paxos` protocol, computed phase by phase. If process 0 is alive, it leads and needs one
+phase. Otherwise it crashed while its first request was in flight: each survivor received that request with probability
+0.5, and applied it to all memories that it can access. The lowest-numbered survivor then takes over and needs two
+phases.
 
-Every survivor answers for its own memory at once, and for those of its neighbours later, if it is still asked. Both
-times answers come to the leader in an order of which each is as likely, and it goes on at the first one with which it
-may. That is one legal schedule. What it does not cover: two leaders at a time. That is the simulator's business.
+Each survivor responds at once for its own memory, and later for its neighbours' memories if the leader still needs
+them. Both sets of responses reach the leader in uniformly random order, and the leader proceeds as soon as it has a
+quorum. That is one legal schedule. Concurrent leaders are not covered here; the event-based simulator covers them.
 """
 
 from __future__ import annotations
@@ -23,22 +24,22 @@ from .shard import rows_of, toss
 
 Processes = npt.NDArray[np.int32]
 ROUND_TRIP, TO_NEIGHBOURS = 2, 4
-"""Delays: a message there and back, and the write and the read on a neighbour's memory in between."""
+"""Costs in delays: a message round trip, and the additional write and read on a neighbour's memory."""
 
 
 @dataclass
 class BatchDecision:
-    """How it went.
+    """The result of one batch decision.
 
     Attributes:
-        leader: who decides first.
-        adopted: whether it decides what process 0 had proposed, which crashed.
-        accepted: memories that had accepted process 0's value before.
-        delays: to the decision.
-        represented: the memories for which anybody answered, or answers.
-        taken, sent: messages that the leader took, and all that were sent, in each phase.
-        seconds: of each phase.
-        violation: of the invariants; None: there is none.
+        leader: the process that leads, and so decides first.
+        adopted: whether the leader decides the value that the crashed process 0 had proposed.
+        accepted: the number of memories that had accepted the crashed process 0's value.
+        delays: the number of delays until the decision.
+        represented: the number of memories for which some process responds in the last phase, in time or not.
+        taken, sent: for each phase, the number of messages that the leader needed, and the number sent in total.
+        seconds: the wall-clock time of each phase.
+        violation: a description of the violated invariant, or None if all held.
     """
 
     leader: int
@@ -53,10 +54,10 @@ class BatchDecision:
 
 
 def decide(population: Population, seed: int) -> BatchDecision:
-    """Run one decision."""
+    """Simulate one decision and return its result."""
     n = population.n
     decision = BatchDecision(leader=int(population.senders[0]))
-    accepted = np.zeros(n, bool)  # of every memory, whether it holds process 0's value
+    accepted = np.zeros(n, bool)  # for each memory, whether it holds process 0's value
     if not population.alive[0]:
         reached = population.senders[toss(seed, kernels.REACHED, 0, population.senders) == 1]
         accepted[rows_of(reached, population.indptr, population.indices)[1]] = True
@@ -65,7 +66,8 @@ def decide(population: Population, seed: int) -> BatchDecision:
         began = time.perf_counter()
         speakers, acceptors = answers(population, seed, phase)
         taken, decision.represented = hear(acceptors, n // 2 + 1)
-        if phase == 0 and not population.alive[0]:  # a promise reports what was accepted
+        # The first phase collects promises, which report any previously accepted value.
+        if phase == 0 and not population.alive[0]:
             decision.adopted = bool(accepted[acceptors[:taken]].any())
         decision.taken.append(taken)
         decision.sent.append(n + len(speakers))
@@ -74,15 +76,16 @@ def decide(population: Population, seed: int) -> BatchDecision:
             return decision
         decision.delays += ROUND_TRIP if 2 * len(population.senders) > n else ROUND_TRIP + TO_NEIGHBOURS
     if 2 * decision.accepted > n and not decision.adopted:
-        decision.violation = f"G2: {decision.accepted} of {n} memories had accepted a value, and another one is decided"
+        decision.violation = f"G2: {decision.accepted} of {n} memories had accepted a value, but another was decided"
     return decision
 
 
 def answers(population: Population, seed: int, phase: int) -> tuple[Processes, Processes]:
-    """Who speaks, and for whose memory, in the order in which that comes to the leader."""
+    """Return a phase's responses in arrival order, as two arrays: the sender, and the memory that it responds for."""
     senders = population.senders
     own = senders[_order(seed, phase, senders)]
-    if 2 * len(own) > population.n:  # the leader has decided before anybody speaks for a neighbour
+    # A majority is alive, so the leader has its quorum before any process responds for a neighbour.
+    if 2 * len(own) > population.n:
         return own, own
     pointers, spoken = rows_of(senders, population.indptr, population.indices)
     speakers = np.repeat(senders, np.diff(pointers))
@@ -92,7 +95,7 @@ def answers(population: Population, seed: int, phase: int) -> tuple[Processes, P
 
 
 def hear(acceptors: Processes, need: int) -> tuple[int, int]:
-    """How many answers the leader takes until ``need`` memories are represented, or 0; and how many are in the end."""
+    """Return the responses needed to cover ``need`` distinct memories (0 if impossible), and the memories covered."""
     first = np.unique(acceptors, return_index=True)[1]
     taken = int(np.partition(first, need - 1)[need - 1]) + 1 if len(first) >= need else 0
     return taken, len(first)

@@ -1,19 +1,20 @@
-/* What `kernels.py` offers, which says what it does. All sizes and addresses are right when they come here. */
+/* The inner loops of a batch run of hybrid Ben-Or consensus. `kernels.py` wraps and documents the exported functions.
+ * It passes valid sizes and pointers, so nothing is checked here. */
 
 #include <stdbool.h>
 #include <stdint.h>
 #include <string.h>
 
 #ifdef __x86_64__
-#define COUNTS_BITS __attribute__((target("popcnt"))) /* an instruction of every x86-64 processor since 2008 */
+#define COUNTS_BITS __attribute__((target("popcnt"))) /* every x86-64 processor since 2008 has popcnt */
 #else
 #define COUNTS_BITS
 #endif
 
-enum { FIRST, ARRIVAL };  /* purposes of draws, as in kernels.py */
-enum { NOBODY = 3 };      /* the same there */
-enum { AHEAD = 16 };      /* messages that are drawn, and fetched, at a time */
-enum { NEAR = 8 };        /* messages that could bring what is missing: from there on, votes are counted one by one */
+enum { FIRST, ARRIVAL };  /* purposes of random draws; must match kernels.py */
+enum { NOBODY = 3 };      /* the value of a consensus object with no live user; must match kernels.py */
+enum { AHEAD = 16 };      /* the number of messages that are drawn and prefetched in one batch */
+enum { NEAR = 8 };        /* count votes one by one once this many messages could complete the quorum */
 
 static const uint64_t STEP = 0x9E3779B97F4A7C15;
 
@@ -24,7 +25,7 @@ static uint64_t mix(uint64_t word) {
     return word ^ (word >> 31);
 }
 
-/* A draw as a number from 0 to `bound` - 1, each as likely but for `bound` in 2^32. */
+/* Map a random word to a number from 0 to `bound` - 1, uniformly except for a bias of `bound` in 2^32. */
 static int64_t below(uint64_t word, uint64_t bound) {
     return (int64_t)(((word >> 32) * bound) >> 32);
 }
@@ -45,7 +46,7 @@ void draws(int64_t seed, int64_t purpose, int64_t phase, const int32_t *processe
         words[position] = draw(seed, purpose, phase, processes[position]);
 }
 
-/* One step of a shuffle by Fisher and Yates, and which position the step took. */
+/* Do one step of a Fisher-Yates shuffle, and return the index that was swapped with `position`. */
 static int32_t exchange(int32_t *order, int64_t senders, int64_t position, uint64_t word) {
     int64_t other = position + below(word, (uint64_t)(senders - position));
     int32_t held = order[position];
@@ -76,7 +77,8 @@ COUNTS_BITS static int64_t count_bits(const uint64_t *bits, int64_t words) {
     return count;
 }
 
-/* The least number of processes that are missing yet; 0: so few that every vote is to be counted. */
+/* Return how many votes can be recorded before the bits must be recounted: `missing`, or 0 if the quorum is so close
+ * that each vote must be counted. `widest` is the number of votes in the largest message. */
 static int64_t least_missing(int64_t missing, int64_t widest) {
     return missing > NEAR * widest ? missing : 0;
 }
@@ -131,7 +133,7 @@ COUNTS_BITS void hear(int64_t seed, int64_t phase, const int32_t *receivers, int
         represented[receiver] = (int32_t)heard;
         for (int64_t value = 0; value < 3; value++)
             counts[3 * receiver + value] = (int32_t)count_bits(bits + value * words, words);
-        for (int64_t ahead = drawn - 1; ahead >= 0; ahead--) { /* the next receiver starts from the same order */
+        for (int64_t ahead = drawn - 1; ahead >= 0; ahead--) { /* undo the shuffle for the next receiver */
             order[swapped[ahead]] = swapped[ahead];
             order[ahead] = (int32_t)ahead;
         }

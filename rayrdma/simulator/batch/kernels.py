@@ -1,16 +1,16 @@
-"""The compiled part of a batch run: what is random in it, who comes first at an object, and the hearing of messages.
+"""Bindings to the C kernels of a batch run: random draws, the winner at each consensus object, and message reception.
 
-*Randomness* is a hash of what is drawn: of the seed, the purpose, the phase and the process. So a draw is the same
-wherever and whenever it is made, by any shard, here or from Python, and nothing has to be kept or sent.
+*Randomness.* A draw is a hash of the seed, the purpose, the phase and the process. Any shard can therefore compute it
+at any time, in C or from Python, and no generator state has to be stored or sent.
 
-*Hearing* is where the time goes: of n = 100,000 processes 30,000 survivors each take some 4,000 messages on behalf of
-17 processes, 2 x 10^9 votes a phase. What a receiver has heard is three sets of bits, one a value, of 12.5 KB each: a
-vote is a code, the number of its bit. Marking does not count. As long as the messages since the last count could not
-have brought all that was missing then, none of them was the one to stop at; after that the bits are counted anew.
-Only the last few messages are counted vote by vote. Messages lie at random in some megabytes, and are fetched ahead.
+*Reception* takes most of the time. With n = 100,000, each of 30,000 survivors receives about 4,000 messages that each
+carry votes on behalf of 17 processes: 2 x 10^9 votes per phase. A receiver records votes in three bit sets of 12.5 KB,
+one per value, and a vote is encoded as the index of its bit. Setting a bit does not update a count. The bits are
+recounted only when the messages since the last count could have supplied all the missing votes, and only the last few
+messages are counted vote by vote. Messages are scattered over several megabytes, so they are prefetched.
 
-The functions of `kernels.c` check nothing: here arrays get the types and sizes that they need. Other threads run
-meanwhile.
+The functions in `kernels.c` validate nothing, so these wrappers must pass arrays of the right types and sizes. The GIL
+is released during the calls.
 """
 
 from __future__ import annotations
@@ -22,12 +22,12 @@ import numpy as np
 import numpy.typing as npt
 
 UNSURE = 2
-"""The paper's '?', as in `protocols.ben_or`: votes are 0, 1 or this."""
+"""The paper's '?' vote, as in `protocols.ben_or`. A vote is 0, 1 or this value."""
 NOBODY = 3
-"""Instead of a vote: none of those who may use the object is alive, and it was never touched."""
+"""The placeholder value of a consensus object that was never used, because no process with access to it is alive."""
 
 FIRST, ARRIVAL, COIN, COMMON_COIN, INPUT, SURVIVOR, REACHED = range(7)
-"""Purposes of random draws: each purpose has random numbers of its own."""
+"""The purposes of random draws. Each purpose has its own independent random numbers."""
 
 Votes = npt.NDArray[np.int8]
 Numbers = npt.NDArray[np.int32]
@@ -50,38 +50,38 @@ _kernels.hear.argtypes = [
 
 
 def draw(seed: int, purpose: int, phase: int, process: int) -> int:
-    """64 random bits, of this seed, for this purpose, in this phase or round, at this process."""
+    """Return 64 pseudo-random bits, determined by the seed, the purpose, the phase (or round) and the process."""
     drawn: int = _kernels.draw(seed, purpose, phase, process)
     return drawn
 
 
 def first_of(seed: int, phase: int, object: int, members: int) -> int:
-    """Which one of the live members of an object's neighbourhood comes first there: 0 to ``members`` - 1."""
+    """Return which of a consensus object's ``members`` live users accesses it first: 0 to ``members`` - 1."""
     first: int = _kernels.first_of(seed, phase, object, members)
     return first
 
 
 def draws(seed: int, purpose: int, phase: int, processes: Numbers) -> npt.NDArray[np.uint64]:
-    """What `draw` gives for each of these processes."""
+    """Return the result of `draw` for each of ``processes``."""
     words = np.empty(len(processes), np.uint64)
     _kernels.draws(seed, purpose, phase, processes, len(processes), words)
     return words
 
 
 def arrivals(seed: int, phase: int, process: int, senders: int) -> Numbers:
-    """The order in which ``senders`` messages of a phase arrive at a process."""
+    """Return the order in which the messages of a phase arrive at a process, as a permutation of range(senders)."""
     order = np.arange(senders, dtype=np.int32)
     _kernels.arrivals(seed, phase, process, order, senders)
     return order
 
 
 def agree(seed: int, phase: int, first: int, pointers: Pointers, members: Numbers, votes: Votes) -> Votes:
-    """What becomes of the objects of processes ``first`` and following: the vote of whoever comes first at each.
+    """Return the value of each consensus object, from that of process ``first`` on: the vote of its first user.
 
     Args:
-        pointers: where the live members of each object's neighbourhood start in ``members``.
-        members: by their number among the senders.
-        votes: of all senders.
+        pointers: the offset in ``members`` at which each object's live users start.
+        members: the live users of all objects, as indices into ``votes``.
+        votes: the vote of each live process.
     """
     agreed = np.empty(len(pointers) - 1, np.int8)
     _kernels.agree(seed, phase, first, pointers, members, votes, agreed, len(agreed))
@@ -91,16 +91,17 @@ def agree(seed: int, phase: int, first: int, pointers: Pointers, members: Number
 def hear(
     seed: int, phase: int, receivers: Numbers, pointers: Pointers, codes: Numbers, words: int, need: int
 ) -> tuple[Numbers, Numbers, Numbers]:
-    """Let each receiver take messages in its own order, until ``need`` processes are represented or there is no more.
+    """Deliver messages to each receiver in its own random order, until they represent ``need`` processes or run out.
 
     Args:
-        receivers: their numbers.
-        pointers: where each sender's message starts in ``codes``.
-        codes: the votes of all messages: on behalf of q, v is q + 64 ``words`` v.
-        words: of 64 bits, to hold one for every process.
+        receivers: the process ids of the receivers.
+        pointers: the offset in ``codes`` at which each sender's message starts.
+        codes: the votes of all messages. Vote v on behalf of process q is encoded as q + 64 x ``words`` x v.
+        words: the number of 64-bit words in a bit set with one bit per process.
+
     Returns:
-        Of each receiver: how many messages it took, how many processes these represent, and how many of the
-        processes vote 0, 1 and `UNSURE`.
+        Three arrays with an entry per receiver: the number of messages that it received, the number of processes that
+            they represent, and how many of those processes vote 0, 1 and `UNSURE`.
     """
     senders = len(pointers) - 1
     taken, represented = np.empty((2, len(receivers)), np.int32)

@@ -1,4 +1,4 @@
-"""Who takes part in a batch run: all processes, who of them lives, what they start with, and their graph."""
+"""The participants of a batch run: which processes are alive, their inputs, and their shared-memory graph."""
 
 from __future__ import annotations
 
@@ -9,19 +9,20 @@ import numpy as np
 import numpy.typing as npt
 
 Votes = npt.NDArray[np.int8]
-"""0, 1 or `kernels.UNSURE`."""
+"""An array of votes, each 0, 1 or `kernels.UNSURE`."""
 
 
 @dataclass(frozen=True, eq=False)
 class Population:
-    """All processes of a run, as arrays.
+    """All processes of a run, as arrays. The graph is in compressed sparse row form.
 
     Args:
-        alive: of every process, whether it lives. The others have crashed, and their memories may still be there.
-        inputs: of every process, 0 or 1.
-        indptr: where each process's closed neighbourhood starts in ``indices``.
-        indices: the closed neighbourhoods: who is spoken for by each process, and who may use its object. That of a
-            process whose memory is lost is empty, and it is in no other.
+        alive: for each process, whether it is alive. The memory of a crashed process may still be available.
+        inputs: each process's input, 0 or 1.
+        indptr: the offset in ``indices`` at which each process's closed neighbourhood starts.
+        indices: the concatenated closed neighbourhoods (a process and its neighbours). A process votes on behalf of its
+            neighbourhood, whose members may use the consensus object in its memory. A process whose memory is lost has
+            an empty neighbourhood and appears in no other.
     """
 
     alive: npt.NDArray[np.bool_]
@@ -35,21 +36,21 @@ class Population:
 
     @cached_property
     def senders(self) -> npt.NDArray[np.int32]:
-        """The live processes, ascending."""
+        """The ids of the live processes, in ascending order."""
         return np.flatnonzero(self.alive).astype(np.int32)
 
     @cached_property
     def spoken(self) -> int:
-        """On whose behalf all messages of a phase speak, counted message by message."""
+        """The total number of votes in all messages of a phase: the sum of the senders' neighbourhood sizes."""
         return int(np.diff(self.indptr)[self.senders].sum())
 
     @property
     def remembered(self) -> npt.NDArray[np.bool_]:
-        """Of every process, whether its memory is there."""
+        """For each process, whether its memory is still available."""
         return np.diff(self.indptr) > 0
 
     def without(self, first: int, last: int) -> Population:
-        """Who is left when processes ``first`` to ``last`` - 1 are lost with their memories."""
+        """Return the population after processes ``first`` to ``last`` - 1 are lost together with their memories."""
         alive = self.alive.copy()
         alive[first:last] = False
         kept = (self.indices < first) | (self.indices >= last)
@@ -58,18 +59,18 @@ class Population:
         return Population(alive, self.inputs, indptr, self.indices[kept])
 
     def represented(self) -> int:
-        """On behalf of how many processes somebody speaks: |N[C]|."""
+        """Return the number of processes on whose behalf some live process votes: |N[C]| for the live set C."""
         spoken_for = np.zeros(self.n, bool)
         spoken_for[self.indices[np.repeat(self.alive, np.diff(self.indptr))]] = True
         return int(spoken_for.sum())
 
     def input_counts(self) -> tuple[int, int]:
-        """How many of those that live start with 0, and with 1."""
+        """Return the numbers of live processes with input 0 and with input 1."""
         zeros, ones = np.bincount(self.inputs[self.senders], minlength=2).tolist()
         return zeros, ones
 
     def cut(self, shards: int) -> list[tuple[int, int]]:
-        """Ranges of processes for so many shards, each with as many live ones as the others, or one more."""
+        """Split the process ids into ``shards`` half-open ranges, whose live counts differ by at most 1."""
         edges = [self.senders[len(self.senders) * shard // shards] for shard in range(1, shards)]
         starts = [0, *map(int, edges)]
         return list(zip(starts, [*starts[1:], self.n], strict=True))

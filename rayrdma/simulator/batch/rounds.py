@@ -1,21 +1,22 @@
-"""The rounds of a batch run: leads shards through the phases, and holds every phase against HBO's invariants.
+"""The driver of a batch run of HBO (hybrid Ben-Or): runs the shards phase by phase and checks the invariants.
 
-*What kind of run this is.* All live processes go through each phase together. At every object the member of S_q that
-comes first is drawn; at every receiver messages arrive in an order of its own, each of which is as likely, and it goes
-on at the first one with which it may. What arrives later is too late. A decision reaches everybody before the objects
-of the next round are touched, so that all are done at the end of the round in which somebody decides. That is one
-legal asynchronous schedule, in which nobody is more than a phase ahead. What it does not cover: processes at different
-rounds, adversaries that choose orders by what is in the messages. Those are the simulator's business; where both can
-run, `rayrdma.simulator.lockstep` makes the simulator take the same course.
+*The schedule.* All live processes go through each phase together. At the consensus object of each process q, a random
+member of S_q (q and its neighbours) comes first. Each receiver gets messages in its own uniformly random order,
+proceeds as soon as it has enough, and ignores the rest. A decision reaches all processes before the next round's
+objects are used, so the run ends with the first round in which a process decides.
 
-*When a shard is lost*, its processes crash, and the memories in it are gone, also those of processes that had crashed
-before: nobody can speak for their owners again. That is outside the paper's model, in which memories outlive their
-owners, and HBO as written would wait for such a memory for ever. Here a process speaks for a neighbour as soon as that
-one's memory answers, and waits for none. That is as safe: an object still gives one value to all, and more than half of
-all n processes, with those that are lost, still have to be represented.
+That is one legal asynchronous schedule, in which no process is more than one phase ahead. It does not cover processes
+in different rounds, or adversaries that order messages by their content. The event-based simulator covers those. At
+sizes that both can run, tests/scale/lockstep.py makes that simulator follow this schedule.
 
-A phase in which a shard is lost is done anew by all others. They forget the first attempt, and nobody else saw any of
-it: so the course is that in which the shard's processes and memories crashed before the phase.
+*When a shard is lost*, its processes crash and its memories disappear, including those of processes that had crashed
+earlier. No process can vote on behalf of their owners again. This is outside the paper's model, in which memories
+outlive their owners, and HBO as published would wait forever for such a memory. Here a process votes for a neighbour
+once that neighbour's memory responds, and never waits for a particular memory. That is equally safe: an object still
+returns one value to all, and a quorum is still more than half of all n processes, including the lost ones.
+
+The remaining shards repeat the phase in which a shard was lost. They discard the first attempt, which nothing else
+observed, so the run is equivalent to one in which the shard's processes and memories crashed before that phase.
 """
 
 from __future__ import annotations
@@ -34,11 +35,11 @@ from .population import Population
 from .shard import Setting, Shard, Summary, total
 
 Span = tuple[int, int]
-"""The first process of a shard, and the one after its last."""
+"""A shard's range of process ids: the first, and one past the last."""
 
 
 class ShardsLost(Exception):
-    """These shards, by their position among those that were left, are there no more."""
+    """Raised when shards have died. ``positions`` are their indices in the current list of shards."""
 
     def __init__(self, positions: Collection[int]) -> None:
         super().__init__(positions)
@@ -46,15 +47,15 @@ class ShardsLost(Exception):
 
 
 class Shards(ABC):
-    """The shards of a run that are left, wherever they are.
+    """The surviving shards of a run, either in this process or in Ray actors.
 
     Attributes:
-        count: how many there were at the start.
-        population: who is left.
-        spans: the processes of each shard.
-        told: the last summary of every shard that told one, also of those that are lost; ``published``: the bytes that
-            it published to all.
-        places: Ray's name of the machine that a shard is or was on, and its address, if it is an actor.
+        count: the number of shards at the start.
+        population: the processes and memories that remain.
+        spans: the range of process ids of each surviving shard.
+        told: the latest summary of each shard, including lost shards.
+        published: the total bytes that each shard has sent to all shards.
+        places: the Ray node id and address of each shard that is or was an actor.
     """
 
     def __init__(self, shards: Sequence[Any], population: Population, spans: Sequence[Span]) -> None:
@@ -66,24 +67,24 @@ class Shards(ABC):
         self._votes = self.call("inputs")
 
     def call(self, method: str, *arguments: Any) -> list[Any]:
-        """Call a method of every shard. What comes back can be an argument of further calls, or be got."""
+        """Call a method on every shard. The results can be passed to further calls, or resolved with `get`."""
         return [getattr(shard, method)(*arguments) for shard in self.shards]
 
     @abstractmethod
     def get(self, answers: Sequence[Any]) -> list[Any]:
-        """What the shards returned, itself.
+        """Resolve the results of `call` to their values.
 
         Raises:
-            ShardsLost: instead of an answer.
+            ShardsLost: some shards died before they returned a result.
         """
 
     def run_phase(self, phase: int) -> list[Summary]:
-        """What the shards tell of a phase that all who are left have gone through."""
+        """Run one phase on all shards and return their summaries. If a shard is lost, repeat the phase without it."""
         while True:
             agreed = self.call("agree", phase, *self._votes)
-            said = self.call("speak", phase, *agreed)
+            messages = self.call("speak", phase, *agreed)
             try:
-                heard = self.get(self.call("hear", phase, *said))
+                heard = self.get(self.call("hear", phase, *messages))
             except ShardsLost as lost:
                 self.lose(lost.positions)
                 continue
@@ -94,7 +95,7 @@ class Shards(ABC):
             return [summary for _, summary in heard]
 
     def lose(self, positions: Collection[int]) -> None:
-        """Go on without these shards."""
+        """Remove the shards at ``positions``, and send the reduced population to the others."""
         for position in sorted(positions, reverse=True):
             self.population = self.population.without(*self.spans.pop(position))
             del self.shards[position], self._votes[position]
@@ -105,7 +106,7 @@ class Shards(ABC):
 
 
 class Here(Shards):
-    """Shards in this process."""
+    """Shards that run in this process."""
 
     def __init__(self, setting: Setting, population: Population, count: int, kind: type[Shard] = Shard) -> None:
         spans = population.cut(count)
@@ -117,11 +118,12 @@ class Here(Shards):
 
 @dataclass(frozen=True)
 class Stage:
-    """How far a run is.
+    """A progress report of a batch run.
 
     Attributes:
-        decided: processes that have decided, of ``live`` that are to.
-        exchanged: bytes that were published to all shards since the start.
+        decided: the number of processes that have decided.
+        live: the number of live processes, all of which must decide.
+        exchanged: the bytes that the shards have published since the start.
     """
 
     round: int
@@ -133,15 +135,16 @@ class Stage:
 
 @dataclass
 class BatchRun:
-    """What became of a batch run.
+    """The result of a batch run.
 
     Attributes:
-        value: what was decided, if anything was.
-        own: processes that decided by themselves; ``told``: those that learned of it.
-        violation: of an invariant, which ended the run.
-        blocked: nobody can go on.
-        represented: the most processes that anybody heard of in the last phase.
-        taken: how many times a receiver took 0 messages in a phase, 1 message, and so on.
+        taken: a histogram: element k counts how often a receiver took exactly k messages in a phase.
+        value: the decided value, or None if there was no decision.
+        own: the number of processes that decided from the votes that they received.
+        told: the number of processes that learned the decision from another process.
+        violation: a description of the violated invariant that ended the run, or None.
+        blocked: whether the run ended because a process could not get a quorum, or no shard was left.
+        represented: the maximum number of processes whose votes any one receiver got in the last phase.
     """
 
     taken: npt.NDArray[np.int64]
@@ -156,36 +159,36 @@ class BatchRun:
 
 
 def run_rounds(shards: Shards, max_rounds: int, progress: Callable[[Stage], None] = lambda stage: None) -> BatchRun:
-    """Run until all have decided, nobody can go on, or ``max_rounds`` are over."""
+    """Run rounds until a decision, an invariant violation, a blocked phase, or the end of ``max_rounds``."""
     inputs = shards.population.input_counts()
-    course = BatchRun(np.zeros(sum(inputs) + 1, np.int64))
+    result = BatchRun(np.zeros(sum(inputs) + 1, np.int64))
     for round in range(1, max_rounds + 1):
-        course.rounds = round
+        result.rounds = round
         for phase, name in ((2 * round - 2, "R"), (2 * round - 1, "P")):
             progress(Stage(round, name, 0, len(shards.population.senders), shards.published.total()))
             began = time.perf_counter()
             summaries = shards.run_phase(phase)
-            course.phase_seconds.append(time.perf_counter() - began)
+            result.phase_seconds.append(time.perf_counter() - began)
             for summary in summaries:
                 messages, receivers = summary.taken
-                course.taken[messages] += receivers
-            course.represented = max((summary.represented for summary in summaries), default=0)
-            course.violation = find_violation(summaries, phase, inputs)
-            course.blocked = not summaries or any(summary.stuck for summary in summaries)
-            if course.violation or course.blocked:
-                return course
+                result.taken[messages] += receivers
+            result.represented = max((summary.represented for summary in summaries), default=0)
+            result.violation = find_violation(summaries, phase, inputs)
+            result.blocked = not summaries or any(summary.stuck for summary in summaries)
+            if result.violation or result.blocked:
+                return result
         decided = total([summary.decided for summary in summaries])
         if any(decided):
             live = len(shards.population.senders)
-            course.value, course.own = decided.index(max(decided)), sum(decided)
-            course.told = live - course.own
+            result.value, result.own = decided.index(max(decided)), sum(decided)
+            result.told = live - result.own
             progress(Stage(round, "P", live, live, shards.published.total()))
             break
-    return course
+    return result
 
 
 def find_violation(summaries: Sequence[Summary], phase: int, inputs: Sequence[int]) -> str | None:
-    """Which of HBO's invariants did not hold in a phase, if one did not."""
+    """Return a description of the first HBO invariant that a phase violated, or None if all held."""
     for summary in summaries:
         if summary.violations:
             return summary.violations[0]
@@ -197,7 +200,7 @@ def find_violation(summaries: Sequence[Summary], phase: int, inputs: Sequence[in
     for value in (0, 1):
         if decided[value]:
             if not inputs[value]:
-                return f"H3: {value} is decided, and nobody's input"
+                return f"H3: {value} is decided, but is no process's input"
             if total([summary.estimates for summary in summaries])[1 - value]:
-                return f"H5: {value} is decided, and somebody believes {1 - value}"
+                return f"H5: {value} is decided, but a process still has the estimate {1 - value}"
     return None

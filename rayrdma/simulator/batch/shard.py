@@ -1,14 +1,16 @@
-"""Some of the processes of a batch run, and the memories that they own: a contiguous range of both.
+"""A shard of a batch run of HBO (hybrid Ben-Or consensus): a contiguous range of processes and their memories.
 
-A phase is three steps of every shard, and what a step returns goes to all shards in the next one:
+The memory of each process q holds a consensus object, which S_q (q and its neighbours) use to agree on q's vote. A
+phase is three steps on every shard, and the results of each step go to all shards as input of the next:
 
-    agree     what becomes of the objects in its memories: the vote of the member of S_q that comes first
-    speak     the messages of its live processes: what was agreed on behalf of everybody that each reaches
-    hear      their next votes: each takes messages in its own order
+    agree     returns the value of each of the shard's objects: the vote of the member of S_q that gets there first
+    speak     returns the message of each live process: the agreed votes of its whole neighbourhood
+    hear      returns the next vote of each live process, which receives the messages in its own random order
 
-No step changes the shard, so that a phase can be done anew.
-Live processes are *senders*, and are numbered as such too, in ascending order. Votes and agreed values travel as one
-byte each, messages as the votes in them: on whose behalf they are is known from the graph.
+No step modifies the shard, so a phase can be repeated.
+
+Live processes are called *senders*, and also have a sender index, in ascending order of id. Votes and agreed values are
+sent as one byte each. A message is just its votes, because the graph determines on whose behalf each is cast.
 """
 
 from __future__ import annotations
@@ -30,13 +32,14 @@ ASYNCHRONOUS, SYNCHRONOUS = ARRIVALS = "asynchronous", "synchronous"
 
 @dataclass(frozen=True)
 class Setting:
-    """What all shards of a run know.
+    """The settings that all shards of a run share.
 
     Args:
-        seed: of everything that is drawn.
-        coin: ``local``, everybody's own; or ``common``, one for all, shared beforehand: an extension of the paper.
-        arrival: ``asynchronous``, in an order of every receiver's own, and a receiver goes on as soon as it may; or
-            ``synchronous``: it takes all messages first.
+        seed: the seed of all random draws.
+        coin: ``local`` gives each process its own coin. ``common`` gives all the same pre-shared coin, which is an
+            extension of the paper.
+        arrival: with ``asynchronous``, each receiver gets messages in its own order and proceeds as soon as it has
+            enough. With ``synchronous``, it receives all messages first.
     """
 
     seed: int
@@ -46,18 +49,19 @@ class Setting:
 
 @dataclass(frozen=True)
 class Summary:
-    """What a shard tells after a phase.
+    """A shard's report on one phase.
 
     Attributes:
-        represented: the most processes that any of its receivers heard of; 0 without receivers.
-        violations: of invariants that one can see from here.
-        stuck: how many of its receivers heard of too few processes to go on.
-        taken: numbers of messages, and how many of its receivers took so many.
-        published: bytes, to all shards.
-        decided: its processes that decide 0 and 1 in this phase.
-        estimates: its processes that go into the next round with 0 and 1; of phase P, before anybody is told.
-        seconds: of a CPU that the shard's actor has taken since its start; ``peak_bytes``: the most memory that it has
-            had. Both are 0 if the shard is in no actor.
+        represented: the maximum number of processes whose votes any one receiver got. 0 if there are no receivers.
+        violations: the invariant violations that this shard can detect on its own.
+        stuck: the number of receivers that got votes for too few processes to proceed.
+        taken: a histogram as two arrays: message counts, and the number of receivers that took each count.
+        published: the number of bytes that the shard sent to all shards.
+        decided: the numbers of the shard's processes that decide 0 and 1 in this phase.
+        estimates: the numbers of the shard's processes that enter the next round with 0 and 1. Set in phase P, the
+            second of a round, before any decision is announced.
+        seconds: the CPU time that the shard's actor has used since it started. 0 if the shard is not an actor.
+        peak_bytes: the peak RAM use of the shard's actor. 0 if the shard is not an actor.
     """
 
     represented: int
@@ -72,7 +76,7 @@ class Summary:
 
 
 class Shard:
-    """Processes ``first`` to ``last`` - 1, those of them that live, and the memories of all of them."""
+    """The live processes among ``first`` to ``last`` - 1, and the memories of that whole range."""
 
     def __init__(self, setting: Setting, population: Population, first: int, last: int) -> None:
         self.setting = setting
@@ -82,17 +86,17 @@ class Shard:
         self.settle(population)
 
     def settle(self, population: Population) -> None:
-        """Learn who is there: at the start, and when others were lost."""
+        """Build the index arrays for ``population``. Called at the start, and again when other shards are lost."""
         first, last = self.first, self.last
         senders, indptr, indices = population.senders, population.indptr, population.indices
         own = slice(*np.searchsorted(senders, (first, last)))
         self.processes = senders[own]
         self._inputs = population.inputs[self.processes]
         self._remembered = population.remembered
-        # What everybody's message speaks of, and where those of our own processes stand among them.
+        # The processes that each sender's message votes for, and the slice of that array for this shard's senders.
         self._pointers, self._spoken = rows_of(senders, indptr, indices)
         self._own = slice(*self._pointers[[own.start, own.stop]].tolist())
-        # Who may use our own objects, of those that live, by their number as senders.
+        # The live processes that may use each of this shard's consensus objects, as sender indices.
         members = indices[indptr[first] : indptr[last]]
         live = population.alive[members]
         before = np.concatenate([[0], np.cumsum(live)])
@@ -100,29 +104,29 @@ class Shard:
         self._members = np.searchsorted(senders, members[live]).astype(np.int32)
 
     def inputs(self) -> Votes:
-        """The first votes of its live processes."""
+        """Return the initial votes of the shard's live processes."""
         return self._inputs
 
     def agree(self, phase: int, *votes: Votes) -> Votes:
-        """What its objects come to, of which that of a process without a live neighbour, or self, is not touched."""
+        """Return the value of each of the shard's consensus objects, or `NOBODY` for one that has no live user."""
         agreed: Votes = kernels.agree(
             self.setting.seed, phase, self.first, self._member_pointers, self._members, np.concatenate(votes)
         )
         return agreed
 
     def speak(self, phase: int, *agreed: Votes) -> Votes:
-        """The messages of its live processes, one after the other."""
+        """Return the concatenated messages of the shard's live processes, given all shards' agreed values."""
         values = np.full(self.n, NOBODY, np.int8)
         values[self._remembered] = np.concatenate(agreed)
         return values[self._spoken[self._own]]
 
     def hear(self, phase: int, *said: Votes) -> tuple[Votes, Summary]:
-        """Let its live processes hear, and do what HBO does with it (algorithms 10.3): their next votes."""
+        """Deliver all messages to the live processes. Return their next votes (algorithms 10.3) and a summary."""
         messages = np.concatenate(said)
         violations = self._find_violations(phase, messages)
         taken, represented, counts = self._listen(phase, messages)
         if (counts.sum(axis=1) != represented).any():
-            violations.append("H4: somebody hears two values of one process")
+            violations.append("H4: a process received two different votes for the same process")
         votes = np.select([counts[:, 0] >= self.need, counts[:, 1] >= self.need], [0, 1], UNSURE).astype(np.int8)
         summary = Summary(
             represented=int(represented.max(initial=0)),
@@ -137,21 +141,22 @@ class Shard:
         return estimates, replace(summary, decided=_tally(votes, 3)[:UNSURE], estimates=_tally(estimates, 2))
 
     def _find_violations(self, phase: int, messages: Votes) -> list[str]:
-        """Of the invariants of what is said on behalf of each process."""
+        """Check the messages for H1 (one value per represented process) and H2 (one proposed value per round)."""
         values = np.full(self.n, NOBODY, np.int8)
         values[self._spoken] = messages
         if (values[self._spoken] != messages).any():
-            return ["H1: two values are said on behalf of one process"]
+            return ["H1: two different votes were sent on behalf of one process"]
         if phase % 2 and (values == 0).any() and (values == 1).any():
             return ["H2: two values are proposed in one round"]
         return []
 
     def _listen(self, phase: int, messages: Votes) -> tuple[npt.NDArray[np.int32], ...]:
-        """Of each receiver: messages taken, processes represented in them, and how many of these vote 0, 1 and '?'."""
+        """Return, per receiver: the messages taken, the processes represented, and the counts of 0, 1 and '?' votes."""
         words = -(-self.n // 64)
         codes = self._spoken + messages.astype(np.int32) * np.int32(64 * words)
         receivers = len(self.processes)
-        if self.setting.arrival == SYNCHRONOUS:  # who takes everything, in whatever order, hears what all others hear
+        # Every receiver takes all messages, so all get the same result and it is computed once.
+        if self.setting.arrival == SYNCHRONOUS:
             heard = np.zeros((3, 64 * words), bool)
             heard.reshape(-1)[codes] = True
             taken = np.full(receivers, len(self._pointers) - 1, np.int32)
@@ -160,7 +165,7 @@ class Shard:
         return kernels.hear(self.setting.seed, phase, self.processes, self._pointers, codes, words, self.need)
 
     def _estimates(self, round: int, counts: npt.NDArray[np.int32]) -> Votes:
-        """What its processes believe after phase P: a value that they saw, or else a coin."""
+        """Return each process's estimate after phase P: a value that it saw proposed, or else a coin toss."""
         if self.setting.coin == COMMON:
             coins = toss(self.setting.seed, kernels.COMMON_COIN, round, np.zeros(1, np.int32))
         else:
@@ -169,7 +174,7 @@ class Shard:
 
 
 def toss(seed: int, purpose: int, round: int, processes: npt.NDArray[np.int32]) -> Votes:
-    """A fair coin for each of these processes."""
+    """Return a fair coin toss, 0 or 1, for each of ``processes``."""
     words: npt.NDArray[np.uint64] = kernels.draws(seed, purpose, round, processes)
     return (words >> np.uint64(63)).astype(np.int8)
 
@@ -177,7 +182,7 @@ def toss(seed: int, purpose: int, round: int, processes: npt.NDArray[np.int32]) 
 def rows_of(
     rows: npt.NDArray[np.int32], indptr: npt.NDArray[np.int64], indices: npt.NDArray[np.int32]
 ) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.int32]]:
-    """Some rows of a sparse matrix, one after the other: where each starts, and what is in them."""
+    """Select rows of a compressed sparse row matrix. Return their start offsets and their concatenated contents."""
     lengths = indptr[rows + 1] - indptr[rows]
     pointers = np.concatenate([np.zeros(1, np.int64), np.cumsum(lengths)])
     return pointers, indices[np.repeat(indptr[rows] - pointers[:-1], lengths) + np.arange(pointers[-1])]
@@ -188,5 +193,5 @@ def _tally(votes: npt.NDArray[Any], values: int) -> tuple[int, ...]:
 
 
 def total(tallies: Sequence[tuple[int, ...]]) -> tuple[int, ...]:
-    """Add up tallies, value by value."""
+    """Return the element-wise sum of several tallies."""
     return tuple(map(sum, zip(*tallies, strict=True)))

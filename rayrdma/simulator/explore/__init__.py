@@ -1,1 +1,1 @@
-"""Hunting for the schedule that breaks a protocol."""
+"""The explorer, which searches for schedules that break a protocol and shrinks those that it finds."""

@@ -1,4 +1,4 @@
-"""One run under exploration, as plain data: what is run, what Omega says, and which events are chosen."""
+"""One explored run as plain data: its inputs (`Case`) and its result (`Course`)."""
 
 from __future__ import annotations
 
@@ -23,23 +23,30 @@ from rayrdma.simulator.stepper import Chooser, Follow, Given, Stepper, first
 from rayrdma.simulator.watchdog import Watchdog
 
 EVENT_LIMIT = 20_000
-"""Many times what an honest run takes; a protocol may retry for ever."""
+"""The default event limit of a run. Far more than a normal run needs, but a protocol may retry forever."""
 MODEL_EVERY = 8
-"""One in so many seeds is held against the rules of the model, too. They hold the simulator, and take time."""
+"""One seed in this many is also checked against the model's rules. Those checks test the simulator, and are slow."""
 EARLY = 200
-"""Events. If all decide sooner, then often by a fast path, and invariants are still to be tried by what follows."""
+"""The minimum number of events before a run of a protocol with invariants may stop at its last decision.
+
+An earlier decision often comes from a fast path, and the events after it still have to exercise the invariants.
+"""
 PROTOCOL = "protocol"
-"""The name of what is wrong when a protocol did what no protocol may do; its run ends there."""
+"""The check name of the violation that is reported when a protocol breaks a rule of the model, which ends its run."""
 
 
 class Watching:
-    """A chooser that sees what has happened so far, and not only what is pending."""
+    """A base class for choosers that need the trace so far, as well as the pending events. `Case.run` sets it."""
 
     trace: Sequence[Event] = ()
 
 
 class _Short(Stepper):
-    """Ends with the event in which the last correct process decides, unless that is `EARLY`, or in a slot of many."""
+    """A stepper that stops as soon as the last correct process decides.
+
+    It keeps running if the decision is for a later slot of a log, or if the protocol has invariants and fewer than
+    `EARLY` events have happened.
+    """
 
     all_decided = False
 
@@ -51,11 +58,12 @@ class _Short(Stepper):
 
 @dataclass(frozen=True)
 class Case:
-    """A run of one round that is still to be made.
+    """The inputs of a single-round run, apart from the order of its events.
 
     Attributes:
-        leaderships: what Omega says until it ``stabilises``.
-        events: the most that happen.
+        leaderships: the leaders that Omega names before it stabilises.
+        stabilises: the time at which Omega becomes accurate.
+        events: the maximum number of events in the run.
     """
 
     scenario: Scenario
@@ -66,11 +74,13 @@ class Case:
     def run(
         self, choose: Chooser = first, by: Schedule | None = None, trace: bool = True, short: bool = False
     ) -> Course:
-        """Run it.
+        """Run the case, check the run, and return the result.
 
         Args:
-            by: the schedule that the choices deviate from, if it is not the common case.
-            short: whether it may end as soon as every correct process has decided.
+            choose: the chooser that picks each next event.
+            by: the schedule that sets when events are due. None means that every delay is 1.
+            trace: whether to record a trace.
+            short: whether the run may stop as soon as every correct process has decided.
         """
         schedule = by or Given(self.leaderships, self.stabilises)
         stepper = kernel_of(_Short if short else Stepper, self.scenario, schedule, trace=trace)
@@ -92,34 +102,35 @@ class Case:
 
     def _wrong(self, stepper: Stepper, observation: Observation) -> list[Violation]:
         wrong = check(observation, model=self.scenario.seed % MODEL_EVERY == 0)
-        # Protocols for Byzantine processes promise no decision after such chaos: they time out so often, and broadcast
-        # so many messages, and no more; and in views a process may stay one ahead of the others.
+        # Byzantine protocols are exempt from the check for undecided processes, because they promise no decision after
+        # an adversarial schedule: their timeouts and broadcasts are bounded in number, and one process may stay a view
+        # ahead of the others.
         if not wrong and self.scenario.protocol.clients and not stepper.quiescent:
-            wrong.append(Violation("termination", f"after {stepper.events} events clients still wait"))
+            wrong.append(Violation("termination", f"clients are still waiting after {stepper.events} events"))
         if not wrong and observation.undecided and not self.scenario.protocol.byzantine and self._is_tolerated():
             for process, wait in observation.undecided.items():
                 if not stepper.settled(process):
-                    what = f"p{process} never decides: it waits for ever ({wait})"
+                    message = f"p{process} never decides: it waits for ever ({wait})"
                     if self.scenario.faults:
-                        what += f", and no more failed than {self.scenario.protocol.name} says that it tolerates"
-                    wrong.append(Violation("termination", what))
+                        message += f", although {self.scenario.protocol.name} claims to tolerate these failures"
+                    wrong.append(Violation("termination", message))
         return wrong
 
     def _is_tolerated(self) -> bool:
-        """Whether no more fails than the protocol says; somebody who wrote a play may want to see what then happens."""
+        """Return whether the protocol claims to tolerate these failures. A hand-written schedule may exceed that."""
         scenario = self.scenario
-        most = tolerated(scenario.protocol, scenario.n, scenario.memories)
+        tolerance = tolerated(scenario.protocol, scenario.n, scenario.memories)
         failing = [fault for fault in scenario.faults if isinstance(fault, Crash | LostCompletion)]
         memories = {fault.memory for fault in failing if fault.memory is not None}
         processes = {fault.process for fault in failing if fault.memory is None}
-        return len(processes) <= most.processes and len(memories) <= most.memories
+        return len(processes) <= tolerance.processes and len(memories) <= tolerance.memories
 
     def follow(self, choices: Sequence[int]) -> Course:
-        """Run it by the choices of an earlier run."""
+        """Run the case with the event choices of an earlier run."""
         return self.run(Follow(choices))
 
     def record(self, choices: Sequence[int]) -> Choices:
-        """The choices as a replay file keeps them."""
+        """Return the choices in the form that a replay file stores."""
         return Choices(
             [],
             list(self.leaderships),
@@ -132,14 +143,16 @@ class Case:
 
 @dataclass(frozen=True)
 class Course:
-    """What became of a case.
+    """The result of running a `Case`.
 
     Attributes:
-        numbers: of the events, in their order.
-        observation: what it left; None if it ended by an error of the protocol's, or by a misfit.
-        wrong: what no run may show in which no more fails than the protocol tolerates.
-        ended: nothing more can happen; or it was a short run, and every correct process has decided.
-        misfit: why the run was abandoned, if a behaviour of the library does not fit the protocol.
+        choices: the position that was chosen among the pending events at each step, without trailing zeros.
+        numbers: the sequence numbers of the handled events, in order.
+        observation: the input of the checks. None if a protocol error or a ``misfit`` aborted the run.
+        wrong: the violations found. A correct protocol has none while the failures are within its tolerance.
+        goals: the names of the coverage goals that the run met.
+        ended: whether the run finished: no event was left, or it was a short run and all correct processes decided.
+        misfit: the error that aborted the run if a built-in Byzantine behaviour does not fit the protocol.
     """
 
     choices: tuple[int, ...]
@@ -151,6 +164,6 @@ class Course:
     misfit: BehaviourMisfit | None = None
 
     def lines(self) -> list[bytes]:
-        """The trace and its violations as lines; a run that goes the same way has the same."""
+        """Return the trace and the violations as lines, for comparing two runs that should be identical."""
         trace = self.observation.trace if self.observation is not None else None
         return [*encode_trace(list(trace or ())).splitlines(), *(str(violation).encode() for violation in self.wrong)]

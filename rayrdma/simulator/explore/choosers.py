@@ -1,4 +1,4 @@
-"""Who chooses the next event, in the end at random."""
+"""Choosers, which pick the next of the pending events: a random one, and wrappers that restrict another chooser."""
 
 from __future__ import annotations
 
@@ -12,19 +12,20 @@ from .pending import TIMER, stabilises, way_of, what
 
 T = TypeVar("T")
 PROMPT = (0.03, 0.1, 0.3, 1.0)
-"""How probable it is that a timer may go off at an event, while there are others."""
+"""The values from which each run draws its probability that timers may compete with other events at a step."""
 
 
 class Chaos:
-    """Somebody chooses for so many events; after them it is quiet, the common case, in which a decision has to come.
+    """A chooser that delegates the first ``events`` choices to ``choose``, and then always picks the event due first.
 
-    Omega does not become accurate before: it would say nothing else from then on.
+    The protocol must decide in that final, calm period. Omega's stabilisation event is hidden from ``choose``, because
+    Omega cannot name wrong leaders once it has stabilised.
     """
 
     def __init__(self, choose: Chooser, events: int) -> None:
         self._choose = choose
         self._left = events
-        self._late: Entry | None = None  # by which Omega becomes accurate; it is planned from the start
+        self._late: Entry | None = None  # Omega's stabilisation event, which is pending from the start
 
     def __call__(self, pending: Sequence[Entry]) -> int:
         if self._left == 0:
@@ -40,26 +41,29 @@ class Chaos:
 
 
 def choose_among(pending: Sequence[Entry], offers: Callable[[Entry], bool], choose: Chooser) -> int:
-    """What is chosen of the events that are offered; of all, if none is: nothing is held back for ever."""
+    """Let ``choose`` pick among the events that ``offers`` accepts, and return the position in ``pending``.
+
+    If ``offers`` accepts none, all events are candidates, so that no event is held back forever.
+    """
     offered = [position for position, entry in enumerate(pending) if offers(entry)]
     if not offered or len(offered) == len(pending):
         return choose(pending)
     return offered[choose([pending[position] for position in offered])]
 
 
-def telling(choose: Chooser, names_of: Callable[[Sequence[Entry]], Sequence[T]], told: list[T]) -> Chooser:
-    """As ``choose``; and ``told`` gets the name of each event that is chosen."""
+def telling(choose: Chooser, names_of: Callable[[Sequence[Entry]], Sequence[T]], chosen: list[T]) -> Chooser:
+    """Wrap ``choose`` so that the name of each chosen event, as ``names_of`` gives it, is appended to ``chosen``."""
 
     def chooses(pending: Sequence[Entry]) -> int:
         names, choice = names_of(pending), choose(pending)
-        told.append(names[choice])
+        chosen.append(names[choice])
         return choice
 
     return chooses
 
 
 class RandomWalk:
-    """Each pending event is as likely as the others."""
+    """A chooser that picks uniformly at random among the pending events."""
 
     def __init__(self, seed: str) -> None:
         self._random = random.Random(seed).random
@@ -69,10 +73,12 @@ class RandomWalk:
 
 
 class Patience:
-    """Timers go off late, in each run less or more so: where few events are due, a time-out comes at each second one.
+    """A chooser that makes timers fire late, to a degree that varies from run to run.
+
+    Without it, a uniform choice among few pending events would fire a timeout at about every second step.
 
     Args:
-        choose: of the events that may come.
+        choose: the chooser that picks among the events that are allowed.
     """
 
     def __init__(self, choose: Chooser, seed: str) -> None:
@@ -88,15 +94,16 @@ class Patience:
 
 
 class CutOff:
-    """A partition: for a stretch of events one side hears nothing of the other.
+    """A chooser that simulates a network partition for a range of events.
 
-    It holds back what goes across, and leaves the rest to another chooser. Links are reliable: it comes later.
+    It holds back the traffic that crosses the partition, and lets another chooser pick among the rest. Links are
+    reliable, so the held traffic arrives later.
 
     Args:
-        choose: the other chooser.
-        side: some of the processes and memories; the other side are all others.
-        both: whether neither side hears the other; else the other one does not hear this one.
-        begins, ends: after how many events.
+        choose: the chooser that picks among the events that are not held back.
+        side: the processes and memories on one side of the partition. All others are on the other side.
+        both: True holds back both directions. False holds back only the traffic that leaves ``side``.
+        begins, ends: the numbers of events after which the partition begins and ends.
     """
 
     def __init__(self, choose: Chooser, side: Collection[str], both: bool, begins: int, ends: int) -> None:
@@ -106,7 +113,7 @@ class CutOff:
         self._begins = begins
         self._ends = ends
         self._events = 0
-        self._passing: dict[int, bool] = {}  # events, by their numbers
+        self._passing: dict[int, bool] = {}  # a cache of `_passes`, by event sequence number
 
     def __call__(self, pending: Sequence[Entry]) -> int:
         self._events += 1

@@ -1,4 +1,4 @@
-"""What a seed stands for: how many take part, what goes wrong, whom Omega names, and who chooses the events."""
+"""Derivation of a test run from a seed: the system size, the faults, Omega's outputs and the event order."""
 
 from __future__ import annotations
 
@@ -25,34 +25,41 @@ from .views import Views, common_case
 
 STRATEGIES = ("swarm", "random")
 WAYS = ("random", "adversary", "jitter", "reigns")
-"""Who chooses the events of a run of a swarm. Each of them finds some known mistakes much sooner than the others do."""
+"""The ways in which the swarm strategy orders a run's events. Each finds some known bugs much sooner than the rest."""
 MOST_OFTEN, ONE_IN = "jitter", 5
-"""This one finds most mistakes, so that one in so many seeds is another run by it."""
+"""The way of ordering events that finds the most bugs, and its extra share: one seed in `ONE_IN` always uses it."""
 IN_VIEWS = 0.5
-"""How many seeds are views instead, if the protocol has nothing but messages and timers to change its leaders by."""
+"""The fraction of seeds that use the `Views` chooser, for protocols that change leaders only through timeouts."""
 AS_SILENT = (Silent, SelectiveSilence, Garbage, GrabPermissions, Equivocate)
-"""In views twins take the place of these: they say little that counts, and the schedule can hold back as much."""
+"""The Byzantine behaviours that `Twins` replaces in a `Views` run.
+
+They send little that matters, and the schedule can get the same effect by holding messages back.
+"""
 UNDISTURBED = 0.75
-"""How often reigns are all that goes wrong: most crashes and pauses end them early."""
+"""The probability that a `Reigns` run has no faults except restarts. Most crashes and pauses end a reign early."""
 AGAIN = 0.4
-"""How often a leader can be cut off when it does the same as before."""
+"""The probability that, in a `Reigns` run, a leader can also be cut off when it repeats an earlier kind of step."""
 KINDS = ("crash", "memory-crash", "pause", "byzantine", "lost-completion", "clock-skew", "partition", "restart")
-"""Of what goes wrong. Whatever delays or reorders is a choice of events; links do not duplicate (P19, section 3).
-``byzantine:equivocate,my.py:MyAttack`` stands for these behaviours alone."""
+"""The kinds of faults that a search can inject.
+
+Delays and reordering are not listed because they come from the choice of events, and links do not duplicate messages
+(P19, section 3). ``byzantine:equivocate,my.py:MyAttack`` restricts the Byzantine kind to the named behaviours.
+"""
 BYZANTINE = "byzantine"
 PROCESS_OPERATIONS = ("operation", "read", "write", "permission", "swap", "send")
 CHAOS = 100
-"""The latest time at which Omega becomes accurate, and things go wrong."""
+"""The upper bound, in delays, of random times: when a fault starts, how long it lasts, and when Omega stabilises."""
 STEPS = 2_000
-"""The most events of a run; with clients ten times as many."""
+"""The maximum number of events in a run. Protocols with clients get ten times as many."""
 ODDS = {BYZANTINE: 0.75}
-"""How often a kind is on, if not each second time: there are many behaviours, and each should have its turn."""
+"""The probability that a kind of fault is enabled, where it is not 0.5. The many Byzantine behaviours need more runs.
+"""
 DIRECTED = 0.75
-"""How many of the Byzantine behaviours are attacks on the protocol itself; the others fit any."""
+"""The probability of picking a Byzantine behaviour that targets this protocol, instead of a generic one."""
 RATES = (0.25, 0.5, 2.0, 4.0)
-"""Rates at which wrong clocks run."""
+"""The possible rates of a skewed clock, relative to virtual time."""
 LENGTHS = (20, 60, 150)
-"""How many events the chaos at the start of a run may last; after it the common case follows."""
+"""The possible lengths, in events, of the adversarial period at the start of a run. Events then happen when due."""
 
 
 @dataclass(frozen=True)
@@ -64,7 +71,10 @@ class Shape:
 
 
 def shapes_of(protocol: type[Protocol]) -> list[Shape]:
-    """The sizes that runs are drawn from: small ones, where mistakes show soonest; the last is the usual one."""
+    """Return the system sizes from which runs are drawn. The last is the protocol's usual size.
+
+    All are small, because bugs show soonest in small systems.
+    """
     usual = max(protocol.usual_processes, protocol.needs_processes)
     if protocol.needs_graph:
         return [Shape(n, n) for n in range(usual, usual + 3)]
@@ -78,10 +88,12 @@ def shapes_of(protocol: type[Protocol]) -> list[Shape]:
 
 @dataclass(frozen=True)
 class Draw:
-    """A case, and what chooses its events.
+    """A run that was derived from a seed: a case, and what orders its events.
 
     Attributes:
-        kinds: of what may go wrong, those that this seed has turned on and that make sense for the protocol.
+        choose: the chooser that picks each next event. It is stateful, so a `Draw` can be run only once.
+        by: the schedule that sets when events are due. None means that every delay is 1.
+        kinds: the kinds of faults that this seed enabled and that apply to the protocol.
     """
 
     case: Case
@@ -101,10 +113,10 @@ def draw(
     shape: Shape | None = None,
     events: int | None = None,
 ) -> Draw:
-    """What this seed stands for, with at most so many events.
+    """Derive a run from ``seed``. ``shape`` fixes the system size, and ``events`` caps the number of events.
 
-    Every seed turns each kind of fault on or off (Groce and others, Swarm testing, ISSTA'12): what is always possible
-    hides what only shows without it.
+    Each seed enables or disables each kind of fault (Groce et al., Swarm Testing, ISSTA'12), because a fault that is
+    always enabled hides the bugs that appear only without it.
     """
     rng = random.Random(f"{strategy}/{seed}")
     how = rng.choice(WAYS) if strategy == "swarm" else strategy
@@ -115,18 +127,18 @@ def draw(
     shapes = shapes_of(protocol)
     shape = shape or (shapes[-1] if how in ("reigns", "views") else rng.choice(shapes))
     n, memories = shape.n - protocol.clients, shape.memories
-    most = tolerated(protocol, shape.n, memories)
-    on = tuple(
+    tolerance = tolerated(protocol, shape.n, memories)
+    enabled = tuple(
         kind
         for kind in kinds
-        if rng.random() < ODDS.get(kind.partition(":")[0], 0.5) and _makes_sense(kind, protocol, shape, most)
+        if rng.random() < ODDS.get(kind.partition(":")[0], 0.5) and _makes_sense(kind, protocol, shape, tolerance)
     )
     leaderships = list(_leaderships(rng, n) if protocol.elects else ())
     scenario = Scenario(
         protocol,
         tuple(rng.randrange(2) if protocol.binary else f"v{process}" for process in range(shape.n)),
         memories,
-        tuple(_faults(rng, protocol, shape, most, on)),
+        tuple(_faults(rng, protocol, shape, tolerance, enabled)),
         seed,
         graph=_graph(rng, n) if protocol.needs_graph else None,
     )
@@ -137,8 +149,8 @@ def draw(
     )
     if protocol.clients and strategy == "swarm":
         storm = Storm(seed, shape.n, memories, leaders=n)
-        faults = tuple(_all_along(rng, most, n, memories, on, storm.stabilises))
-        return Draw(replace(case, scenario=replace(scenario, faults=faults)), first, storm, on)
+        faults = tuple(_all_along(rng, tolerance, n, memories, enabled, storm.stabilises))
+        return Draw(replace(case, scenario=replace(scenario, faults=faults)), first, storm, enabled)
     length = longer * rng.choice(LENGTHS)
     match how:
         case "reigns":
@@ -146,64 +158,68 @@ def draw(
             named = tuple(elections(rng, drawn, n)) if protocol.elects else ()
             case = replace(case, leaderships=named, stabilises=len(drawn) + case.stabilises)
             if not protocol.byzantine and rng.random() < UNDISTURBED:
-                victim, count = rng.randrange(n), rng.randint(1, 2) if "restart" in on else 0
+                victim, count = rng.randrange(n), rng.randint(1, 2) if "restart" in enabled else 0
                 restarts = tuple(Restart(victim, rng.randint(1, len(drawn))) for _ in range(count))
                 case = replace(case, scenario=replace(scenario, faults=restarts))
-            return Draw(case, Reigns(drawn, random.Random(f"again/{seed}").random() < AGAIN), None, on)
+            return Draw(case, Reigns(drawn, random.Random(f"again/{seed}").random() < AGAIN), None, enabled)
         case "views":
-            faults = tuple(_in_views(rng, scenario, on))
-            views = Views(f"views/{seed}", n, n - most.processes, common_case(protocol, n))
-            return Draw(replace(case, scenario=replace(scenario, faults=faults)), views, None, on)
+            faults = tuple(_in_views(rng, scenario, enabled))
+            views = Views(f"views/{seed}", n, n - tolerance.processes, common_case(protocol, n))
+            return Draw(replace(case, scenario=replace(scenario, faults=faults)), views, None, enabled)
         case "adversary":
-            return Draw(case, _partition(rng, first, shape, length, on), Adversary(seed, n, memories), on)
+            return Draw(case, _partition(rng, first, shape, length, enabled), Adversary(seed, n, memories), enabled)
         case "jitter":
             schedule = Jitter(seed, n, contenders=n, until=60)
-            return Draw(case, _partition(rng, first, shape, length, on), schedule, on)
+            return Draw(case, _partition(rng, first, shape, length, enabled), schedule, enabled)
     choose: Chooser = RandomWalk(f"walk/{seed}")
-    if strategy == "swarm" and not protocol.elects:  # the other strategy is what its name promises
+    # The "random" strategy must stay purely random, so only "swarm" delays timers.
+    if strategy == "swarm" and not protocol.elects:
         choose = Patience(choose, f"patience/{seed}")
-    return Draw(case, Chaos(_partition(rng, choose, shape, length, on), length), None, on)
+    return Draw(case, Chaos(_partition(rng, choose, shape, length, enabled), length), None, enabled)
 
 
 def goes_by_timers(protocol: type[Protocol]) -> bool:
-    """Whether it has neither memories nor Omega: if its leaders change, then by time-outs."""
+    """Return whether the protocol can change leaders only by timeouts: it has no Omega, memories, graph or clients."""
     return not (protocol.elects or protocol.needs_memories or protocol.needs_graph or protocol.clients)
 
 
 def _in_views(rng: random.Random, scenario: Scenario, kinds: Sequence[str]) -> Iterator[Fault]:
-    """Those of its faults that views can not stand for: lies, and restarts, which come between two of them."""
+    """Yield the faults to keep in a `Views` run, which are those that it cannot emulate by holding messages back.
+
+    These are Byzantine processes, and restarts, which are moved to the boundaries between views.
+    """
     for fault in scenario.faults:
-        if isinstance(fault, Byzantine):  # what a user has named is not replaced
+        if isinstance(fault, Byzantine):  # Behaviours that the user named ("byzantine:...") are never replaced.
             yield Byzantine(fault.process, Twins) if BYZANTINE in kinds and fault.does in AS_SILENT else fault
         elif isinstance(fault, Restart):
             yield Restart(fault.process, rng.randint(1, 3))
 
 
-def _makes_sense(kind: str, protocol: type[Protocol], shape: Shape, most: Failures) -> bool:
-    """Whether it can change a run of this protocol, and is no more than that tolerates."""
+def _makes_sense(kind: str, protocol: type[Protocol], shape: Shape, tolerance: Failures) -> bool:
+    """Return whether this kind of fault can affect the protocol and is within what the protocol tolerates."""
     match kind.partition(":")[0]:
         case "byzantine":
-            return protocol.byzantine and most.processes > 0
-        case "crash" | "pause":  # who stands still is not to be told from who crashed
-            return most.processes > 0
+            return protocol.byzantine and tolerance.processes > 0
+        case "crash" | "pause":  # a paused process is indistinguishable from a crashed one
+            return tolerance.processes > 0
         case "memory-crash" | "lost-completion":
-            return most.memories > 0
+            return tolerance.memories > 0
         case "partition":
             return shape.n + shape.memories > 1
         case "restart":
-            return protocol.recovers and most.processes > 0
+            return protocol.recovers and tolerance.processes > 0
     return True
 
 
 def _graph(rng: random.Random, n: int) -> Graph:
-    """A shared-memory graph: complete, or with each edge by a coin."""
+    """Return a random shared-memory graph: either complete, or with each edge present with probability 0.5."""
     if rng.random() < 0.5:
         return complete(n)
     return joined(n, [(one, other) for one in range(n) for other in range(one) if rng.random() < 0.5])
 
 
 def _leaderships(rng: random.Random, n: int) -> Iterator[OmegaOutput]:
-    """Leaders that Omega names before it is accurate, each to all processes or to itself."""
+    """Yield random outputs of Omega before it stabilises. Each leader is named to all processes or only to itself."""
     time = 0
     for _ in range(rng.randrange(5)):
         time += rng.choice((1, 2, 4, 8, 16, 30))
@@ -222,13 +238,15 @@ def _partition(rng: random.Random, choose: Chooser, shape: Shape, length: int, k
 
 
 def _faults(
-    rng: random.Random, protocol: type[Protocol], shape: Shape, most: Failures, kinds: Sequence[str]
+    rng: random.Random, protocol: type[Protocol], shape: Shape, tolerance: Failures, kinds: Sequence[str]
 ) -> Iterator[Fault]:
-    """Faults that the protocol tolerates, of processes at most one."""
+    """Yield random faults that the protocol tolerates. At most one process crashes, restarts or is Byzantine."""
     victim = rng.randrange(shape.n - protocol.clients)
-    if lies := behaviours_of(protocol, kinds):
-        lie = _behaviour(rng, lies)
-        yield Byzantine(0 if lie.leads else victim if lie.leads is False else rng.choice((0, victim)), lie)
+    if behaviours := behaviours_of(protocol, kinds):
+        behaviour = _behaviour(rng, behaviours)
+        yield Byzantine(
+            0 if behaviour.leads else victim if behaviour.leads is False else rng.choice((0, victim)), behaviour
+        )
     elif "restart" in kinds:
         for _ in range(rng.randint(1, 3)):
             yield Restart(victim, rng.randrange(CHAOS))
@@ -236,10 +254,10 @@ def _faults(
         yield Crash(process=victim, at=_moment(rng))
     failures = [kind for kind in ("memory-crash", "lost-completion") if kind in kinds]
     if failures:
-        for memory in rng.sample(range(shape.memories), rng.randint(1, most.memories)):
+        for memory in rng.sample(range(shape.memories), rng.randint(1, tolerance.memories)):
             if rng.choice(failures) == "memory-crash":
                 yield Crash(memory=memory, at=float(rng.randrange(CHAOS)))
-            else:  # to each of these it is a memory that failed
+            else:  # To each affected process, lost completions look like a crashed memory.
                 for process in rng.sample(range(shape.n), rng.randrange(1, shape.n + 1)):
                     yield LostCompletion(process, memory, After("operation", rng.randrange(1, 9)))
     if "pause" in kinds:
@@ -252,13 +270,13 @@ def _faults(
 
 
 def _all_along(
-    rng: random.Random, most: Failures, n: int, memories: int, kinds: Sequence[str], until: int
+    rng: random.Random, tolerance: Failures, n: int, memories: int, kinds: Sequence[str], until: int
 ) -> Iterator[Fault]:
-    """Faults for agreement that goes on: as many as are tolerated, at any time until it gets quiet."""
+    """Yield faults for long-running agreement, such as a log: up to the tolerated number, at times before ``until``."""
     if "crash" in kinds:
-        for process in rng.sample(range(n), rng.randint(1, most.processes)):
+        for process in rng.sample(range(n), rng.randint(1, tolerance.processes)):
             yield Crash(process=process, at=float(rng.randrange(until)))
-    for memory in rng.sample(range(memories), most.memories):
+    for memory in rng.sample(range(memories), tolerance.memories):
         if "memory-crash" in kinds:
             yield Crash(memory=memory, at=float(rng.randrange(until)))
         elif "lost-completion" in kinds:
@@ -280,7 +298,7 @@ def _moment(rng: random.Random) -> float | After:
 
 
 def behaviours_of(protocol: type[Protocol], kinds: Sequence[str]) -> Sequence[type[Behaviour]]:
-    """What a Byzantine process may do to this protocol, if that is among the kinds of what goes wrong."""
+    """Return the Byzantine behaviours to try against the protocol, or none if ``kinds`` has no Byzantine faults."""
     kind = next((kind for kind in kinds if kind.startswith(BYZANTINE)), None)
     if kind is None or not protocol.byzantine:
         return []
@@ -289,8 +307,10 @@ def behaviours_of(protocol: type[Protocol], kinds: Sequence[str]) -> Sequence[ty
     return attacks_on(protocol)
 
 
-def _behaviour(rng: random.Random, lies: Sequence[type[Behaviour]]) -> type[Behaviour]:
-    """A behaviour that was made for protocols like this one, or one that fits any."""
+def _behaviour(rng: random.Random, behaviours: Sequence[type[Behaviour]]) -> type[Behaviour]:
+    """Pick one of ``behaviours`` at random, preferring those that target this kind of protocol over generic ones."""
     directed = rng.random() < DIRECTED
-    made_for_it, others = ([lie for lie in lies if bool(lie.attacks) == made] for made in (True, False))
-    return rng.choice(made_for_it if made_for_it and (directed or not others) else others)
+    targeted, others = (
+        [behaviour for behaviour in behaviours if bool(behaviour.attacks) == made] for made in (True, False)
+    )
+    return rng.choice(targeted if targeted and (directed or not others) else others)

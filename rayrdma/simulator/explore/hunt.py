@@ -1,4 +1,4 @@
-"""One seed after the other, until something is wrong or the budget is spent."""
+"""The explorer's inner loop: run one seed after another until a check fails or the budget is spent."""
 
 from __future__ import annotations
 
@@ -17,18 +17,22 @@ from .case import Case, Course
 from .draw import KINDS, Draw, Shape, draw
 
 EVERY = 100
-"""Each so many schedules one is run twice, though nothing is wrong with it."""
+"""One seed in this many is run twice to check determinism, even if it violates nothing."""
 WHOLE, WHOLE_OF = 5, 50
-"""So many of so many runs of a Byzantine protocol go on to their end. They are in a row, so that they are of
-all kinds: what a seed stands for depends on its remainder by five."""
+"""Of every `WHOLE_OF` seeds of a Byzantine protocol, the first `WHOLE` run to the end. The rest stop at the decision.
+
+The seeds are consecutive so that they cover every kind of run, which depends on the seed modulo 5.
+"""
 
 
 @dataclass(frozen=True)
 class Finding:
-    """A run that went wrong.
+    """A run that violated a check.
 
     Attributes:
-        case, choices: what makes it happen again.
+        case, choices: the inputs and the event choices that reproduce the run.
+        wrong: the violations.
+        events: the number of events in the run.
     """
 
     case: Case
@@ -43,15 +47,17 @@ class Finding:
 
 @dataclass
 class Tally:
-    """Counts of a hunt, and what it found.
+    """The counters and findings of a search.
 
     Attributes:
-        events: in all of them.
-        ended: in how many nothing more could happen, or that were ended at their last decision.
-        goals: how many met which.
-        findings: by seed, what was wrong; None: it only shows under its own schedule.
-        untold: of those, what was wrong.
-        skipped: the behaviours that do not fit the protocol, each with the reason.
+        schedules: the number of runs.
+        events: the total number of events in all runs.
+        ended: the number of runs that ran out of events or stopped at their last decision, and so did not hit the
+            limit.
+        goals: the number of runs that met each coverage goal.
+        findings: the failing runs by seed. None means that the event choices alone did not reproduce the failure.
+        untold: the violations of the seeds whose finding is None.
+        skipped: the Byzantine behaviours that do not fit the protocol, each with the reason.
     """
 
     schedules: int = 0
@@ -85,28 +91,32 @@ def hunt(
     only: Container[str] | None = None,
     events: int | None = None,
 ) -> Tally:
-    """Run what these seeds stand for, until ``until`` by `time.monotonic`.
+    """Run and check each seed, and return the tally.
 
     Args:
-        enough: so many findings end it.
-        only: what one of these checks says is a finding; None: what any does.
-        events: the most of a run; None: as many as its seed says.
+        until: the deadline, as a `time.monotonic` value.
+        enough: the number of findings at which to stop.
+        only: the names of the checks whose violations count as findings. None means all checks.
+        events: the maximum number of events in a run. None keeps the limit that `draw` sets.
+
     Raises:
-        ProtocolError: a run does not go the same way twice; each one that goes wrong is run again, and some others.
-        NotGivingWay: one would not have come to an end.
+        ProtocolError: the protocol is not deterministic. All failing runs and a sample of the others are run twice to
+            detect that.
+        NotGivingWay: a protocol step never yielded.
     """
     tally = Tally()
     ends_at_decisions = protocol.byzantine and protocol.decides and not (protocol.clients or protocol.recovers)
-    with Watchdog():  # of all runs at once
+    with Watchdog():  # one watchdog for all runs is cheaper than one for each
         for seed in seeds:
             drawn = draw(protocol, seed, strategy, kinds, shape, events)
             short = ends_at_decisions and seed % WHOLE_OF >= WHOLE
             course = drawn.run(short)
-            if short and course.wrong:  # a check may miss what was still to come
+            # Confirm with a full run: a check may have failed only because the short run stopped early.
+            if short and course.wrong:
                 drawn = draw(protocol, seed, strategy, kinds, shape, events)
                 course = drawn.run()
             if course.wrong or seed % EVERY == 0:
-                # Whoever chooses remembers what it drew, so that it is drawn again, too.
+                # Choosers are stateful, so the second run needs a fresh draw.
                 again = draw(protocol, seed, strategy, kinds, shape, events).run()
                 expect_same(protocol, seed, course.lines(), again.lines())
             tally.schedules += 1
@@ -127,7 +137,10 @@ def hunt(
 
 
 def by_choices(drawn: Draw, course: Course) -> Finding | None:
-    """The same run told by its choices alone, without the schedule that made them; None if that can not be."""
+    """Return a finding that reproduces the run from event choices alone, without the schedule that timed it.
+
+    Return None if the violation does not reproduce that way.
+    """
     if drawn.by is None:
         return Finding.of(drawn.case, course)
     case = replace(drawn.case, leaderships=tuple(drawn.by.leaderships()), stabilises=drawn.by.stabilises)

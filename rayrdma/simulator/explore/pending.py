@@ -1,4 +1,4 @@
-"""What a pending event is. Nothing else here knows what the kernel's handlers are called and what they are given."""
+"""Decoding of pending events, so that choosers need not know the kernel's handler names and their arguments."""
 
 from __future__ import annotations
 
@@ -9,19 +9,25 @@ from rayrdma.simulator.stepper import Entry
 EFFECT, RESPONSE, DELIVERY, TIMER, CHANGED = "effect", "response", "delivery", "timer", "changed"
 ELECTED, RESTART = "elected", "restart"
 UNDER_WAY = (EFFECT, RESPONSE, DELIVERY, TIMER, CHANGED)
-"""The kinds of events that processes set off; the others are faults, or Omega's."""
+"""The kinds of events that processes cause. All other kinds are faults or Omega's events."""
 NOBODY = -1
-"""Whose faults are, and that Omega becomes accurate; their kinds are their own."""
+"""The process id of an event that belongs to no process, such as a fault or Omega's stabilisation.
+
+The kind of such an event is the name of its handler, except for `RESTART`.
+"""
 
 What = tuple[str, int, int, Any]
-"""Of an event: its kind; whose it is, who asked for the effect or who hears; the memory, the sender or whom Omega
-names; the operation, the message, what is awaited or the fault. A plain tuple, for a search makes very many."""
+"""The description of an event: (kind, process, other, about). A plain tuple, because a search creates very many.
+
+``process`` issued the operation or receives the event. ``other`` is the memory, the message's sender, or the leader
+that Omega names. ``about`` is the operation, the message, the awaited completion, or the fault.
+"""
 Way = tuple[str, str]
-"""From whom to whom: ``p0`` is a process, ``m0`` a memory."""
+"""The (source, destination) of an event. ``p0`` is a process, and ``m0`` is a memory."""
 
 
 def what(entry: Entry) -> What:
-    """What a pending event is."""
+    """Return the description of a pending event."""
     _, _, handler, argument = entry
     match handler.__name__:
         case "_effect":
@@ -46,7 +52,7 @@ def what(entry: Entry) -> What:
 
 
 def way_of(entry: Entry) -> Way | None:
-    """From whom to whom an event travels; None if it is a process's own, or Omega's, or a fault."""
+    """Return an event's (source, destination), or None if it is local to a process, a fault, or Omega's."""
     kind, process, other, _ = what(entry)
     if kind == EFFECT:
         return f"p{process}", f"m{other}"
@@ -58,17 +64,17 @@ def way_of(entry: Entry) -> Way | None:
 
 
 def due(entry: Entry) -> int:
-    """At which time an event comes in the common case."""
+    """Return the time at which an event is due if no chooser reorders it."""
     return entry[0] >> 2
 
 
 def answer_of(entry: Entry) -> Any:
-    """What a response that is under way says."""
+    """Return the value that a pending response event carries."""
     return entry[3][1]
 
 
 def sort_of(event: What) -> object:
-    """The type of a message, or what is done to which region of a memory; None where that says nothing."""
+    """Return a message's type, an operation's (kind, region), or None for any other event."""
     kind, _, _, about = event
     if kind == DELIVERY:
         return type(about)
@@ -76,5 +82,5 @@ def sort_of(event: What) -> object:
 
 
 def stabilises(entry: Entry) -> bool:
-    """Whether by this event Omega becomes accurate."""
+    """Return whether this is the event at which Omega becomes accurate."""
     return bool(entry[2].__name__ == "stabilise")

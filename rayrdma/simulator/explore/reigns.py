@@ -1,9 +1,13 @@
-"""Leaders in a row, each cut off in the midst of what it does: published mistakes need it, and chance hardly makes it.
+"""A search strategy in which a series of leaders are each cut off mid-protocol.
 
-In each reign one process leads: Omega names it, or its timers go off while those of others do not. It reaches some of
-the others. When it sends a k-th kind of message, or operates in a k-th way on memories, that reaches only a part of
-them, and the reign is over. What others sent before is held back, or comes now. This is what Twins draws of partitions
-and leaders, round by round (Bano and others, OPODIS'21), for memories, too.
+Several published bugs need such a run, and random schedules rarely produce one.
+
+A *reign* is a period in which one process leads: Omega names it, or only its timers fire. The leader can reach only
+some of the processes and memories. It takes a *step* each time that it sends a new type of message or issues a new kind
+of memory operation. Its k-th step reaches only a subset of its peers, and ends the reign. Traffic from earlier reigns
+is either held back or delivered late.
+
+This extends to memories the way in which Twins draws partitions and leaders for each round (Bano et al., OPODIS'21).
 """
 
 from __future__ import annotations
@@ -19,22 +23,22 @@ from rayrdma.simulator.stepper import Entry
 from .pending import CHANGED, DELIVERY, ELECTED, RESTART, TIMER, Way, What, sort_of, way_of, what
 
 MOST = 6
-"""The most reigns in a row."""
+"""The maximum number of reigns in one run."""
 FAR = 100
-"""The steps of a reign whose leader is not cut off: more than any leader takes."""
+"""The step count that means "never cut this leader off". It is more steps than any leader takes."""
 STUCK = 60
-"""Events after which a reign ends, whatever its leader does: it may do the same again and again."""
+"""The number of events after which a reign ends regardless, because its leader may repeat one step forever."""
 
 
 @dataclass(frozen=True)
 class Reign:
-    """A stretch of a run in which one process leads.
+    """A period of a run in which one process leads.
 
     Attributes:
-        side: the parties that hear each other, the leader among them.
-        steps: at the last one of so many kinds it is cut off.
-        last: whom that one reaches.
-        late: whether what others sent in earlier reigns comes, too.
+        side: the processes and memories ("p0", "m1") that can reach each other, including the leader.
+        steps: the number of the leader's step at which it is cut off.
+        last: the processes and memories that the final step still reaches.
+        late: whether traffic of other processes that is left over from earlier reigns is delivered too.
     """
 
     leader: int
@@ -45,7 +49,7 @@ class Reign:
 
 
 def reigns(rng: random.Random, n: int, memories: int) -> list[Reign]:
-    """Draw some reigns, often of two rivals by turns. Nobody cuts off the last one."""
+    """Draw a random series of reigns, often alternating between two leaders. The last leader is not cut off."""
     rivals = rng.sample(range(n), 2 if rng.random() < 0.7 else n) if n > 1 else [0]
     late = rng.choice((0.0, 0.0, 0.4))
     drawn: list[Reign] = []
@@ -63,39 +67,47 @@ def reigns(rng: random.Random, n: int, memories: int) -> list[Reign]:
 
 
 def _some(rng: random.Random, parties: Sequence[str], enough: int) -> Sequence[str]:
-    """As many as a quorum takes, or all, or any of them."""
+    """Return a random subset of ``parties``: usually ``enough`` for a quorum, sometimes all or a random number."""
     count = rng.choice((enough, enough, enough, len(parties), rng.randint(0, len(parties))))
     return rng.sample(parties, min(count, len(parties)))
 
 
 def elections(rng: random.Random, drawn: Sequence[Reign], n: int) -> Iterator[OmegaOutput]:
-    """What Omega says: the k-th reign begins at time k. Who led before is not always told."""
+    """Yield Omega's outputs, so that reign k begins at time k. Often only the new leader is notified."""
     for time, reign in enumerate(drawn, 1):
         for process in range(n) if rng.random() < 0.3 else (reign.leader,):
             yield OmegaOutput(time, process, reign.leader)
 
 
 class Reigns:
-    """Chooses what belongs to one reign after the other; then the common case.
+    """A chooser that picks the events of each reign in turn, and afterwards always the event that is due first.
 
     Args:
-        again: what a leader sends or does is also a step if it has been of that kind before. In a log most of it is.
+        again: whether repeating a type of message or operation also counts as a new step. A log's leader mostly repeats
+            itself.
     """
 
     def __init__(self, drawn: Sequence[Reign], again: bool = False) -> None:
         self._again = again
         self._left = iter(enumerate(drawn, 1))
         self._newest = -1
-        self._events: dict[int, tuple[What, Way | None]] = {}  # that are or were pending, by their numbers
+        # The description and route of every event seen so far, by sequence number.
+        self._events: dict[int, tuple[What, Way | None]] = {}
         self.begin(*next(self._left, (0, None)))
 
     def begin(self, time: int, reign: Reign | None, sent: Sequence[Entry] = ()) -> None:
-        """From now on this reign; what Omega says at this time belongs to it, and what its leader has ``sent``."""
+        """Start a reign, or end the current one if ``reign`` is None.
+
+        Args:
+            time: the reign's planned time. Omega's outputs and restarts that are due at that time belong to it.
+            sent: events that are already pending, of which the leader's own count as its first steps.
+        """
         self._time, self._reign = time, reign
         self._before = self._newest
-        self._steps: set[object] = set()  # that its leader has taken
-        self._times: Counter[object] = Counter()  # that it did something of one kind to somebody
-        self._step = range(0)  # the numbers of the events that came of the last one
+        self._steps: set[object] = set()  # the steps that the leader has taken
+        # The number of times that the leader sent each type of message or operation to each destination.
+        self._times: Counter[object] = Counter()
+        self._step = range(0)  # the sequence numbers of the events that the latest step created
         self._chosen = 0
         if sent:
             self._newest = -1
@@ -103,7 +115,7 @@ class Reigns:
 
     @property
     def steps(self) -> int:
-        """How many the present leader has taken."""
+        """The number of steps that the current leader has taken."""
         return len(self._steps)
 
     def __call__(self, pending: Sequence[Entry]) -> int:
@@ -115,7 +127,7 @@ class Reigns:
         return 0
 
     def choose(self, pending: Sequence[Entry]) -> int | None:
-        """The next event of the present reign; None: it is over, or there is none."""
+        """Return the position of the current reign's next event, or None if the reign is over or there is no reign."""
         new = [entry for entry in pending if entry[1] > self._newest]
         if new:
             self._take(new)
@@ -124,7 +136,7 @@ class Reigns:
         return choice
 
     def _take(self, new: Sequence[Entry]) -> None:
-        """See what came of the last event, and whether the leader took a step of another kind by it."""
+        """Record the events that the last handled event created, and count a step if the leader did something new."""
         before, self._newest = self._newest, max(entry[1] for entry in new)
         leader = f"p{self._reign.leader}" if self._reign is not None else None
         for entry in new:
@@ -138,7 +150,7 @@ class Reigns:
                     self._step = range(before + 1, self._newest + 1)
 
     def _choose(self, pending: Sequence[Entry], reign: Reign) -> int | None:
-        """The first event that belongs to this reign; None: there is none any more."""
+        """Return the position of the first pending event that belongs to ``reign``, or None if none is left."""
         timer = None
         ends = len(self._steps) >= reign.steps
         for position, entry in enumerate(pending):

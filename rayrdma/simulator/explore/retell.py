@@ -1,8 +1,10 @@
-"""A recorded run once more: first as it was, event by event, and then as a play, to see what else a play could say.
+"""Conversion of a recorded run into a *play* (a schedule as text), with the alternative next events at each point.
 
-A play has no clock, and its Omega says only what its lines tell it to. So what processes set off keeps its line, and
-faults and Omega's events become the lines for what they did. That the play is the same run is not taken on trust: it is
-run, and it counts as far as its trace is the same but for the times.
+The run is first replayed event by event, and then run again as a play. A play has no clock, and its Omega changes
+leaders only when a line says so. Events that processes caused therefore keep their own lines, while faults and Omega's
+events become lines that state their effects.
+
+The conversion is verified: the play is accepted only as far as its trace matches the original, ignoring times.
 """
 
 from __future__ import annotations
@@ -31,12 +33,12 @@ OMEGA = "omega"
 
 @dataclass(frozen=True)
 class Happening:
-    """One event of the simulator, or the start of a run.
+    """One handled event of the simulator, or the start of a run, with the part of the trace that it produced.
 
     Attributes:
-        entry: None for the start.
-        older: how many events with the same line were under way that had been set off before it.
-        first, last: the positions in the trace of what came of it, ``last`` not among them.
+        entry: the event, or None for the start of the run.
+        older: the number of pending events with the same play line that were created before this one.
+        first, last: the bounds of the trace entries that the event produced, as in ``trace[first:last]``.
     """
 
     entry: Entry | None
@@ -47,13 +49,15 @@ class Happening:
 
 @dataclass(frozen=True)
 class Option:
-    """What a play can say next.
+    """A line that could come next in a play.
 
     Attributes:
-        line: without a number behind it. Of options with the same line the one that is ``due`` first has none.
-        entry: the event, if it is under way; None for a fault, and for what Omega says.
-        needs: the parties without which it does nothing; `OMEGA` stands for an Omega that is not accurate yet.
-        ends: which of these it does away with.
+        line: the text without a suffix such as ``(2)``. Among options with the same text, the one that is ``due`` first
+            needs no suffix.
+        entry: the pending event, or None for a fault or an output of Omega.
+        needs: the processes and memories that must be alive for the line to have an effect. `OMEGA` means that Omega
+            must not be accurate yet.
+        ends: the member of ``needs`` that this line removes, by crashing it or by making Omega accurate. Empty if none.
     """
 
     line: str
@@ -63,19 +67,19 @@ class Option:
 
     @property
     def due(self) -> tuple[int, ...]:
-        """The order of the common case."""
+        """A sort key that orders options by when their events are due. Empty if the option has no pending event."""
         return self.entry[:2] if self.entry is not None else ()
 
 
 @dataclass(frozen=True)
 class Retold:
-    """A run as a play.
+    """A run converted to a play.
 
     Attributes:
-        headers: what stands above its events.
-        lines: of each happening, as far as the play is the same run.
-        options: after so many happenings.
-        why: it goes no further, as a clause; empty if it tells all.
+        headers: the play's header lines.
+        lines: the play lines for each `Happening`, as far as the play reproduces the run.
+        options: the possible next lines, keyed by the number of happenings that precede them.
+        why: a clause that explains why the play stops early. Empty if it covers the whole run.
     """
 
     headers: Sequence[str]
@@ -85,11 +89,11 @@ class Retold:
 
 
 class _Enough(Exception):
-    """Ends a run between two events."""
+    """Raised by a chooser to stop a run between two events."""
 
 
 def run_again(scenario: Scenario, choices: Choices, see: Callable[[Stepper, Happening], bool]) -> Sequence[Event]:
-    """Make the first round once more, for as long as ``see`` says after each happening; its trace so far."""
+    """Replay the first round, calling ``see`` after each happening until it returns False. Return the trace so far."""
     stepper, follow = kernel_of(Stepper, scenario, choices.schedule()), Follow(choices.order or ())
     trace, lines = stepper.trace or [], _Lines()
     stepper.trace = trace
@@ -114,19 +118,19 @@ def run_again(scenario: Scenario, choices: Choices, see: Callable[[Stepper, Happ
 def retell(
     scenario: Scenario, choices: Choices, happenings: Sequence[Happening], trace: Sequence[Event], asked: Container[int]
 ) -> Retold:
-    """A run as a play, with its options after each of the ``asked`` numbers of happenings."""
+    """Convert a run to a play, and list the possible next lines after each number of happenings in ``asked``."""
     if why := _beyond_headers(scenario):
         return Retold((), (), {}, why)
-    above = replace(scenario, faults=tuple(filter(has_no_line, scenario.faults)), rounds=1)
+    header_scenario = replace(scenario, faults=tuple(filter(has_no_line, scenario.faults)), rounds=1)
     first = first_leaders(choices.leaderships, scenario.n)
-    planned, why = _plan(above, happenings, trace)
-    case = play_of(above, first, list(enumerate((line for lines in planned for line in lines), 1))).case
+    planned, why = _plan(header_scenario, happenings, trace)
+    case = play_of(header_scenario, first, list(enumerate((line for lines in planned for line in lines), 1))).case
     stepper = kernel_of(Stepper, case.scenario, Given(case.leaderships, case.stabilises))
-    lines, told, options = _Lines(), list[list[str]](), dict[int, list[Option]]()
+    lines, verified, options = _Lines(), list[list[str]](), dict[int, list[Option]]()
 
     def choosing() -> Iterator[int]:
         for happening, bare in zip(happenings, planned, strict=False):
-            said = []
+            event_lines = []
             for line in bare:
                 pending = stepper.pending()
                 alike = lines.alike(pending, line)
@@ -134,13 +138,13 @@ def retell(
                 if older >= len(alike):
                     return
                 entry = sorted(alike, key=lambda entry: entry[1])[older] if _is_under_way(alike[0]) else alike[0]
-                said.append(line if entry is alike[0] else f"{line} ({alike.index(entry) + 1})")
+                event_lines.append(line if entry is alike[0] else f"{line} ({alike.index(entry) + 1})")
                 yield pending.index(entry)
             if not _same((stepper.trace or [])[happening.first :], trace[happening.first : happening.last]):
                 return
-            told.append(said)
-            if len(told) in asked:
-                options[len(told)] = [*_under_way(stepper, lines), *_faults(stepper, above)]
+            verified.append(event_lines)
+            if len(verified) in asked:
+                options[len(verified)] = [*_under_way(stepper, lines), *_faults(stepper, header_scenario)]
 
     chosen = choosing()
 
@@ -149,39 +153,41 @@ def retell(
             raise _Enough
         return choice
 
-    # Something is pending to the end: that Omega becomes accurate, which no line says.
+    # The chooser is still called after the last line, because Omega's stabilisation stays pending: no line selects it.
     with suppress(_Enough, RayrdmaError), closing(stepper):
         stepper.run_by(choose)
-    if len(told) < len(planned):
-        why = "a play with the same events goes another way"
-    return Retold(write_headers(above, choices.leaderships), told, options, why)
+    if len(verified) < len(planned):
+        why = "a play with the same events produces a different run"
+    return Retold(write_headers(header_scenario, choices.leaderships), verified, options, why)
 
 
 def _beyond_headers(scenario: Scenario) -> str:
-    """Why nothing above the events of a play can say what is run; empty if it can."""
+    """Return the reason why a play's headers cannot express this scenario, or an empty string if they can."""
     if any(type(value) not in (str, int) for value in scenario.inputs):
-        return "the inputs of a play are texts and whole numbers"
+        return "the inputs of a play must be strings or integers"
     if scenario.register_bytes is not None:
-        return "a play can not give registers another size"
+        return "a play cannot change the register size"
     graph = scenario.graph
     if graph is not None and scenario.protocol.needs_resilience:
-        said = graph if graph == complete(graph.n) else joined(graph.n, ())
-        if said.resilience != graph.resilience:
-            return "a play can not say how many crashes a graph tolerates"
+        expressible = graph if graph == complete(graph.n) else joined(graph.n, ())
+        if expressible.resilience != graph.resilience:
+            return "a play cannot specify how many crashes a graph tolerates"
     references = [refer(scenario.protocol), *map(refer, scenario.byzantine().values())]
     for reference in references:
         file, colon, name = reference.rpartition(":")
         if colon and ("<" in name or not Path(file).is_file()):
-            return f"a play can not name the class {name.rpartition('.')[2]}, which is not at the top of a file"
+            return f"a play cannot name the class {name.rpartition('.')[2]}, which is not at the top level of a file"
     for name in (*references, *(region.name for region in scenario.regions())):
         if not name or "#" in name or " ".join(name.split()) != name:
-            return f"a play can not name {name!r}, for it drops comments and blanks"
+            return f"a play cannot name {name!r}, because comments and extra whitespace are stripped"
     return ""
 
 
-def _plan(above: Scenario, happenings: Sequence[Happening], trace: Sequence[Event]) -> tuple[list[list[str]], str]:
-    """The lines for each happening, without numbers behind them; and why they end before the happenings do."""
-    doomed, planned = _doomed(above), list[list[str]]()
+def _plan(
+    header_scenario: Scenario, happenings: Sequence[Happening], trace: Sequence[Event]
+) -> tuple[list[list[str]], str]:
+    """Return the play lines for each happening, without suffixes, and the reason if they stop early (else "")."""
+    doomed, planned = _doomed(header_scenario), list[list[str]]()
     for happening in happenings:
         entry, events = happening.entry, trace[happening.first : happening.last]
         if entry is None or _is_under_way(entry):
@@ -189,11 +195,11 @@ def _plan(above: Scenario, happenings: Sequence[Happening], trace: Sequence[Even
             continue
         match events:
             case [Paused(), *_]:
-                return planned, "a play can not let a process pause"
+                return planned, "a play cannot pause a process"
             case [Crashed() | Restarted() as event, *_]:
                 party = f"{event.what[0]}{event.number}" if isinstance(event, Crashed) else f"p{event.process}"
                 if party in doomed:
-                    return planned, f"a play can not let {party} fail here and crash elsewhere"
+                    return planned, f"a play cannot make {party} fail here and also crash at another point"
                 if what(entry)[0] != RESTART:
                     doomed.add(party)
                 planned.append([say(entry)])
@@ -203,9 +209,9 @@ def _plan(above: Scenario, happenings: Sequence[Happening], trace: Sequence[Even
     return planned, ""
 
 
-def _doomed(above: Scenario) -> set[str]:
-    """The parties whose crash stands above the events."""
-    return {str(fault).partition("@")[0] for fault in above.faults if isinstance(fault, Crash)}
+def _doomed(header_scenario: Scenario) -> set[str]:
+    """Return the processes and memories ("p0", "m1") whose crash is declared in the play's headers."""
+    return {str(fault).partition("@")[0] for fault in header_scenario.faults if isinstance(fault, Crash)}
 
 
 def _is_under_way(entry: Entry | None) -> bool:
@@ -217,7 +223,7 @@ def _names(leader: int, process: int) -> str:
 
 
 def _same(one: Sequence[Event], other: Sequence[Event]) -> bool:
-    """Whether two traces differ in their times at most."""
+    """Return whether two traces are equal apart from their times."""
     return len(one) == len(other) and all(
         type(this) is type(that) and astuple(this)[1:] == astuple(that)[1:]
         for this, that in zip(one, other, strict=True)
@@ -225,18 +231,18 @@ def _same(one: Sequence[Event], other: Sequence[Event]) -> bool:
 
 
 def _under_way(stepper: Stepper, lines: _Lines) -> Iterator[Option]:
-    """But for what goes to somebody who is dead."""
+    """Yield an option for each in-flight event, except those addressed to a crashed process or memory."""
     for entry in filter(_is_under_way, stepper.pending()):
         kind, process, memory, _ = what(entry)
         if not (memory in stepper.world.dead_memories if kind == EFFECT else stepper.processes[process].crashed):
             yield Option(lines.of(entry), entry, (f"m{memory}" if kind == EFFECT else f"p{process}",))
 
 
-def _faults(stepper: Stepper, above: Scenario) -> Iterator[Option]:
-    """And what Omega may say."""
-    protocol, doomed = above.protocol, _doomed(above)
+def _faults(stepper: Stepper, header_scenario: Scenario) -> Iterator[Option]:
+    """Yield an option for each crash, restart and output of Omega that could come next."""
+    protocol, doomed = header_scenario.protocol, _doomed(header_scenario)
     up = [process for process in stepper.processes if not process.crashed]
-    memories = [f"m{memory}" for memory in range(above.memories) if memory not in stepper.world.dead_memories]
+    memories = [f"m{memory}" for memory in range(header_scenario.memories) if memory not in stepper.world.dead_memories]
     for party in (*(f"p{process.id}" for process in up), *memories):
         if party not in doomed:
             yield Option(f"{party} crashes", needs=(party,), ends=party)
@@ -244,7 +250,7 @@ def _faults(stepper: Stepper, above: Scenario) -> Iterator[Option]:
         party = f"p{process.id}"
         if protocol.recovers and party not in doomed and not process.byzantine:
             yield Option(f"{party} restarts", needs=(party,))
-        for leader in range(above.n - protocol.clients if protocol.elects else 0):
+        for leader in range(header_scenario.n - protocol.clients if protocol.elects else 0):
             if leader != process.omega:
                 yield Option(_names(leader, process.id), needs=(party, OMEGA))
     if protocol.elects and up:
@@ -252,7 +258,7 @@ def _faults(stepper: Stepper, above: Scenario) -> Iterator[Option]:
 
 
 class _Lines:
-    """The lines of the events of one run; each is worked out once."""
+    """A cache of the play line of each event in one run."""
 
     def __init__(self) -> None:
         self._known: dict[int, str] = {}

@@ -1,4 +1,4 @@
-"""A hunt on all cores, with a budget; what it finds first is then made small."""
+"""A parallel search for failing schedules within a budget, and the minimisation of a failure that it finds."""
 
 from __future__ import annotations
 
@@ -19,54 +19,61 @@ from .shrink import end_early, shrink, size
 from .workers import Workers, cores
 
 CHUNK_SECONDS = 0.5
-"""How long a worker searches before it reports."""
+"""The time in seconds that a worker searches before it reports its results."""
 FOR_EVER = 2**62
 SMALLER, SMALLER_FINDINGS = 1_000, 3
-"""Schedules of each shape in which a shorter run is looked for, and how many of the shortest are shrunk."""
+"""Limits of the search for a shorter failure: the schedules to try for each system size, and how many of the shortest
+failures to keep for shrinking.
+"""
 READABLE = 100
-"""Events. As long as none so short was found, there are more schedules."""
+"""The number of events up to which a failing run counts as readable.
+
+While the shortest known failure is longer, the search for a shorter one continues past `SMALLER` schedules.
+"""
 
 Progress = Callable[[Tally, float], None]
-"""Called now and then with what was found so far, and after how many seconds."""
+"""A callback that periodically receives the results so far and the elapsed seconds."""
 
 
 @dataclass(frozen=True)
 class Budget:
-    """How long a search may take: seconds, or a number of schedules."""
+    """The limit of a search: a time in seconds, or a number of schedules."""
 
     seconds: float = float("inf")
     schedules: int = FOR_EVER
 
     @classmethod
     def parse(cls, text: str) -> Budget:
-        """``60s`` or ``10000``.
+        """Parse a budget such as ``60s`` (seconds) or ``10000`` (schedules).
 
         Raises:
-            UsageError: it is neither, or nothing.
+            UsageError: the text has neither form, or the amount is not positive.
         """
-        wrong = UsageError(f"{text!r} is no budget; give seconds (60s) or a number (10000)")
+        invalid = UsageError(f"{text!r} is not a valid budget; give seconds (60s) or a number of schedules (10000)")
         try:
             budget = cls(seconds=float(text[:-1])) if text.endswith("s") else cls(schedules=int(text))
         except ValueError:
-            raise wrong from None
-        if not budget.seconds > 0 or not budget.schedules > 0:  # nor is a NaN
-            raise wrong
+            raise invalid from None
+        if not budget.seconds > 0 or not budget.schedules > 0:  # written this way to reject NaN too
+            raise invalid
         return budget
 
 
 def check_jobs(jobs: int | None) -> None:
-    """Raise UsageError unless so many processes can look."""
+    """Raise UsageError if ``jobs``, the number of worker processes, is less than 1."""
     if jobs is not None and jobs < 1:
-        raise UsageError(f"{jobs} jobs can not look for anything; give at least 1 (--jobs 2)")
+        raise UsageError(f"cannot search with {jobs} jobs; give at least 1 (--jobs 2)")
 
 
 @dataclass(frozen=True)
 class Search:
-    """A search for runs that go wrong.
+    """A search for runs that violate a check.
 
     Attributes:
-        jobs: processes that look; None: as many as there are cores.
-        enough: so many findings end it.
+        kinds: the kinds of faults that may be injected.
+        seed: the first seed to try.
+        jobs: the number of worker processes. None means one per core.
+        enough: the number of findings at which the search stops.
     """
 
     protocol: type[Protocol]
@@ -87,11 +94,14 @@ class Search:
     def run(
         self, budget: Budget, progress: Progress = lambda tally, seconds: None, workers: Workers | None = None
     ) -> Tally:
-        """Look until the budget is spent, or enough is found; by ``workers`` instead of processes of our own.
+        """Search until the budget is spent or there are enough findings.
+
+        Args:
+            workers: the workers to use. None searches on this host.
 
         Raises:
-            ProtocolError: the protocol does not go the same way twice.
-            NotGivingWay: a run of it would not have come to an end.
+            ProtocolError: the protocol is not deterministic.
+            NotGivingWay: a protocol step never yielded.
             EnvironmentProblem: a worker died.
         """
         began = time.monotonic()
@@ -117,60 +127,68 @@ class Search:
                 yield from self._together(seeds, end, own, first)
 
     def _alone(self, seeds: range, end: float) -> Iterator[Tally]:
-        """The tallies of one stretch of seeds after the other."""
+        """Search in this process, and yield the tally of each chunk of seeds."""
         while seeds:
             tally = self._hunt(seeds, end)
             yield tally
             seeds = seeds[tally.schedules :]
 
     def _together(self, seeds: range, end: float, workers: Workers, first: Lines) -> Iterator[Tally]:
-        """Likewise, by several workers, each with seeds of its own. In them sets have another order than here."""
+        """Split the seeds among the workers, and yield the tally of each chunk as it completes.
+
+        The first seed is also run in a worker and compared with ``first``, this process's run of it. A worker iterates
+        over sets in a different order, so the comparison exposes protocols that depend on set order.
+        """
 
         def begin(part: range) -> Future[Tally]:
             seconds = max(0.0, end - time.monotonic())
             return workers.begin(_chunk, self.protocol, self.strategy, self.kinds, self.enough, part, seconds)
 
-        elsewhere = workers.begin(_first_there, self.protocol, self.strategy, self.kinds, self.seed)
-        under_way = {begin(part): part for job in range(workers.count) if (part := seeds[job :: workers.count])}
-        expect_same(self.protocol, self.seed, first, workers.result(elsewhere))
-        while under_way:
-            done, _ = wait(under_way, return_when=FIRST_COMPLETED)
+        worker_run = workers.begin(_first_there, self.protocol, self.strategy, self.kinds, self.seed)
+        in_flight = {begin(part): part for job in range(workers.count) if (part := seeds[job :: workers.count])}
+        expect_same(self.protocol, self.seed, first, workers.result(worker_run))
+        while in_flight:
+            done, _ = wait(in_flight, return_when=FIRST_COMPLETED)
             for future in done:
-                part, tally = under_way.pop(future), workers.result(future)
+                part, tally = in_flight.pop(future), workers.result(future)
                 yield tally
                 if rest := part[tally.schedules :]:
-                    under_way[begin(rest)] = rest
+                    in_flight[begin(rest)] = rest
 
     def _first(self) -> Lines:
         return draw(self.protocol, self.seed, self.strategy, self.kinds).run().lines()
 
     def _hunt(self, seeds: range, end: float) -> Tally:
-        until = min(end, time.monotonic() + CHUNK_SECONDS)
-        return hunt(self.protocol, seeds, self.strategy, self.kinds, until=until, enough=self.enough)
+        deadline = min(end, time.monotonic() + CHUNK_SECONDS)
+        return hunt(self.protocol, seeds, self.strategy, self.kinds, until=deadline, enough=self.enough)
 
     def smallest(self, finding: Finding, seconds: float) -> Finding:
-        """The smallest run found that goes wrong by the same check: this one, or another of any shape, shrunk.
+        """Return the smallest run found that violates the same check as ``finding``.
+
+        The candidates are ``finding`` and new findings in systems of every size. Each is shrunk.
 
         Args:
-            seconds: that this may take; half of them to find others.
+            seconds: the time limit. Half of it goes to the search for new findings.
         """
         began = time.monotonic()
         found, shapes = [end_early(finding)], shapes_of(self.protocol)
         for number, shape in enumerate(shapes, 1):
             found += self._shorter(found[0], shape, began + seconds / 2 * number / len(shapes))
         shrunk = [finding]
-        for other in sorted(found, key=_extent):  # the shorter ones have more time: they may get smallest
-            with suppress(NotGivingWay):  # what is wrong in one run may have no end in another
+        # Each candidate gets half of the remaining time. Shorter ones go first, as they are likely to end up smallest.
+        for other in sorted(found, key=_extent):
+            # The same bug may cause an endless loop in another run. Skip such a candidate.
+            with suppress(NotGivingWay):
                 now = time.monotonic()
                 shrunk.append(shrink(other, now + (began + seconds - now) / 2))
         return min(shrunk, key=_extent)
 
     def _shorter(self, finding: Finding, shape: Shape, until: float) -> list[Finding]:
-        """Runs of this shape that go wrong by the same check, each after fewer events than the one before."""
+        """Return runs of this system size that violate the same check, each with fewer events than the one before."""
         shorter: list[Finding] = []
-        seed, most = 0, finding.events
+        seed, max_events = 0, finding.events
         with suppress(NotGivingWay):
-            while most >= 0 and (seed < SMALLER or most > READABLE) and time.monotonic() < until:
+            while max_events >= 0 and (seed < SMALLER or max_events > READABLE) and time.monotonic() < until:
                 tally = hunt(
                     self.protocol,
                     range(seed, seed + SMALLER),
@@ -179,24 +197,24 @@ class Search:
                     shape,
                     until=until,
                     only={finding.wrong[0].check},
-                    events=most,
+                    events=max_events,
                 )
                 seed += tally.schedules
                 for other in filter(None, tally.findings.values()):
                     shorter.append(end_early(other))
-                    most = shorter[-1].events - 1
+                    max_events = shorter[-1].events - 1
         return shorter[-SMALLER_FINDINGS:]
 
 
 def check_kinds(kinds: Sequence[str]) -> None:
-    """Raise UsageError unless there are such kinds of faults."""
+    """Raise UsageError if any of ``kinds`` is not a known kind of fault."""
     for kind in kinds:
         if kind.partition(":")[0] not in KINDS:
-            raise UsageError(f"there is no kind of fault {kind!r}; choose of {', '.join(KINDS)}")
+            raise UsageError(f"unknown kind of fault {kind!r}; choose from {', '.join(KINDS)}")
 
 
 def _extent(finding: Finding) -> tuple[int, ...]:
-    """How much there is to read of a finding, the weightiest first."""
+    """Return a sort key for how much of a finding there is to read, with the most significant measure first."""
     scenario = finding.case.scenario
     return (finding.events, scenario.n, scenario.memories, *size(finding))
 
@@ -204,11 +222,11 @@ def _extent(finding: Finding) -> tuple[int, ...]:
 def _chunk(
     protocol: type[Protocol], strategy: str, kinds: Sequence[str], enough: int, seeds: range, seconds: float
 ) -> Tally:
-    """Runs in a worker process."""
+    """Search ``seeds`` for up to ``seconds``, and return the tally. Runs in a worker process."""
     search = Search(protocol, strategy, kinds, enough=enough)
     return search._hunt(seeds, time.monotonic() + seconds)
 
 
 def _first_there(protocol: type[Protocol], strategy: str, kinds: Sequence[str], seed: int) -> Lines:
-    """Runs in a worker process."""
+    """Run one seed and return its trace lines, for the determinism check. Runs in a worker process."""
     return Search(protocol, strategy, kinds, seed)._first()

@@ -1,4 +1,4 @@
-"""A smaller run that goes wrong as well: fewer faults, less said by Omega, an earlier end, smaller choices."""
+"""Shrinking of a failing run: fewer faults, fewer leader changes, an earlier end and smaller choices."""
 
 from __future__ import annotations
 
@@ -19,37 +19,38 @@ from .hunt import Finding
 from .pending import NOBODY, sort_of, what
 
 FEW = 8
-"""Of a lower choice all are tried, of a higher one three."""
+"""When a choice below this value is lowered, all smaller values are tried. For any other choice, only three are."""
 
 
 def shrink(finding: Finding, until: float = math.inf) -> Finding:
-    """Make it smaller as long as that succeeds, and until ``until`` by `time.monotonic`.
+    """Shrink a finding until it gets no smaller, or until the `time.monotonic` deadline ``until``.
 
-    It stays wrong by the first of the checks that tell of it.
+    The result still violates the first check that the original finding violated.
     """
     shrinker = _Shrinker(finding, until)
     before = None
-    with suppress(_Over), Watchdog():  # of all runs at once
+    with suppress(_Over), Watchdog():  # one watchdog for all runs is cheaper than one for each
         while before != shrinker.best:
             before = shrinker.best
             shrinker.drop_faults()
             shrinker.hear_less_of_omega()
             shrinker.end_earlier()
             shrinker.leave_out_events()
-            if before == shrinker.best:  # it costs most, and the run is as short as it gets
+            # This pass is the most expensive, so run it only when the others make no more progress.
+            if before == shrinker.best:
                 shrinker.choose_less()
     return shrinker.best
 
 
 def end_early(finding: Finding) -> Finding:
-    """The same run, ended right after what is wrong."""
+    """Return the same run, truncated right after its violation."""
     shrinker = _Shrinker(finding, math.inf)
     shrinker.end_earlier()
     return shrinker.best
 
 
 def size(finding: Finding) -> tuple[int, ...]:
-    """The measures by which a finding is small, the weightiest first."""
+    """Return a sort key for the size of a finding, with the most significant measure first."""
     return (
         len(finding.case.scenario.faults),
         len(finding.case.leaderships),
@@ -61,11 +62,13 @@ def size(finding: Finding) -> tuple[int, ...]:
 
 
 class _Names:
-    """Tells events of another run from each other: by what they do, and how many before them did the same.
+    """Names for events that stay valid in a slightly different run, unlike sequence numbers.
+
+    An event's name is what the event does, plus the number of earlier events that did the same.
 
     Attributes:
-        by_number: of all events that were pending so far.
-        events: the same events, by their names.
+        by_number: the name of every event seen so far, by sequence number.
+        events: every event seen so far, by name.
     """
 
     def __init__(self) -> None:
@@ -86,7 +89,7 @@ class _Names:
 
 
 class Wanted:
-    """Chooses the events of these names, one after the other. One that is not pending is passed over."""
+    """A chooser that picks the events with the given `_Names` names in order, and skips any that is not pending."""
 
     def __init__(self, names: Sequence[object]) -> None:
         self._wanted = iter(names)
@@ -97,18 +100,18 @@ class Wanted:
         for name in self._wanted:
             if name in self._names.events:
                 entry = self._names.events[name]
-                position = bisect_left(pending, entry)  # they are in order
+                position = bisect_left(pending, entry)  # `pending` is sorted
                 if position < len(pending) and pending[position] is entry:
                     return position
         return 0
 
 
 class _Over(Exception):
-    """There is no time left."""
+    """Raised to stop shrinking when the deadline has passed."""
 
 
 class _Shrinker:
-    """The smallest finding so far, and the ways to a smaller one."""
+    """The smallest finding so far, and the passes that try to make it smaller."""
 
     def __init__(self, finding: Finding, until: float) -> None:
         self.best = finding
@@ -116,10 +119,10 @@ class _Shrinker:
         self._wrong = finding.wrong[0].check
 
     def _take(self, case: Case, choose: Chooser) -> bool:
-        """Whether this is wrong too, and smaller: then it is the best.
+        """Run a candidate. If it violates the same check and is smaller, make it the best finding and return True.
 
         Raises:
-            _Over: the time is.
+            _Over: the deadline has passed.
         """
         if time.monotonic() > self._until:
             raise _Over
@@ -131,7 +134,7 @@ class _Shrinker:
         return True
 
     def _names(self) -> list[object]:
-        """The names of the events of the best run."""
+        """Replay the best run, and return the names of its events in order."""
         names, follow = _Names(), Follow(self.best.choices)
 
         def choose(pending: Sequence[Entry]) -> int:
@@ -141,7 +144,7 @@ class _Shrinker:
         return [names.by_number[number] for number in self.best.case.run(choose).numbers]
 
     def drop_faults(self) -> None:
-        """Leave out one fault after the other; all else happens as before."""
+        """Try removing each fault, keeping the order of the other events."""
         names = self._names()
         for fault in self.best.case.scenario.faults:
             scenario = self.best.case.scenario
@@ -149,14 +152,14 @@ class _Shrinker:
             self._take(replace(self.best.case, scenario=replace(scenario, faults=fewer)), Wanted(names))
 
     def hear_less_of_omega(self) -> None:
-        """Leave out one change of Omega's output after the other."""
+        """Try removing each change of Omega's output, keeping the order of the other events."""
         names = self._names()
-        for said in self.best.case.leaderships:
-            less = tuple(kept for kept in self.best.case.leaderships if kept is not said)
+        for output in self.best.case.leaderships:
+            less = tuple(kept for kept in self.best.case.leaderships if kept is not output)
             self._take(replace(self.best.case, leaderships=less), Wanted(names))
 
     def end_earlier(self) -> None:
-        """End the run right after what is wrong."""
+        """Truncate the run right after its violation, by binary search on the event limit."""
         low, high = 0, self.best.events
         while low < high:
             middle = (low + high) // 2
@@ -166,7 +169,7 @@ class _Shrinker:
                 low = middle + 1
 
     def leave_out_events(self) -> None:
-        """Stretches of events, ever shorter ones: they come after the end, or never."""
+        """Try removing ever smaller blocks of events. A removed event stays pending or is never created."""
         names = self._names()
         length = len(names)
         while length:
@@ -180,7 +183,7 @@ class _Shrinker:
             length //= 2
 
     def choose_less(self) -> None:
-        """Leave out, or make 0, stretches of choices, ever shorter ones; then lower each."""
+        """Try removing or zeroing ever smaller blocks of choices. Then try lowering each choice."""
         length = max(1, len(self.best.choices))
         while length:
             start = 0

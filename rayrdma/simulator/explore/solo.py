@@ -1,8 +1,10 @@
-"""The adversary of theorem 6.1 (P19, section 6): one process is on its way, the others decide, and it goes on.
+"""The adversary of theorem 6.1 (P19, section 6): it suspends one process, lets the others decide, and resumes it.
 
-Process 0 takes some steps alone; then some of what it has under way takes effect and the rest is held back; then all
-others run, as if it had crashed, and process 1 leads them; then it goes on. Every number of steps and every set of
-effects is tried: of an operation that is under way the others can find nothing but its effect.
+First, process 0 takes some steps alone. Then some of its in-flight operations take effect, and the rest are held back.
+Next, the other processes run as if process 0 had crashed, with process 1 as their leader. Finally, process 0 resumes.
+
+Every number of steps and every subset of effects is tried. That covers all cases, because the other processes can
+observe an in-flight operation only through its effect.
 """
 
 from __future__ import annotations
@@ -20,16 +22,16 @@ from .pending import DELIVERY, EFFECT, NOBODY, what
 
 SECOND = 1
 LATE = 10**6
-"""The time at which Omega becomes accurate: after every run."""
+"""The time at which Omega becomes accurate, chosen to be after the end of every run."""
 
 
 @dataclass(frozen=True)
 class Held:
-    """One schedule of the adversary.
+    """One schedule of the adversary, and its result.
 
     Attributes:
-        steps: events of process 0 that come first.
-        landed: the memories where what it then has under way takes effect.
+        steps: the number of events that process 0 handles alone before it is suspended.
+        landed: the memories at which process 0's in-flight operations take effect before the others run.
     """
 
     steps: int
@@ -39,11 +41,11 @@ class Held:
 
 
 class HoldBack:
-    """Chooses events as this adversary does.
+    """A chooser that runs process 0 alone for ``steps`` events, then the other processes, then process 0 again.
 
     Attributes:
-        taken: the steps that process 0 took alone.
-        under_way: the memories where it then had something under way.
+        taken: the number of steps that process 0 took alone.
+        under_way: the memories at which process 0 had an operation in flight when it was suspended.
     """
 
     def __init__(self, steps: int, landed: frozenset[int]) -> None:
@@ -67,12 +69,13 @@ class HoldBack:
                 return effects[memory]
             self._held = True
         others = (position for position, entry in enumerate(pending) if (p := _parties(entry)) and 0 not in p)
-        # And in the end, before it hears from anybody, what it had under way: it sees what it would have seen alone.
+        # Once the others are done, handle process 0's own events before any message from them, so that it sees what it
+        # would have seen running alone.
         return next(others, next((position for position in own if _parties(pending[position]) == {0}), 0))
 
 
 def hold_back(scenario: Scenario) -> Iterator[Held]:
-    """All schedules of the adversary, with what came of each."""
+    """Run every schedule of the adversary, and yield each with its result."""
     leads = tuple(OmegaOutput(1, process, SECOND) for process in range(1, scenario.n))
     case = Case(scenario, leads, LATE)
     steps = 0
@@ -90,6 +93,6 @@ def hold_back(scenario: Scenario) -> Iterator[Held]:
 
 
 def _parties(entry: Entry) -> set[int]:
-    """The processes whose event this is."""
+    """Return the processes that an event involves: both ends of a message, or else the event's own process, if any."""
     kind, process, sender, _ = what(entry)
     return {process, sender} if kind == DELIVERY else {process} - {NOBODY}

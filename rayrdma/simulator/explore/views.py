@@ -1,12 +1,16 @@
-"""Views that end by time-outs, each cut off when few know how far it has come: view changes go wrong after that.
+"""A search strategy for view-change bugs: each view is cut off when only a few processes know how far it got.
 
-Where leaders take turns, a new view takes a quorum whose timers go off together, and then several phases in which none
-does. Chance hardly makes that twice, and in a reign only the leader's timers go off. So here time passes as in the
-common case, but in each view only a quorum hear each other, or all, one phase after the other. The view is cut off
-when a process decides, or notes a lock, or after some steps; what is under way then is held back. Who took the last
-step knows most, and so is often the last to be heard in the next view, if at all.
+In a protocol with rotating leaders, a new view needs a quorum whose timers fire together, followed by several phases in
+which no timer fires. Random schedules rarely produce that twice, and in the `Reigns` strategy only the leader's timers
+fire.
 
-Nothing here knows the protocol's own views: several of them pass in one of these if their leaders are not heard.
+So this strategy fires timers in their normal order and delivers messages phase by phase, in each view either within one
+quorum or among all processes. A view is cut off when a process decides, when it notes a lock, or after a random number
+of steps. Messages that are then in flight are held back. The process that took the last step knows the most, so in the
+next view it is often heard last or not at all.
+
+The strategy knows nothing about the protocol's own views. Several of those may pass within one view here if their
+leaders are not heard.
 """
 
 from __future__ import annotations
@@ -26,35 +30,35 @@ from .case import Case, Watching
 from .pending import DELIVERY, RESTART, TIMER, due, what
 
 LOCK = "lock"
-"""What a process notes when it takes on a value that it has to report in later views."""
+"""The key of the note that a process records when it adopts a value that it must report in later views."""
 MOST = 8
-"""The most views in a row."""
+"""The maximum number of views in one run."""
 WHOLE, WHOLE_AFTER = 0.2, 0.8
-"""How often a view goes on until somebody decides; and how often once somebody has."""
+"""The probability that a view continues until a process decides: before any decision, and after the first."""
 AT_LOCK = 0.7
-"""How often another one is cut off at a lock, if the protocol notes them."""
+"""The probability that a view that is cut off early ends at a lock, if the protocol notes locks."""
 EVERYBODY = 0.4
-"""How often all hear each other in a view, and not a quorum alone."""
+"""The probability that all processes can communicate in a view, and not only one quorum."""
 HIDDEN = 0.85
-"""How often those who have decided, and who took the last step, are the last to be heard."""
+"""The probability that the process that took the last step is heard last. It applies to decided processes too."""
 IN_TURN = 0.7
-"""How often the messages of a phase come in the order of their receivers and senders, and not at random."""
+"""The probability that a view delivers each phase's messages sorted by receiver and sender, and not at random."""
 LATE = (0.0, 0.2, 0.4)
-"""How often what was held back comes in a view; each run has one of these."""
+"""The values from which each run draws its probability that a view delivers the messages held back earlier."""
 STUCK = 40
-"""Phases and time-outs after which a view ends, whatever happens in it."""
+"""The number of phases and timeouts after which a view ends regardless."""
 COMMON_EVENTS = 1_000
-"""The most events of the common case that are looked at."""
+"""The maximum number of events in the fault-free run that `common_case` profiles."""
 
 
 @dataclass(frozen=True)
 class CommonCase:
-    """What a protocol does until its first decision if nothing goes wrong.
+    """A profile of a protocol's fault-free run up to its first decision.
 
     Attributes:
-        steps: how many messages make their receivers send some.
-        locks: whether a process notes one.
-        waits: whether a process sets a timer.
+        steps: the number of deliveries that made the receiver send a message.
+        locks: whether any process notes a lock.
+        waits: whether any process sets a timer.
     """
 
     steps: int
@@ -64,7 +68,7 @@ class CommonCase:
 
 @lru_cache(maxsize=16)
 def common_case(protocol: type[Protocol], n: int) -> CommonCase:
-    """Run it once, to know where a view can be cut off."""
+    """Run the protocol once without faults, to learn at which points a view can be cut off."""
     inputs = tuple(0 if protocol.binary else f"v{process}" for process in range(n))
     kinds: set[str] = set()
 
@@ -87,10 +91,10 @@ def common_case(protocol: type[Protocol], n: int) -> CommonCase:
 
 
 class Views(Watching):
-    """Chooses what belongs to one view after the other; once two processes have decided, the common case.
+    """A chooser that picks the events of each view in turn. After two decisions, it picks the event due first.
 
     Args:
-        quorum: the fewest processes that can decide.
+        quorum: the minimum number of processes that can reach a decision.
     """
 
     def __init__(self, seed: str, n: int, quorum: int, common: CommonCase) -> None:
@@ -98,16 +102,16 @@ class Views(Watching):
         self._n, self._quorum, self._common = n, quorum, common
         self._pending: Sequence[Entry] = ()
         self._decided: list[int] = []
-        self._last: int | None = None  # who took the last step of the view before
+        self._last: int | None = None  # the process that took the last step of the previous view
         self._events = self._views()
 
     def __call__(self, pending: Sequence[Entry]) -> int:
         self._pending = pending
         entry = next(self._events, None)
-        return 0 if entry is None else bisect_left(pending, entry)  # they are in order
+        return 0 if entry is None else bisect_left(pending, entry)  # `pending` is sorted
 
     def _views(self) -> Iterator[Entry]:
-        """The events of all views. A restart that is planned for time k comes after the k-th one."""
+        """Yield the events of all views. A restart that is planned for time k happens after the k-th view."""
         late = self._rng.choice(LATE)
         for number in range(MOST):
             yield from [entry for entry in self._pending if due(entry) == number and what(entry)[0] == RESTART]
@@ -117,7 +121,7 @@ class Views(Watching):
                 return
 
     def _side(self) -> list[int]:
-        """The processes that hear each other in a view, the quickest first."""
+        """Draw the processes that can communicate in the next view, fastest first."""
         rng = self._rng
         order = rng.sample(range(self._n), self._n)
         for knowing in ([self._last], self._decided):
@@ -126,9 +130,9 @@ class Views(Watching):
         return order if rng.random() < EVERYBODY else order[: self._quorum]
 
     def _cut_off(self, events: Iterator[Entry]) -> Iterator[Entry]:
-        """The events of a view up to a decision, or to a lock or a step that is drawn."""
+        """Yield a view's events until a process decides, or until a randomly drawn number of locks or steps."""
         rng = self._rng
-        steps = locks = -1  # that are left; these never run out
+        steps = locks = -1  # countdowns to the cut-off; -1 never reaches 0, so it means no limit
         if rng.random() >= (WHOLE_AFTER if self._decided else WHOLE):
             if self._common.locks and rng.random() < AT_LOCK:
                 locks = rng.choice((1, rng.randint(1, self._quorum)))
@@ -149,14 +153,14 @@ class Views(Watching):
                 return
 
     def _phases(self, side: Sequence[int], held: int) -> Iterator[Entry]:
-        """All messages within ``side`` that are under way, then those that came of them; if there are none, a timer.
+        """Yield a view's events phase by phase. A phase is all messages in flight within ``side``, or else one timer.
 
         Args:
-            held: messages with numbers up to this one only come when there is no timer left.
+            held: messages with sequence numbers up to this one are held back until no timer is left.
         """
         rng = self._rng
         in_turn = rng.random() < IN_TURN
-        rank = {process: place * in_turn for place, process in enumerate(side)}
+        rank = {process: index * in_turn for index, process in enumerate(side)}
         for _ in range(STUCK):
             phase: list[tuple[int, int, float, Entry]] = []
             timer = None

@@ -1,4 +1,4 @@
-"""Who runs the stretches of a search: processes on this machine's cores, or whoever else can."""
+"""The workers that run the chunks of a search: their interface, and an implementation on this host's cores."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ T = typing.TypeVar("T")
 
 
 class Workers(typing.Protocol):
-    """Workers that each run one call at a time."""
+    """A pool of workers, each of which runs one call at a time."""
 
     count: int
 
     def begin(self, call: Callable[..., Any], protocol: type[Protocol], *arguments: Any) -> Future[Any]:
-        """Have one of them call ``call(protocol, *arguments)``."""
+        """Submit ``call(protocol, *arguments)`` to a worker, and return its future."""
 
     def result(self, begun: Future[Any]) -> Any:
-        """What that call returned, once it has; in it the protocol is the same class as here."""
+        """Wait for a submitted call and return its result, in which the protocol is the caller's own class object."""
 
 
 class Cores:
-    """Workers that are processes of this machine."""
+    """Workers that are processes on this host."""
 
     def __init__(self, pool: ProcessPoolExecutor, count: int) -> None:
         self.count = count
@@ -48,17 +48,17 @@ class Cores:
 
 @contextmanager
 def processes(count: int | None = None) -> Iterator[ProcessPoolExecutor]:
-    """So many processes of this machine, one a core if nobody says, as long as the context is open.
+    """Provide a pool of ``count`` local processes (default: one per core), and shut it down on exit.
 
     Raises:
-        EnvironmentProblem: one of them died.
+        EnvironmentProblem: a worker process died.
     """
-    context = get_context("forkserver")  # whatever threads this process has, the workers start clean
+    context = get_context("forkserver")  # Unlike fork, this starts workers safely even if this process has threads.
     with ProcessPoolExecutor(count, context, live_no_longer_than_parent) as pool:
         try:
             yield pool
         except BrokenProcessPool as error:
-            why = "something killed it, as a lack of memory may, or the protocol ended its process"
+            why = "it was killed, possibly for lack of memory, or the protocol exited the process"
             raise EnvironmentProblem(f"a worker died: {why}") from error
         finally:
             pool.shutdown(cancel_futures=True)
@@ -66,18 +66,18 @@ def processes(count: int | None = None) -> Iterator[ProcessPoolExecutor]:
 
 @contextmanager
 def cores(count: int) -> Iterator[Cores]:
-    """So many workers on this machine, as long as the context is open."""
+    """Provide ``count`` workers on this host, and shut them down on exit."""
     with processes(count) as pool:
         yield Cores(pool, count)
 
 
 def _call(call: Callable[..., T], reference: str, arguments: tuple[Any, ...]) -> T:
-    """Runs in a worker process."""
+    """Load the protocol class that ``reference`` names, and pass it to ``call``. Runs in a worker process."""
     return call(resolve(reference), *arguments)
 
 
 def live_no_longer_than_parent() -> None:
-    """In a worker: leave Ctrl-C to the process that has it, and end when that ends, however that is."""
+    """Make this worker ignore Ctrl-C, which its parent handles, and exit when the parent exits for any reason."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     parent = parent_process()
     assert parent is not None

@@ -1,1 +1,1 @@
-"""Every schedule of a small system, by its states: what a state has led to once need not be looked at again."""
+"""Exhaustive search of all schedules of a small system. It explores states, so each state is expanded only once."""

@@ -1,7 +1,7 @@
-"""What processes and memories do, learned step by step and remembered: a state and what comes give the next state.
+"""Processes and memories as automata whose transitions are learned on demand and cached.
 
-States have numbers, and so do operations, responses and messages: the same number is the same thing. Whatever has not
-been seen yet is found out by letting a process go through what came to it before, and then through what comes now.
+States, operations, responses and messages are interned as integers, so equal things have equal numbers. To learn a new
+transition of a process, the automaton replays the inputs that led to the state, and then applies the new input.
 """
 
 from __future__ import annotations
@@ -26,19 +26,19 @@ from .local import LocalProcess, seed_of
 T = TypeVar("T")
 
 Input = tuple[str, int, int]
-"""What comes to a process: its kind, from where, and the number of what it is."""
+"""An input of a process: (kind, source memory or sender or timer position, number of the response or message)."""
 START: Input = ("start", 0, 0)
 
 
 class Numbers(Generic[T]):
-    """Numbers for things of one kind."""
+    """An interning table, which assigns consecutive numbers to distinct values."""
 
     def __init__(self) -> None:
         self.things: list[T] = []
         self._numbers: dict[Hashable, int] = {}
 
     def of(self, thing: T, key: Hashable) -> int:
-        """Its number; two with the same key are the same."""
+        """Return the number of ``thing``, assigning a new one if needed. Values with equal keys share a number."""
         number = self._numbers.get(key)
         if number is None:
             number = self._numbers[key] = len(self.things)
@@ -47,7 +47,7 @@ class Numbers(Generic[T]):
 
 
 def key_of(value: Any) -> Hashable:
-    """Equal only for values that nobody can tell apart."""
+    """Return a hashable key that is equal only for values that a protocol cannot distinguish."""
     if isinstance(value, Hashable) and not isinstance(value, tuple):
         try:
             return type(value), ENCODE(value)
@@ -60,7 +60,7 @@ def key_of(value: Any) -> Hashable:
 
 @dataclass(frozen=True)
 class UnsignedOperation:
-    """An operation, whoever asks for it."""
+    """A memory operation without its issuing process or target memory, so that equal requests share a number."""
 
     kind: Kind
     region: str
@@ -70,12 +70,12 @@ class UnsignedOperation:
 
 @dataclass(frozen=True)
 class ProcessStep:
-    """What a process does when something comes to it.
+    """A process's reaction to one input.
 
     Attributes:
-        state: the next one.
-        requests: the operations that it issued: on which memory, and their numbers.
-        messages: that it sent: to whom, and their numbers.
+        state: the number of the next state.
+        requests: the operations that the process issued, as (memory, request number) pairs.
+        messages: the messages that the process sent, as (receiver, message number) pairs.
     """
 
     state: int
@@ -85,16 +85,16 @@ class ProcessStep:
 
 @dataclass(frozen=True)
 class LocalState:
-    """What is known of one state of a process.
+    """A summary of one state of a process.
 
     Attributes:
-        history: one way to it.
-        outcome: the number of what it decided and noted.
-        dead: the memories whose answer makes no difference to it.
-        elections, changes: whether it waits for Omega, or for a change in memory.
-        sleeps: for how many timers.
-        over: nothing can make it do anything any more.
-        error: what it did that no protocol may do.
+        history: one sequence of inputs that leads to this state.
+        outcome: the number of the process's `ProcessOutcome` in this state.
+        dead: the memories whose outstanding response no longer matters to the process.
+        elections, changes: whether the process is waiting to be elected, and whether it is waiting for a memory change.
+        sleeps: the number of timers that the process is waiting for.
+        over: whether the process has finished, so that no input can make it act again.
+        error: the message of the `ProtocolError` that the process raised, or an empty string.
     """
 
     history: tuple[Input, ...]
@@ -109,7 +109,7 @@ class LocalState:
 
 @dataclass(frozen=True)
 class ProcessOutcome:
-    """What a process came to: what it decided, if it has, and what it noted for the checks."""
+    """The outcome of one process: its decision, if any, and the notes that it recorded for the checks."""
 
     decided: bool
     decision: Value
@@ -117,7 +117,7 @@ class ProcessOutcome:
 
 
 class Vocabulary:
-    """What processes and memories say to each other, and come to, by numbers."""
+    """The interning tables that all automata of a system share: requests, responses, messages and outcomes."""
 
     def __init__(self) -> None:
         self.requests: Numbers[UnsignedOperation] = Numbers()
@@ -127,7 +127,7 @@ class Vocabulary:
 
 
 class ProcessAutomaton:
-    """One process as an automaton."""
+    """The automaton of one process, whose transitions are learned by running the protocol's code."""
 
     def __init__(self, scenario: Scenario, id: int, vocabulary: Vocabulary) -> None:
         self._scenario = scenario
@@ -168,18 +168,18 @@ class ProcessAutomaton:
             main = self._apply(process, what) or main
         except ProtocolError as wrong:
             error = str(wrong)
-        words = self._vocabulary
+        vocabulary = self._vocabulary
         requests = tuple(
             (
                 asked.memory,
-                words.requests.of(
+                vocabulary.requests.of(
                     UnsignedOperation(asked.kind, asked.region, asked.register, asked.argument),
                     (asked.kind, asked.region, asked.register, key_of(asked.argument)),
                 ),
             )
             for asked in process.asked
         )
-        messages = tuple((to, words.messages.of(message, key_of(message))) for to, message in process.sent)
+        messages = tuple((to, vocabulary.messages.of(message, key_of(message))) for to, message in process.sent)
         if error:
             state = self._states.of(LocalState((*history, what), error=error), ("error", error))
         else:
@@ -202,14 +202,14 @@ class ProcessAutomaton:
     @steps
     def _apply(self, process: LocalProcess, what: Input) -> Any:
         kind, where, number = what
-        words = self._vocabulary
+        vocabulary = self._vocabulary
         match kind:
             case "start":
                 return self._begin(process)
             case "response":
-                process.respond(where, words.responses.things[number])
+                process.respond(where, vocabulary.responses.things[number])
             case "delivery":
-                process.deliver(where, words.messages.things[number])
+                process.deliver(where, vocabulary.messages.things[number])
             case "timer":
                 process.wake(where)
             case "elected":
@@ -242,10 +242,12 @@ class ProcessAutomaton:
 
 
 class MemoryAutomaton:
-    """A memory, or several with the same regions.
+    """The automaton of a memory. Memories with the same regions can share one.
+
+    A state consists of each region's permission and registers.
 
     Attributes:
-        states: of one memory: each region's permission and registers.
+        initial: the number of the state of a fresh memory.
     """
 
     def __init__(self, layout: Sequence[Region], vocabulary: Vocabulary) -> None:
@@ -256,7 +258,7 @@ class MemoryAutomaton:
         self.initial = self._number(Memory(layout))
 
     def step(self, state: int, process: int, request: int) -> tuple[int, int, bool]:
-        """The next state, the response, and whether a poller would see it."""
+        """Apply a request. Return the next state, the response's number, and whether a poller would see a change."""
         known = self._steps.get((state, process, request))
         if known is None:
             known = self._steps[state, process, request] = self._learn(state, process, request)

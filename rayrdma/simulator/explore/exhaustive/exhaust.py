@@ -1,4 +1,4 @@
-"""All schedules of small systems of a protocol: every outcome that there is, run once by the simulator and checked."""
+"""The driver of the exhaustive search. Each distinct outcome that it finds is rerun in the simulator and checked."""
 
 from __future__ import annotations
 
@@ -29,23 +29,23 @@ from .symmetry import Asymmetric
 from .system import Bounds, StateGraph, SystemState
 
 NEVER = 10**6
-"""The time at which Omega becomes accurate: after every run."""
+"""The time at which Omega becomes accurate, chosen to be after the end of every run."""
 MIRRORED = 4
-"""The most memories whose orders are all looked at."""
+"""The maximum number of memories for which symmetry reduction is used. It examines all their permutations."""
 LOOK = 0.5
-"""Seconds between two reports."""
+"""The time in seconds between two progress reports."""
 
 
 @dataclass
 class Exhausted:
-    """What an exhaustive search found, over all systems.
+    """The result of an exhaustive search, summed over all scenarios.
 
     Attributes:
-        spaces: each system's.
-        finished: nothing is left that has not been looked at.
-        outcomes: how many different ones there were, each of them run and checked.
-        findings: the outcomes that went wrong.
-        skipped: the behaviours that do not fit the protocol, each with the reason.
+        spaces: the statistics of each scenario's state space.
+        finished: whether every state of every scenario was visited.
+        outcomes: the number of distinct outcomes. Each was rerun in the simulator and checked.
+        findings: the outcomes that violated a check.
+        skipped: the Byzantine behaviours that do not fit the protocol, each with the reason.
     """
 
     spaces: list[Space] = field(default_factory=list)
@@ -56,7 +56,7 @@ class Exhausted:
 
     @property
     def states(self) -> int:
-        """How many states all systems together have."""
+        """The total number of states visited in all scenarios."""
         return sum(space.states for space in self.spaces)
 
     @property
@@ -78,7 +78,7 @@ def exhaust(
     enough: float = 1,
     progress: Callable[[Exhausted, float], None] = lambda so_far, seconds: None,
 ) -> Exhausted:
-    """Look at every state of each of these systems, until the time is over, or enough has been found."""
+    """Visit every state of each scenario. Stop early after ``seconds``, ``states`` states or ``enough`` findings."""
     began = time.monotonic()
     found = Exhausted()
 
@@ -118,7 +118,7 @@ def _look(
     enough: float,
     enough_yet: Callable[[], bool],
 ) -> Space:
-    """Search all states of one system."""
+    """Search the states of one scenario, add the results to ``found``, and return the scenario's statistics."""
 
     def seen(state: SystemState, path: Path) -> bool:
         case, course = rerun(scenario, system, state, path)
@@ -135,13 +135,14 @@ def _look(
 
 
 def scenarios_of(protocol: type[Protocol], kinds: Sequence[str], shape: Shape) -> list[Scenario]:
-    """A protocol with each attack on it by the last process and by the first one, if those kinds occur, and without.
+    """Return the scenarios to search: one without faults, and, if ``kinds`` includes Byzantine faults, two per attack.
 
-    One on a shared-memory graph is looked at on a path.
+    Each attack is run once by the last process and once by the first. A protocol that needs a shared-memory graph gets
+    a path graph.
     """
-    most = tolerated(protocol, shape.n, shape.memories)
-    attacks = behaviours_of(protocol, kinds) if most.processes else []
-    liars = [
+    tolerance = tolerated(protocol, shape.n, shape.memories)
+    attacks = behaviours_of(protocol, kinds) if tolerance.processes else []
+    byzantine_faults = [
         (Byzantine(process, attack),)
         for process in (shape.n - 1, 0)
         for attack in attacks
@@ -149,11 +150,11 @@ def scenarios_of(protocol: type[Protocol], kinds: Sequence[str], shape: Shape) -
     ]
     values = tuple(process % 2 if protocol.binary else f"v{process}" for process in range(shape.n))
     path = joined(shape.n, pairwise(range(shape.n))) if protocol.needs_graph else None
-    return [Scenario(protocol, values, shape.memories, faults, graph=path) for faults in (*liars, ())]
+    return [Scenario(protocol, values, shape.memories, faults, graph=path) for faults in (*byzantine_faults, ())]
 
 
 def rerun(scenario: Scenario, system: StateGraph, state: SystemState, path: Path) -> tuple[Case, Course]:
-    """Run a path by the simulator; both have to come to the same."""
+    """Replay a path of the state graph in the simulator, and assert that both reach the same outcome."""
     leaderships = tuple(
         OmegaOutput(1 + number, event.process, event.process)
         for number, event in enumerate(event for event in path if event.kind == "elected")
@@ -169,12 +170,14 @@ def rerun(scenario: Scenario, system: StateGraph, state: SystemState, path: Path
     if course.observation is not None:
         simulated, expected = _simulated(course.observation, scenario.n), _expected(system, state)
         if simulated != expected:
-            raise AssertionError(f"the simulator came to {simulated}, the search to {expected}, by {path}")
+            raise AssertionError(
+                f"the simulator reached {simulated}, but the search reached {expected}, on the path {path}"
+            )
     return case, course
 
 
 def _simulated(observation: Observation, n: int) -> list[ProcessOutcome]:
-    """What each process came to in a run."""
+    """Return each process's outcome (its decision and notes) in a simulator run."""
     assert observation.trace is not None
     decisions = {decided.process: decided.value for decided in observation.decisions}
     notes: list[list[tuple[str, object]]] = [[] for _ in range(n)]
@@ -188,5 +191,5 @@ def _simulated(observation: Observation, n: int) -> list[ProcessOutcome]:
 
 
 def _expected(system: StateGraph, state: SystemState) -> list[ProcessOutcome]:
-    """What each process came to in the search."""
+    """Return each process's outcome (its decision and notes) in a state of the search."""
     return [system.vocabulary.outcomes.things[number] for number in system.outcome(state)]

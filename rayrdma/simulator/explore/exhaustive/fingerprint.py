@@ -1,10 +1,11 @@
-"""When two processes that have come different ways are in the same state: both will do the same, whatever comes.
+"""Fingerprints of process states: two processes with equal fingerprints behave identically on every future input.
 
-The state of a process is all that its coroutines can reach: where each of them is, its variables, what it waits for.
-It is written down as a sequence of plain values, with a number for each object that can be reached in two ways. What
-nothing depends on is left out: counts of delays, the numbers of operations, and all that nobody waits for any more.
-Where an object is of a kind that is not understood, the state is taken for one that never was before: that costs time,
-and hides nothing.
+The state of a process is everything that its coroutines can reach: each one's position, its variables, and what it
+awaits. The fingerprint serialises that as a sequence of plain values. An object that is reached a second time is
+written as a back-reference number. Data that cannot affect behaviour is left out: delay counts, operation numbers, and
+anything that no coroutine awaits any more.
+
+An object of an unknown type makes the state count as new. That costs search time, but never hides a state.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ from .local import LocalProcess
 
 ATOMS = (type(None), bool, int, float, complex, str, bytes, enum.Enum, Permission, range, type(...))
 FIXED = (type, ModuleType, CodeType, UnionType, Signatures)
-"""Types of objects that never change during a run."""
+"""Types whose instances never change during a run, so that their identity is enough."""
 EMPTY: tuple[Iterable[Any], ...] = ([], (), {}, {}.values(), {}.items(), set(), range(0), "", b"")
 ITERATORS: tuple[type, ...] = (*(type(iter(empty)) for empty in EMPTY), enumerate, zip, reversed)
 UNIMPORTANT = {
@@ -56,17 +57,19 @@ UNIMPORTANT = {
     "graph",
     "looks",
 }
-"""Attributes, of the library's classes, that change nothing, or are the same in all of a process's states."""
+"""Attributes of the library's classes that fingerprints omit: they do not affect behaviour, or are constant."""
 POINTER = struct.calcsize("P")
 _never_before = count()
 _fixed: dict[int, Any] = {}
-"""Fixed objects that were met, kept alive so that no other object gets their id."""
+"""The immutable objects seen so far. They are kept alive so that their ids are never reused."""
 
 
 def fingerprint(process: LocalProcess, main: Task[Any]) -> tuple[tuple[Hashable, ...], frozenset[int]]:
-    """What is the same for two states of one process only if it will do the same in both.
+    """Return a process's fingerprint, and the memories whose responses no longer matter to it.
 
-    And the memories that need tell it nothing more: it has lost sight of what it asked them, and queued nothing.
+    Two states of one process have equal fingerprints only if the process behaves identically in both. A memory's
+    response no longer matters if no coroutine can reach the outstanding operation and no other operation is queued for
+    that memory.
     """
     walk = _Walk(process)
     walk.all((process.decided, process.decision, process.omega, process.named, main))
@@ -88,12 +91,12 @@ def fingerprint(process: LocalProcess, main: Task[Any]) -> tuple[tuple[Hashable,
 
 
 class _Walk:
-    """Writes down what it meets, depth first."""
+    """A depth-first traversal of an object graph that serialises each object into ``tokens``."""
 
     def __init__(self, process: LocalProcess) -> None:
         self.tokens: list[Hashable] = []
         self._met: dict[int, int] = {id(process): 0}
-        self._kept: list[Any] = []  # so that no number is given twice
+        self._kept: list[Any] = []  # keeps visited objects alive, so that their ids are not reused
 
     def all(self, things: Iterable[Any]) -> None:
         for thing in things:
@@ -101,7 +104,7 @@ class _Walk:
         self.tokens.append("end")
 
     def has_met(self, thing: object) -> bool:
-        """Whether one of the things so far leads to it."""
+        """Return whether the traversal has already visited ``thing``."""
         return id(thing) in self._met
 
     def one(self, thing: Any) -> None:
@@ -178,7 +181,7 @@ class _Walk:
             return
         names = frame.f_locals
         self.tokens.append((id(frame.f_code), frame.f_lasti, tuple(names)))
-        # Beside its variables it may hold what it has computed of an expression: that has no name.
+        # Besides its variables, a coroutine may hold unnamed intermediate values of an expression on its stack.
         parts = [part for part in gc.get_referents(coroutine) if part is not names and not isinstance(part, FrameType)]
         self.all(names.values())
         self.all(parts)
@@ -209,6 +212,6 @@ def _of(base: type) -> tuple[str, ...]:
 
 @cache
 def _is_plain(kind: Any) -> bool:
-    """Whether its objects hold nothing but their attributes: there is no room in them for anything else."""
+    """Return whether instances of ``kind`` hold only attributes: their size leaves no room for hidden C state."""
     own = len(_slots(kind)) + (kind.__weakrefoffset__ > 0) + (kind.__dictoffset__ > 0)
     return bool(kind.__basicsize__ == object.__basicsize__ + own * POINTER)

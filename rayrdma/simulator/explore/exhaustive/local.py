@@ -1,7 +1,7 @@
-"""One process alone: what comes to it is put in, and what it sends and issues comes out.
+"""A process in isolation: the caller feeds it inputs, and collects the messages and operations that it emits.
 
-A process of the model is deterministic, so what it does next depends on nothing but what came to it before, in its
-order. That makes it an automaton, which `automata` learns step by step.
+A process of the model is deterministic, so its next action depends only on the sequence of its inputs so far. That
+makes it an automaton, which the `automata` module learns step by step.
 """
 
 from __future__ import annotations
@@ -23,20 +23,21 @@ FIRST_LEADER = 0
 
 
 def seed_of(scenario: Scenario) -> str:
-    """The seed of the processes' own random numbers, as in the first round of a simulation."""
+    """Return the seed of the processes' random number generators, matching the first round of a simulation."""
     return f"{scenario.seed}/0"
 
 
 class LocalProcess(Process):
-    """A process whose requests are kept until somebody takes them.
+    """A process that buffers its operations and messages for the caller to collect.
 
     Attributes:
-        byzantine: what it writes is read as what its bytes say.
-        omega: whom Omega names: process 0, until it names this one.
-        named: it is named, and has not yet done anything about that.
-        asked: the operations that it has issued since `ask` was called last.
-        sent: likewise the messages: to whom, and what.
-        notes: what it came to, for the checks.
+        byzantine: whether the process is Byzantine. If so, its writes and messages are encoded and decoded again, as a
+            receiver would see them.
+        omega: the leader that Omega names to this process: process 0, until this process is elected.
+        named: whether the process is the initial leader and has not yet consumed that election in `elected`.
+        asked: the operations issued since the caller last cleared this list.
+        sent: the (receiver, message) pairs sent since the caller last cleared this list.
+        notes: the (key, value) notes that the process recorded for the checks.
     """
 
     def __init__(self, scenario: Scenario, id: int, regions: Mapping[str, Region], byzantine: bool) -> None:
@@ -51,13 +52,13 @@ class LocalProcess(Process):
         self._changes: list[Change] = []
         self._sleeps: list[Sleep] = []
 
-    # What comes to it
+    # Inputs
 
     def respond(self, memory: int, response: Any) -> None:
-        """The answer to what is outstanding at a memory.
+        """Deliver the response to the operation that is outstanding at ``memory``.
 
         Raises:
-            LookupError: nothing is.
+            LookupError: no operation is outstanding at that memory.
         """
         operation = self._outstanding[memory]
         if operation is None:
@@ -81,27 +82,27 @@ class LocalProcess(Process):
         self.run_ready()
 
     def wake(self, position: int) -> None:
-        """The time of one of its `sleeps` is over."""
+        """Fire the timer at ``position`` in `sleeps`."""
         sleep = self.sleeps[position]
         self._sleeps.remove(sleep)
         sleep.complete(None, 0)
         self.run_ready()
 
-    # What it waits for
+    # Pending waits
 
     @property
     def outstanding(self) -> list[Operation | None]:
-        """The operation under way at each memory."""
+        """The operation in flight at each memory, or None for a memory that has none."""
         return self._outstanding
 
     @property
     def queued(self) -> list[list[Operation]]:
-        """What waits for the one before it at each memory, and will be issued."""
+        """For each memory, the operations that will be issued after the outstanding one completes."""
         return [[waiting for waiting in queue or () if not waiting.task.fenced] for queue in self._queued]
 
     @property
     def elections(self) -> list[Leadership]:
-        """Waits for Omega of which anything comes; the lists below are of the same kind."""
+        """The waits for leadership that some coroutine still awaits."""
         return [election for election in self._elections if awaited(election)]
 
     @property
@@ -120,10 +121,13 @@ class LocalProcess(Process):
     def inbox(self) -> list[tuple[int, Record]]:
         return [(sender, message) for sender, message, _ in self._inbox]
 
-    # What it asks for
+    # Requests from the protocol
 
     def elected(self) -> Completion[None]:
-        """Wait to be named, every time: how often that happens is bounded, and so is what follows from it."""
+        """Wait for the next election, even if this process already leads.
+
+        Elections are bounded in number, so this also bounds a leader's retries and keeps the state space finite.
+        """
         if self.named:
             self.named = False
             return self._leading
@@ -166,7 +170,7 @@ class LocalProcess(Process):
         pass
 
     def _on_decide(self) -> None:
-        if self.byzantine:  # what it decides binds nobody
+        if self.byzantine:  # a Byzantine process's decision does not count
             self.decided = False
 
     def memory_answers(self, memory: int) -> bool:
@@ -177,5 +181,5 @@ class LocalProcess(Process):
 
 
 def awaited(completion: Completion[Any]) -> bool:
-    """Whether some coroutine still waits for this."""
+    """Return whether a live coroutine is still waiting for ``completion``."""
     return completion.waiter is not None and not getattr(completion.waiter, "fenced", False)

@@ -1,4 +1,4 @@
-"""A schedule that is told by what happens, and not by which of the pending events that is."""
+"""Replay of a state-graph path in the simulator, matching events by their content instead of their position."""
 
 from __future__ import annotations
 
@@ -13,14 +13,14 @@ from .system import Transition
 
 
 class Script:
-    """Chooses one event after the other, as a path through a system has them; then the common case.
+    """A chooser that follows a path of the state graph, and afterwards always picks the event that is due first.
 
-    A simulated process that finds something changed, or that leads already, need not wait for an event that says so.
-    So such an event may be missing, and is passed over; and the process may have looked at a memory once more, which
-    has to be over before what is wanted can come.
+    The simulator's events do not match the path one to one. A simulated process does not wait for an event if memory
+    has already changed or if it already leads, so a transition with no matching event is skipped. The process may also
+    have polled a memory once more, and that extra operation must complete before the wanted one can take effect.
 
     Attributes:
-        length: how many events it took.
+        length: the number of events chosen so far to follow the path.
     """
 
     def __init__(self, events: Sequence[Transition], vocabulary: Vocabulary) -> None:
@@ -42,7 +42,11 @@ class Script:
         return 0
 
     def _matches(self, event: Transition, in_order: Sequence[tuple[int, Entry]]) -> Iterator[int]:
-        """Where such events are; of a process and a memory there is one; timers count from the first."""
+        """Yield the positions of the pending events that match a transition.
+
+        A process has at most one pending event per memory. For a timer, ``event.where`` is the number of older timers
+        to skip.
+        """
         earlier = event.where if event.kind == TIMER else 0
         for position, entry in in_order:
             if self._is_such(event, what(entry)):
@@ -67,7 +71,7 @@ class Script:
         return awaited(about)
 
     def _is_it(self, event: Transition, offered: What) -> bool:
-        """Whether this is what is wanted, and not what has to be over before."""
+        """Return whether a matching event is the wanted transition itself, not an extra operation that precedes it."""
         if event.kind != EFFECT:
             return True
         kind, _, _, operation = offered

@@ -1,4 +1,4 @@
-"""All states that a system can come to, each looked at once; and the schedules that lead through them, counted."""
+"""A traversal that visits each reachable state of a system once, and counts the schedules through those states."""
 
 from __future__ import annotations
 
@@ -14,13 +14,14 @@ Path = tuple[Transition, ...]
 
 @dataclass
 class Space:
-    """How much of a system has been searched.
+    """Statistics of the search of one system's state space.
 
     Attributes:
-        steps: from one to another.
-        schedules: that those make up, from the beginning to where nothing more can come; 0 until it is ``finished``.
-        finished: there is nothing else.
-        ended: somebody wanted no more.
+        states: the number of states visited.
+        steps: the number of transitions out of those states.
+        schedules: the number of paths from the initial state to a terminal state. 0 until the search is ``finished``.
+        finished: whether every reachable state was visited.
+        ended: whether the traversal's ``seen`` callback stopped the search.
     """
 
     states: int = 0
@@ -32,7 +33,7 @@ class Space:
 
 @dataclass
 class _Visit:
-    """A state on the way that is being looked at: what is left to try there, and the schedules found from there on."""
+    """A frame of the search stack: a state, its unexplored successors, and the schedules counted from it so far."""
 
     state: SystemState
     rest: Iterator[tuple[tuple[Transition, ...], SystemState]]
@@ -44,9 +45,9 @@ class Traversal:
     """A depth-first search through the states of a system.
 
     Args:
-        seen: called once for every outcome of all processes together, with its state and a path to it; it says whether
-            that is enough.
-        symmetric: states are the same that differ in the order of memories alone.
+        seen: called once for each distinct outcome of the whole system, with a state that has it and a path to that
+            state. Returning True stops the search.
+        symmetric: whether to merge states that differ only in the order of the memories.
     """
 
     system: StateGraph
@@ -57,12 +58,13 @@ class Traversal:
     def __post_init__(self) -> None:
         self._symmetry = Symmetry(self.system.automata, self.system.m)
         self._outcomes: set[object] = set()
-        self._schedules: dict[SystemState, int] = {}  # from a state on, where all of them are known
+        # The number of schedules from each visited state. It is 0 while the state is on the stack.
+        self._schedules: dict[SystemState, int] = {}
         self._way: list[_Visit] = []
         self._enter(self.system.initial())
 
     def go_on(self, until: float = float("inf"), states: float = float("inf")) -> None:
-        """Look at more, until this time by `time.monotonic`, or until that many states have been seen."""
+        """Keep searching until the `time.monotonic` deadline ``until``, or until ``states`` states were visited."""
         way, known, space = self._way, self._schedules, self.space
         while way and not space.ended:
             visit = way[-1]
@@ -91,7 +93,7 @@ class Traversal:
         outcome = self.system.outcome(state), self.system.error(state)
         followers = [] if outcome[1] else self.system.successors(state)
         self._way.append(_Visit(state, iter(followers), 0 if followers else 1))
-        self._schedules[state] = 0  # who comes back here goes round, and that is no schedule
+        self._schedules[state] = 0  # a path that returns to this state is a cycle, and counts as no schedule
         space.states += 1
         space.steps += len(followers)
         if outcome not in self._outcomes:
@@ -99,7 +101,7 @@ class Traversal:
             space.ended = self.seen(*self._real())
 
     def _real(self) -> tuple[SystemState, Path]:
-        """The state that has been come to, and the way there, with each memory under one number from first to last."""
+        """Return the current state and a path to it, without the renumbering of memories by symmetry reduction."""
         state = self.system.initial()
         path: list[Transition] = []
         for visit in self._way[1:]:

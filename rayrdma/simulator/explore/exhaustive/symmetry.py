@@ -1,7 +1,8 @@
-"""Memories are all alike: two states that differ only in which memory is which are as good as one.
+"""Symmetry reduction: states that differ only in the numbering of the memories are treated as one.
 
-That holds if the processes treat memories alike, and they need not. So it is taken for granted while the states are
-looked at, and proved afterwards: whatever was seen of a process, it does just so with the memories' numbers exchanged.
+The reduction is sound only if the processes treat all memories alike, and a protocol need not. So the search assumes
+symmetry, and `Symmetry.check` proves it afterwards: every observed step of a process must also occur with the memories
+permuted.
 """
 
 from __future__ import annotations
@@ -13,15 +14,15 @@ from .automata import START, Input, ProcessAutomaton, ProcessStep
 from .system import SystemState
 
 Order = tuple[int, ...]
-"""A permutation of the memories: which one comes to stand where."""
+"""A permutation of the memories: element i is the memory that moves to position i."""
 
 
 class Asymmetric(Exception):
-    """A process does not treat memories alike."""
+    """Raised when a process does not treat all memories alike, so that symmetry reduction is unsound."""
 
 
 class Symmetry:
-    """The states of a system up to the order of its memories."""
+    """The canonical forms of a system's states under permutations of its memories."""
 
     def __init__(self, automata: Sequence[ProcessAutomaton], memories: int) -> None:
         self._automata = automata
@@ -29,10 +30,10 @@ class Symmetry:
         self._images: list[dict[tuple[int, Order], int]] = [{} for _ in automata]
 
     def canonical(self, state: SystemState) -> SystemState:
-        """The same for all states that are this one but for the order.
+        """Return the one representative of all states that equal ``state`` up to a permutation of the memories.
 
         Raises:
-            Asymmetric: some process minds the order.
+            Asymmetric: a process's behaviour depends on the order of the memories.
         """
         m, under_way = self._m, state.under_way
         columns = [(state.memories[memory], *under_way[memory::m]) for memory in range(m)]
@@ -41,7 +42,7 @@ class Symmetry:
         if len(alike) == m:
             order = tuple(by_column)
             processes = self._reordered(state, order)
-        else:  # where memories are in the same state, only the processes tell them apart
+        else:  # Some memories are in the same state, so break the tie by the states of the processes.
             orders = (tuple(chain(*parts)) for parts in product(*map(permutations, alike)))
             processes, order = min((self._reordered(state, order), order) for order in orders)
         if processes == state.processes and by_column == list(range(m)):
@@ -53,10 +54,10 @@ class Symmetry:
         )
 
     def check(self) -> None:
-        """Prove that it was right to take these states for the same.
+        """Verify that the reduction was sound, by checking every observed step under every permutation.
 
         Raises:
-            Asymmetric: it was not.
+            Asymmetric: a step differs under some permutation, so the search must be repeated without the reduction.
         """
         orders = list(permutations(range(self._m)))[1:]
         for process, automaton in enumerate(self._automata):
@@ -79,7 +80,7 @@ class Symmetry:
         )
 
     def _image(self, process: int, state: int, order: Order) -> int:
-        """Where a process comes to if all that came to it came from memories in this order."""
+        """Return the state that a process would reach if its history had the memories permuted by ``order``."""
         images = self._images[process]
         image = images.get((state, order))
         if image is None:
@@ -98,7 +99,12 @@ class Symmetry:
         return image
 
     def _step(self, process: int, image: int, what: Input, step: ProcessStep, order: Order) -> int:
-        """The step from a mirror image; it must ask for the mirror image of what the real one asked for."""
+        """Apply the permuted input to the permuted state ``image``, and return the next state.
+
+        Raises:
+            Asymmetric: the process does not issue the permuted requests and the same messages as in the original
+                ``step``.
+        """
         kind, where, number = what
         if kind == "response":
             what = kind, _inverse(order)[where], number
@@ -112,7 +118,7 @@ class Symmetry:
 
 
 def _mirrored(requests: Sequence[tuple[int, int]], order: Order) -> list[tuple[int, int]]:
-    """The same requests to the memories in this order."""
+    """Return the (memory, request) pairs with their memories permuted by ``order``, sorted."""
     place = _inverse(order)
     return sorted((place[memory], request) for memory, request in requests)
 

@@ -1,7 +1,7 @@
-"""All of a small system: its processes, its memories, and what is under way between them.
+"""The state graph of a small system: its processes, its memories, and everything in flight between them.
 
-A state is plain numbers, and so are the events that may come next in it. What is under way may take any time, so each
-of it may be next; Omega may name any process, and a process or a memory may crash, as often as the bounds say.
+States and transitions are tuples of integers. Anything in flight may take arbitrarily long, so any of it may happen
+next. Omega may name any process as leader, and any process or memory may crash, as often as the `Bounds` allow.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from rayrdma.model.operations import LOCAL
 from .automata import Input, MemoryAutomaton, ProcessAutomaton, ProcessStep, Vocabulary
 
 NOTHING = 0
-"""Under way between a process and a memory; else a request's number n as 2n + 1, a response's as 2n + 2."""
+"""The value in `SystemState.under_way` when nothing is in flight. Request n is 2n + 1, and response n is 2n + 2."""
 NOBODY = -1
 OWN = ("effect", "response", "delivery", "elected", "changed", "timer")
-"""The kinds of events that are a process's own."""
+"""The kinds of events that count as a step of a process, for counting preemptions. Crashes do not."""
 CRASHED = -1
-"""The state of a memory that has; of a process it is -2 less the number of its outcome."""
+"""The state number of a crashed memory. A crashed or finished process has -2 minus the number of its outcome."""
 
 
 @dataclass(frozen=True)
@@ -30,10 +30,10 @@ class Bounds:
     """Limits of an exhaustive search.
 
     Attributes:
-        elections: how often Omega names each process; process 0 for the first time before anything happens.
-        crashes: of processes and memories together.
-        lies: how much comes to each Byzantine process; after it, it does no more.
-        preemptions: how often a process that could go on has to wait for another one; None: no matter.
+        elections: how many times Omega may name each process as leader. Process 0 uses one at the start.
+        crashes: the maximum number of crashes, of processes and memories together.
+        lies: the number of events that each Byzantine process receives. After that it does nothing.
+        preemptions: how many times the search may switch away from a process that could continue. None is unlimited.
     """
 
     elections: int = 1
@@ -42,21 +42,25 @@ class Bounds:
     preemptions: int | None = None
 
     def __post_init__(self) -> None:
-        for name, least, option in (
+        for name, minimum, option in (
             ("elections", 1, " (--elections 1)"),
             ("crashes", 0, ""),
             ("lies", 0, ""),
             ("preemptions", 0, " (--preemptions 0)"),
         ):
             bound = getattr(self, name)
-            if bound is not None and bound < least:
-                raise UsageError(f"{bound} {name} make no sense; give {least} or more{option}")
+            if bound is not None and bound < minimum:
+                raise UsageError(f"cannot search with {bound} {name}; give {minimum} or more{option}")
 
 
 class Transition(NamedTuple):
-    """What may come next: its kind, the process; the memory, the sender or the timer's position; what it is, by number.
+    """An event that may happen next.
 
-    An effect has the number of its request, and a delivery that of its message.
+    Attributes:
+        kind: one of `OWN`, "crash" or "memory-crash".
+        process: the process that the event belongs to.
+        where: the memory, the message's sender, or the timer's position, depending on ``kind``.
+        number: the number of an effect's request or of a delivery's message in the `Vocabulary`.
     """
 
     kind: str
@@ -66,17 +70,18 @@ class Transition(NamedTuple):
 
 
 class SystemState(NamedTuple):
-    """A state of the whole system; see `NOTHING` and `CRASHED`.
+    """A state of the whole system. See `NOTHING` and `CRASHED` for the encodings.
 
     Attributes:
-        processes, memories: their automata's states.
-        under_way: between each process and each memory, process by process.
-        messages: to whom, from whom, and what, in order.
-        changed: the processes for which memories have changed since they looked.
-        elections: how many each process has left.
-        crashes: likewise, of all together.
-        lies: likewise, what may come to each Byzantine process.
-        running, preemptions: who went on last, and how often that may change while it could go on still.
+        processes, memories: the state number of each one's automaton.
+        under_way: the request or response in flight for each pair, at index process x memory count + memory.
+        messages: the messages in flight, as sorted (receiver, sender, message number) tuples.
+        changed: for each process, 1 if a memory has changed since the process was last notified of a change.
+        elections: the number of elections that each process has left.
+        crashes: the number of crashes left, for processes and memories together.
+        lies: the number of events that each Byzantine process may still receive.
+        running: the process that took the last step.
+        preemptions: the number of switches left away from a ``running`` process that could continue.
     """
 
     processes: tuple[int, ...]
@@ -95,12 +100,12 @@ class StateGraph:
     """A scenario as a graph of states.
 
     Attributes:
-        vocabulary: what numbers mean.
+        vocabulary: the tables that map numbers to requests, responses, messages and outcomes.
 
     Args:
-        reduce: leave out what makes no difference to what is decided: answers that nobody waits for come at once,
-            whoever is over gets nothing any more, who crashes is as good as slow, and where all that may take effect
-            at a memory next is under way, that comes before anything else.
+        reduce: whether to prune interleavings that cannot affect decisions. Responses that nobody awaits arrive at
+            once, finished processes receive nothing, a crash is treated as slowness, and if all possible next effects
+            at one memory are in flight, only those are explored next.
     """
 
     def __init__(self, scenario: Scenario, bounds: Bounds, reduce: bool = True) -> None:
@@ -121,7 +126,7 @@ class StateGraph:
         self._liars = scenario.byzantine()
 
     def initial(self) -> SystemState:
-        """The state in which all processes have started, and nothing has come to any of them."""
+        """Return the state in which all processes have started and none has received anything."""
         state = SystemState(
             processes=(0,) * self.n,
             memories=tuple(memory.initial for memory in self._memories),
@@ -129,7 +134,8 @@ class StateGraph:
             messages=(),
             changed=(1,) * self.n,
             elections=(self._bounds.elections - 1, *(self._bounds.elections,) * (self.n - 1)),
-            # Nothing in the system tells of a crash: who crashed is as good as slow, and every state is looked at.
+            # No process can observe a crash, so a crash is equivalent to being slow. All states are visited anyway, so
+            # the reduced search needs no crash events.
             crashes=0 if self._reduce else self._bounds.crashes,
             lies=tuple(self._bounds.lies if process in self._liars else 0 for process in range(self.n)),
             running=NOBODY,
@@ -139,20 +145,20 @@ class StateGraph:
             state = self._after(state, process, automaton.start())
         return self._settled(state)[0]
 
-    # What may come next
+    # Enabled transitions
 
     def successors(self, state: SystemState) -> list[tuple[tuple[Transition, ...], SystemState]]:
-        """Whatever may come next, with what comes at once after it, and where that leads."""
+        """Return each possible next step as (an event and those that follow it immediately, the resulting state)."""
         if self._reduce and all(self._is_over(state, process) for process in range(self.n)):
             return []
         contested = self._contested(state) if self._reduce and self._bounds.preemptions is None else []
         events = contested or list(self._events(state))
         if self._bounds.preemptions is None:
             return [self._then(state, event) for event in events]
-        could_go_on = any(event.process == state.running and event.kind in OWN for event in events)
+        could_continue = any(event.process == state.running and event.kind in OWN for event in events)
         found = []
         for event in events:
-            left = state.preemptions - (could_go_on and event.process != state.running and event.kind in OWN)
+            left = state.preemptions - (could_continue and event.process != state.running and event.kind in OWN)
             if left >= 0:
                 running = event.process if event.kind in OWN else state.running
                 found.append(self._then(state._replace(running=running, preemptions=left), event))
@@ -194,11 +200,13 @@ class StateGraph:
                     yield Transition("memory-crash", 0, memory)
 
     def _contested(self, state: SystemState) -> list[Transition]:
-        """The effects at one memory, if all that may come there next is under way: nothing else matters to them.
+        """Return the pending effects at a memory where no other effect can come first, or [] if there is no such
+        memory.
 
-        A process that has something under way at a memory issues nothing else there before it has an answer, and one
-        that is over never does. So whatever happens elsewhere first, these are what takes effect there next: they
-        are a persistent set (Godefroid, LNCS 1032, chapter 4).
+        A process with an operation in flight at a memory issues nothing else there until it has the response, and a
+        finished process issues nothing at all. If every process is in one of these two situations, one of the pending
+        effects is the next at that memory, whatever happens elsewhere. So they form a persistent set (Godefroid, LNCS
+        1032, chapter 4), and the search need not try other events first.
         """
         for memory in range(self.m):
             if state.memories[memory] == CRASHED:
@@ -214,7 +222,7 @@ class StateGraph:
     def _hears(self, state: SystemState, process: int) -> bool:
         return process not in self._liars or state.lies[process] > 0
 
-    # What comes of it
+    # Applying a transition
 
     def _apply(self, state: SystemState, event: Transition) -> SystemState:
         kind, process, where, number = event
@@ -275,7 +283,7 @@ class StateGraph:
         return self._stepped_locally(state, process) if self._steps_locally else state
 
     def _stepped_locally(self, state: SystemState, process: int) -> SystemState:
-        """What a process does to its own memory by local steps is over at once; the simulator has no events for it."""
+        """Complete a local operation on the process's own memory at once, as the simulator does without an event."""
         under_way = state.under_way[process * self.m + process]
         if under_way & 1 and self.vocabulary.requests.things[under_way >> 1].kind in LOCAL:
             state = self._take_effect(state, process, process)
@@ -292,7 +300,7 @@ class StateGraph:
         )
 
     def _settled(self, state: SystemState) -> tuple[SystemState, list[Transition]]:
-        """Let come at once what makes no difference later."""
+        """Apply at once the events whose timing cannot matter. Return the new state and those events."""
         at_once: list[Transition] = []
         if not self._reduce:
             return state, at_once
@@ -312,11 +320,11 @@ class StateGraph:
         return state, at_once
 
     def _forget(self, state: SystemState, process: int) -> SystemState:
-        """Nothing comes to a process that is over, or has crashed."""
+        """Reduce a finished or crashed process to its outcome, and drop everything that is addressed to it."""
         first = process * self.m
         under_way = list(state.under_way)
         for position in range(first, first + self.m):
-            if not under_way[position] & 1:  # what was issued may still take effect
+            if not under_way[position] & 1:  # keep requests: an issued operation may still take effect
                 under_way[position] = NOTHING
         outcome = self.automata[process].states[state.processes[process]].outcome
         return state._replace(
@@ -327,21 +335,21 @@ class StateGraph:
             elections=_with(state.elections, process, 0),
         )
 
-    # What they came to
+    # Outcomes
 
     def _is_over(self, state: SystemState, process: int) -> bool:
         number = state.processes[process]
         return number < 0 or self.automata[process].states[number].over
 
     def outcome(self, state: SystemState) -> tuple[int, ...]:
-        """What each process came to, by number."""
+        """Return the number of each process's outcome (its decision and notes) in the vocabulary."""
         return tuple(
             self.automata[process].states[number].outcome if number >= 0 else CRASHED - 1 - number
             for process, number in enumerate(state.processes)
         )
 
     def error(self, state: SystemState) -> str:
-        """What a process did that no protocol may do; empty if none did."""
+        """Return the message of the protocol error that a correct process raised, or an empty string if none did."""
         found = (
             self.automata[process].states[number].error
             for process, number in enumerate(state.processes)
@@ -351,5 +359,5 @@ class StateGraph:
 
 
 def _with(numbers: Sequence[int], position: int, number: int) -> tuple[int, ...]:
-    """The numbers with another one at this position."""
+    """Return a copy of ``numbers`` with the element at ``position`` replaced by ``number``."""
     return (*numbers[:position], number, *numbers[position + 1 :])
