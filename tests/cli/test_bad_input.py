@@ -60,20 +60,20 @@ USAGE = [
     (["run", "latin.py:Own"], ["latin.py is no Python source in UTF-8"]),
     (["table", "--engine", "both,ray"], ["'both,ray'", "sim, ray, both"]),
     (["explore", "raft"], ["'raft'", "fast-paxos"]),
-    (["explore", "paxos", "--budget", "0"], ["'0' is no budget", "60s", "10000"]),
-    (["explore", "paxos", "--budget", "-3s"], ["'-3s' is no budget"]),
-    (["explore", "paxos", "--budget", "nans"], ["'nans' is no budget"]),
-    (["explore", "paxos", "--budget", "soon"], ["'soon' is no budget"]),
+    (["explore", "paxos", "--budget", "0"], ["'0' is not a valid budget", "60s", "10000"]),
+    (["explore", "paxos", "--budget", "-3s"], ["'-3s' is not a valid budget"]),
+    (["explore", "paxos", "--budget", "nans"], ["'nans' is not a valid budget"]),
+    (["explore", "paxos", "--budget", "soon"], ["'soon' is not a valid budget"]),
     (["explore", "paxos", "--strategy", "luck"], ["'luck'", "swarm, random"]),
     (["explore", "paxos", "--faults", "crash,rain"], ["'rain'", "crash, memory-crash, pause, byzantine, lost-comp"]),
     (["explore", "paxos", "--faults", "duplicate"], ["'duplicate'", "partition, restart"]),
     (["explore", "paxos", "--jobs", "0"], ["0 jobs", "--jobs 2"]),
     (["mutants", "paxos", "raft"], ["no mutants of 'raft'", "paxos, fast-paxos"]),
-    (["mutants", "paxos", "--budget", "0s"], ["'0s' is no budget"]),
+    (["mutants", "paxos", "--budget", "0s"], ["'0s' is not a valid budget"]),
     (["mutants", "paxos", "--jobs", "0"], ["0 jobs", "--jobs 2"]),
     (["explore", "paxos", "--engine", "spark"], ["'spark'", "sim, ray"]),
     (["explore", "paxos", "--strategy", "exhaustive", "--engine", "ray"], ["one process looks", "--engine"]),
-    (["explore", "paxos", "--engine", "ray", "--budget", "0"], ["'0' is no budget"]),
+    (["explore", "paxos", "--engine", "ray", "--budget", "0"], ["'0' is not a valid budget"]),
     (["explore", "paxos", "--engine", "ray", "--jobs", "0"], ["0 jobs", "--jobs 2"]),
     (["topology", "random-regular", "--processes", "5", "--degree", "3"], ["processes times degree must be even"]),
     (["topology", "random-regular", "--processes", "4", "--degree", "4"], ["0 to 3 neighbours"]),
@@ -95,7 +95,7 @@ USAGE = [
     (["explore", "paxos", "--strategy", "exhaustive", "--jobs", "2"], ["leave out --seed and --jobs"]),
     (["explore", "paxos", "--strategy", "exhaustive", "--elections", "0"], ["--elections 1"]),
     (["explore", "paxos", "--strategy", "exhaustive", "--processes", "0"], ["at least one process"]),
-    (["explore", "paxos", "--strategy", "exhaustive", "--faults", "flood"], ["no kind of fault"]),
+    (["explore", "paxos", "--strategy", "exhaustive", "--faults", "flood"], ["unknown kind of fault"]),
     (["replay"], ["file", "rayrdma replay --help"]),
     (["replay", "none.json"], ["none.json", "No such file", "replay.json"]),
 ]
@@ -216,7 +216,7 @@ def test_a_protocol_that_never_gives_way_is_one_line_and_65(
 ) -> None:
     monkeypatch.setattr(watchdog, "SECONDS", 0.1)
     rayrdma.fails(
-        65, ("has not given way for", "own.py, line", f"in propose: {line}", "process.sleep"), *command, reference
+        65, ("has not yielded for", "own.py, line", f"in propose: {line}", "process.sleep"), *command, reference
     )
 
 
@@ -228,8 +228,8 @@ def test_a_protocol_that_does_not_go_the_same_way_twice_is_one_line_and_65(
     finished = rayrdma(*command, reference)
     assert finished.code == 65
     line = finished.said()
-    assert re.search(r"does not go the same way twice: event \d+ of seed \d+ was \{", line), line
-    assert "use process.rng, process.sleep" in line
+    assert re.search(r"is not deterministic: event \d+ of seed \d+ was \{", line), line
+    assert "Use process.rng and process.sleep" in line
 
 
 def test_the_order_of_sets_is_another_one_in_each_process(rayrdma: Command) -> None:

@@ -221,7 +221,7 @@ def test_events_are_offered_as_far_as_a_play_can_tell_the_run(tmp_path: Path) ->
     walk = walked(tmp_path, "paxos", parse_pauses("p0@2-9"))
     pause = [step.told[0] for step in walk.steps].index("p0 pauses")
     assert [step.lines is not None for step in walk.steps] == [step < pause for step in range(len(walk.steps))]
-    assert walk.why == "No other events are offered here: a play can not let a process pause."
+    assert walk.why == "No other events are offered here: a play cannot pause a process."
     assert known(walk, pause, "p0")["stands still"] == "yes"
 
 
@@ -242,11 +242,11 @@ def local() -> type[Protocol]:
     ("protocol", "config", "why"),
     [
         ("paxos", {"rounds": 2}, "a play tells a first round"),
-        ("paxos", {"inputs": [b"a", 1.5, "c"]}, "the inputs of a play are texts and whole numbers"),
+        ("paxos", {"inputs": [b"a", 1.5, "c"]}, "the inputs of a play must be strings or integers"),
         ("paxos", {"scaling": ScalingConfig(41)}, "more than 40 processes and memories"),
-        ("disk-paxos", {"register_bytes": 99}, "another size"),
-        (Commented, {"scaling": ScalingConfig(memories=1)}, "can not name 'a # b'"),
-        (local(), {}, "can not name the class Local"),
+        ("disk-paxos", {"register_bytes": 99}, "cannot change the register size"),
+        (Commented, {"scaling": ScalingConfig(memories=1)}, "cannot name 'a # b'"),
+        (local(), {}, "cannot name the class Local"),
     ],
 )
 def test_what_no_play_tells_is_walked_and_says_why(protocol: Any, config: Any, why: str, tmp_path: Path) -> None:

@@ -119,7 +119,7 @@ def test_a_finding_is_kept_where_other_runs_have_no_end(monkeypatch: pytest.Monk
         try:
             hunt(protocol, [seed], "swarm", shape=shape)
         except NotGivingWay as error:
-            assert "has not given way" in str(error)  # noqa: PT017 - most seeds do have an end
+            assert "has not yielded" in str(error)  # noqa: PT017 - most seeds do have an end
             return True
         return False
 
@@ -201,7 +201,7 @@ def test_a_protocol_is_held_to_what_it_says_that_it_tolerates() -> None:
     assert silent.tolerates(3, 3) == Failures(processes=1, memories=1)
     wrong = found(silent).wrong[0]
     assert wrong.check == "termination"
-    assert wrong.what.endswith("no more failed than compare-and-swap says that it tolerates")
+    assert wrong.what.endswith("although compare-and-swap claims to tolerate these failures")
 
 
 def test_what_is_tolerated_is_said_in_failures() -> None:
@@ -223,7 +223,7 @@ def test_a_budget_is_seconds_or_schedules() -> None:
     assert Budget.parse("0.5s") == Budget(seconds=0.5)
     assert Budget.parse("250") == Budget(schedules=250)
     for text in ("", "s", "0", "0s", "-1", "-1s", "nans", "1m", "1.5"):
-        with pytest.raises(UsageError, match="is no budget; give seconds"):
+        with pytest.raises(UsageError, match="is not a valid budget; give seconds"):
             Budget.parse(text)
 
 

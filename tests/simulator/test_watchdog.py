@@ -143,7 +143,7 @@ def test_what_never_gives_way_is_ended_and_its_line_told(protocol: type[Protocol
     with pytest.raises(NotGivingWay) as ended:
         case(protocol).run()
     (said,) = str(ended.value).splitlines()
-    told = r"p0 has not given way for 0\.\d+ s \((.*), line (\d+), in (\w+): (.*)\): no step of a protocol takes time"
+    told = r"p0 has not yielded for 0\.\d+ s \((.*), line (\d+), in (\w+): (.*)\): a protocol step must not block"
     found = re.match(told, said)
     assert found, said
     assert found[1] == __file__
@@ -166,7 +166,7 @@ def test_it_ends_a_step_that_was_where_no_error_is_heard() -> None:
     gc.collect()
     gc.callbacks.append(spins)
     try:
-        with pytest.raises(NotGivingWay, match="has not given way"):
+        with pytest.raises(NotGivingWay, match="has not yielded"):
             case(Collects).run()
     finally:
         gc.callbacks.remove(spins)
@@ -175,7 +175,7 @@ def test_it_ends_a_step_that_was_where_no_error_is_heard() -> None:
 
 @pytest.mark.usefixtures("soon")
 def test_it_ends_a_search() -> None:
-    with pytest.raises(NotGivingWay, match="has not given way"):
+    with pytest.raises(NotGivingWay, match="has not yielded"):
         hunt(Loops, range(10), "swarm", enough=10)
 
 
@@ -193,14 +193,14 @@ def test_it_ends_a_check(monkeypatch: pytest.MonkeyPatch) -> None:
         async def propose(self, value: Value) -> None:
             self.process.decide(value)
 
-    with pytest.raises(NotGivingWay, match=r"the check endless has not ended for 0\.1 s \(.*, in endless: "):
+    with pytest.raises(NotGivingWay, match=r"the check endless has not returned after 0\.1 s \(.*, in endless: "):
         case(Checked).run()
 
 
 @pytest.mark.usefixtures("soon")
 @pytest.mark.parametrize("protocol", [Sleeps, Awaits])
 def test_it_ends_an_exhaustive_search(protocol: type[Protocol]) -> None:
-    with pytest.raises(NotGivingWay, match=r"p\d has not given way for 0\.1 s \(.*, in propose: .*# here\)"):
+    with pytest.raises(NotGivingWay, match=r"p\d has not yielded for 0\.1 s \(.*, in propose: .*# here\)"):
         exhaust([case(protocol).scenario], Bounds())
 
 

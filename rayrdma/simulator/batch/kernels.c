@@ -12,7 +12,7 @@
 #endif
 
 enum { FIRST, ARRIVAL };  /* purposes of random draws; must match kernels.py */
-enum { NOBODY = 3 };      /* the value of a consensus object with no live user; must match kernels.py */
+enum { NOBODY = 3 };      /* the value of a consensus object with no live user, as in kernels.py */
 enum { AHEAD = 16 };      /* the number of messages that are drawn and prefetched in one batch */
 enum { NEAR = 8 };        /* count votes one by one once this many messages could complete the quorum */
 

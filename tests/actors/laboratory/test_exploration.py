@@ -60,4 +60,4 @@ def test_what_is_wrong_with_a_protocol_on_ray_is_said_as_here(on_ray: str, tmp_p
     with pytest.raises(NotGivingWay) as told:
         explore(f"{tmp_path}/spins.py:Spins", "600s", engine="ray", jobs=1)
     assert "\n" not in str(told.value)
-    assert "has not given way for 5 s" in str(told.value)
+    assert "has not yielded for 5 s" in str(told.value)
