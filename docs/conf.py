@@ -1,7 +1,10 @@
-"""How Sphinx makes the site: `make docs`."""
+"""Sphinx configuration for `make docs`."""
 
 import sys
 from pathlib import Path
+from typing import Any
+
+from sphinx import addnodes
 
 sys.path.insert(0, str(Path(__file__).parent))
 
@@ -17,3 +20,15 @@ myst_heading_anchors = 3
 autodoc_member_order = "bysource"
 napoleon_use_ivar = True
 python_maximum_signature_line_length = 100
+
+
+def hide_internal_modules(app: Any, tree: Any) -> None:
+    """Drop the module prefix of classes that `rayrdma` does not export, so that readers do not import them by it."""
+    for prefix in list(tree.findall(addnodes.desc_addname)):
+        if prefix.astext().startswith("rayrdma.actors."):
+            prefix.parent.remove(prefix)
+
+
+def setup(app: Any) -> None:
+    """Register the hook above with Sphinx."""
+    app.connect("doctree-read", hide_internal_modules)

@@ -1,4 +1,4 @@
-"""Runs the examples with ``>>>`` of a page, in a process of their own: python -m tests.page_examples docs/objects.md"""
+"""Run the ``>>>`` examples of a page in their own process: python -m tests.page_examples docs/guides/actors.md"""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ import rayrdma
 
 
 def run(page: Path) -> None:
-    """Hold what Python answers against the page. An object is stopped once the page does not name it any more."""
+    """Compare each example's output with the page. Stop an actor once no later example mentions its variable."""
     examples = re.findall(r"```pycon\n(.*?)```", page.read_text(encoding="utf-8"), re.DOTALL)
     assert examples
     names: dict[str, Any] = {"__name__": "__main__", "ray": ray, "rayrdma": rayrdma}
     for number, example in enumerate(examples):
         test = doctest.DocTestParser().get_doctest(example, names, page.name, str(page), 0)
         try:
-            doctest.DebugRunner().run(test, clear_globs=False)
+            doctest.DebugRunner(optionflags=doctest.ELLIPSIS).run(test, clear_globs=False)
         except doctest.DocTestFailure as failure:
             sys.exit(f"{failure.example.source}has to give {failure.example.want}and gave {failure.got}")
         names = test.globs

@@ -1,5 +1,6 @@
 """What the README and docs/ say is so: the table is measured, the code runs, the commands are there."""
 
+import doctest
 import os
 import re
 import shlex
@@ -19,23 +20,24 @@ from tests.cli.command import environment
 
 ROOT = Path(__file__).parent.parent
 README = (ROOT / "README.md").read_text(encoding="utf-8")
-PAGES = sorted(page for folder in ("docs", "docs/laboratory") for page in (ROOT / folder).glob("*.md"))
-TEXT = "\n".join(page.read_text(encoding="utf-8") for page in PAGES)
-CODE = re.findall(r"```python\n(.*?)```", TEXT, re.DOTALL)
+PAGES = {
+    page.relative_to(ROOT / "docs").as_posix(): page.read_text(encoding="utf-8")
+    for page in sorted((ROOT / "docs").rglob("*.md"))
+}
+TUTORIAL = "\n".join(text for name, text in PAGES.items() if name.startswith("laboratory/tutorial/"))
+TEXT = "\n".join(text for name, text in PAGES.items() if re.fullmatch(r"laboratory/[^/]*", name))
+"""The laboratory's pages apart from the tutorial."""
+CODE = re.findall(r"```python\n(.*?)```", TEXT + PAGES["guides/primitives.md"], re.DOTALL)
 ON_RAY = "import ray\n"
-STORAGE = (ROOT / "docs" / "storage.md").read_text(encoding="utf-8")
-TUTORIAL = "\n".join(
-    page.read_text(encoding="utf-8") for page in sorted((ROOT / "docs/laboratory/tutorial").glob("*.md"))
-)
 COMMANDS = [
     line[2:].partition("#")[0].strip()
-    for block in re.findall(r"```console\n(.*?)```", TEXT.replace(STORAGE, ""), re.DOTALL)
+    for block in re.findall(r"```console\n(.*?)```", TEXT, re.DOTALL)
     for line in block.splitlines()
     if line.startswith("$ rayrdma ")
 ]
 
-ONCE = [command for command in COMMANDS if f"$ {command}" not in TUTORIAL and " resume " not in command]
-"""`make docs` runs those of the tutorial, and `tests/machines/test_head.py` runs `resume`, which needs machines."""
+ONCE = [command for command in COMMANDS if f"$ {command}" not in TUTORIAL]
+"""`make docs` runs those of the tutorial."""
 
 
 def delays_in_the_table() -> dict[str, tuple[int, int | None]]:
@@ -71,7 +73,7 @@ def test_the_code_for_ray_runs(on_ray: str, tmp_path: Path) -> None:
 
 
 @pytest.mark.live
-@pytest.mark.parametrize("page", ["objects.md", "pools.md", "messages.md", "reference/python.md"])
+@pytest.mark.parametrize("page", [name for name, text in PAGES.items() if "```pycon" in text])
 def test_python_answers_as_the_page_says(on_ray: str, page: str) -> None:
     command = [sys.executable, "-m", "tests.page_examples", f"docs/{page}"]
     ran = subprocess.run(command, cwd=ROOT, env=environment(), capture_output=True, text=True)
@@ -122,18 +124,44 @@ def test_the_live_commands_work(on_ray: str, command: str, tmp_path: Path, monke
     assert main(shlex.split(command)[1:]) == 0
 
 
+def run_in_shell(page: str, directory: Path) -> tuple[str, str]:
+    """Run all console blocks of a page in one shell. Return their output, and the output that the page shows."""
+    blocks = "".join(re.findall(r"```console\n(.*?)```", PAGES[page], re.DOTALL))
+    commands, shown = re.findall(r"(?m)^\$ (.*\n)", blocks), re.sub(r"(?m)^\$ .*\n", "", blocks)
+    shell = environment(HOME=str(directory), PATH=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
+    ran = subprocess.run(["sh", "-ec", "".join(commands)], cwd=directory, env=shell, capture_output=True, text=True)
+    assert ran.returncode == 0, ran.stderr
+    return ran.stdout, shown
+
+
+@pytest.mark.live
+def test_getting_started_prints_what_the_page_says(on_ray: str, tmp_path: Path) -> None:
+    (program,) = re.findall(r"```python\n(.*?)```", PAGES["getting-started.md"], re.DOTALL)
+    (tmp_path / "shop.py").write_text(program)
+    printed, shown = run_in_shell("getting-started.md", tmp_path)
+    # Ray's report of the killed worker may come in between.
+    assert re.findall(r"(?m)^(?:\w+ the kill: )?\d+$", printed) == shown.splitlines()
+
+
 @pytest.mark.live
 def test_the_commands_about_storage_print_what_the_page_says(on_ray: str, tmp_path: Path) -> None:
-    """In one shell; `test_storing.py` kills all of Ray in between."""
-    page = "".join(re.findall(r"```console\n(.*?)```", STORAGE, re.DOTALL))
-    commands, expected = re.findall(r"(?m)^\$ (.*\n)", page), re.sub(r"(?m)^\$ .*\n", "", page)
-    shell = environment(HOME=str(tmp_path), PATH=f"{Path(sys.executable).parent}:{os.environ['PATH']}")
-    ran = subprocess.run(["sh", "-ec", "".join(commands)], cwd=tmp_path, env=shell, capture_output=True, text=True)
+    """Here Ray keeps running between the commands; `test_storing.py` kills it."""
+    printed, shown = run_in_shell("guides/storage.md", tmp_path)
     for name in ("settings", "before"):
         rayrdma.get_actor(name).stop()
-    assert ran.returncode == 0, ran.stderr
-    printed, promised = (re.sub(r"[-\d]+ [:\d]+ on \S+|[\s─]", "", text) for text in (ran.stdout, expected))
-    assert printed == promised
+    assert doctest.OutputChecker().check_output(shown, printed, doctest.ELLIPSIS | doctest.NORMALIZE_WHITESPACE), (
+        printed
+    )
+
+
+@pytest.mark.live
+def test_the_commands_for_monitoring_work(on_ray: str, tmp_path: Path) -> None:
+    """The `rayrdma resume` of deploy.md needs several nodes, so `tests/machines/test_head.py` runs it."""
+    inventory = rayrdma.Dict("inventory")
+    try:
+        assert "inventory" in run_in_shell("operations/monitor.md", tmp_path)[0]
+    finally:
+        inventory.stop()
 
 
 def test_every_file_that_is_linked_is_there() -> None:
@@ -145,6 +173,7 @@ def test_every_file_that_is_linked_is_there() -> None:
 
 def test_the_reference_names_everything() -> None:
     python, command = ((ROOT / "docs/reference" / page).read_text() for page in ("python.md", "command.md"))
-    assert sorted(re.findall(r"(?m)^\.\. auto\w+:: rayrdma\.(\w+)(?:\(\))?$", python)) == sorted(rayrdma.__all__)
+    documented = re.findall(r"(?m)^\.\. auto\w+:: rayrdma\.(\w+)(?:\(\))?$", python)
+    assert sorted([*documented, "together"]) == sorted(rayrdma.__all__)  # public.md lists that old name
     shown = re.findall(r"(?m)^\$ rayrdma ([\w-]+) --help$", command)
     assert sorted(shown) == sorted(offered.__name__.replace("_", "-") for offered in OFFERED)
