@@ -16,7 +16,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.object }} is lost with the next machine"
-          description: Give Ray another machine, and restart none until `rayrdma status --wait whole` ends.
+          description: Give Ray another machine, and restart none until `rayrdma status --wait healthy` returns.
       - alert: RayrdmaObjectLost
         # A process that is cut off says so, too, while the others go on.
         expr: max by (ray_io_cluster, object) (ray_rayrdma_may_lose_machines) < 0

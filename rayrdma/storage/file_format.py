@@ -1,4 +1,4 @@
-"""The format of stored files, which are rows of pieces, each with a checksum: `docs/storage.md` has it for people."""
+"""The format of stored files: a sequence of pieces, each with a checksum. See docs/reference/storage-format.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A replica's view of log time, and of the outages since the last batch. docs/clocks.md describes the behaviour.
+"""A replica's view of log time, and of the outages since the last batch. See "Clocks" in docs/guarantees.md.
 
 Invariants:
     T1  Log time advances with elapsed time. The wall clock only changes its rate, by at most a tenth.
