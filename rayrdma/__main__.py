@@ -6,10 +6,11 @@ import sys
 
 def main() -> int:
     """Run the command line and return the exit code."""
-    heard = signal.signal(signal.SIGINT, signal.SIG_DFL)  # as long as modules load, nobody can say it in one line
+    # While modules are loading, no code can report Ctrl-C in one line. Let it kill the process without a traceback.
+    handler = signal.signal(signal.SIGINT, signal.SIG_DFL)
     from rayrdma.cli import main as run
 
-    signal.signal(signal.SIGINT, heard)
+    signal.signal(signal.SIGINT, handler)
     return run()
 
 

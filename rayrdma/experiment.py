@@ -1,7 +1,7 @@
-"""``Experiment(...).run() -> Result``: one protocol, one scenario, either engine.
+"""``Experiment(...).run() -> Result``: runs one protocol in one scenario, in the simulator or on Ray.
 
-Follows Ray's library conventions: a Ray that is already initialised is joined and never shut down; nothing
-asks questions; without ``storage`` nothing is written.
+This module follows Ray's library conventions. If Ray is already initialized, a run uses it and never shuts it down. A
+run never prompts, and writes no files unless ``storage`` is set.
 """
 
 from __future__ import annotations
@@ -32,30 +32,32 @@ from rayrdma.simulator.determinism import expect_same
 from rayrdma.simulator.engine import SimulatedRound, simulate
 
 if TYPE_CHECKING:
-    from rayrdma.clusters.topology import Topology  # it takes numpy, and most runs have no graph
+    from rayrdma.clusters.topology import Topology  # imports NumPy, which runs without a graph do not need
 
 Progress = Callable[[int, int], None]
-"""Called with (rounds done, rounds)."""
+"""A progress callback. Its arguments are the number of rounds done and the total number of rounds."""
 
 
 @dataclass(frozen=True)
 class ScalingConfig:
-    """How many parties there are, and how live ones are spread.
+    """The number of processes and memories in a run, and their placement on nodes.
 
     Args:
-        processes: how many, without clients; None: as many as there are inputs, else what the protocol needs for one
-            fault, mostly 3.
-        memories: how many; None: 3, and 0 for a protocol that needs none.
-        processes_per_actor: live processes that share a Ray actor; None: one each up to 16.
-        address: of a Ray cluster; None: the one that is there, else one of its own on this machine.
-        machines: how many the parties are on, called node0 and so on; memories and processes go round. None: on Ray as
-            many as there are, else one.
-        topology: the shared-memory graph, for a protocol that runs on one: every process has one memory. None:
-            everybody reaches every memory.
-        placement: ``SPREAD``: over these machines. ``PACK``: on one, as parties ask for no CPU. ``STRICT_SPREAD``: on
-            so many that no two actors with memories share one, nor two with processes.
-        resources, labels: on Ray, only machines that have these are chosen, as ``{"rdma": 1}`` and ``{"rack": "b"}``.
-            The parties of a machine share its resources, and reserve none.
+        processes: the number of processes, not counting clients. If None, one per input; without inputs, as many as the
+            protocol needs to tolerate one fault, usually 3.
+        memories: the number of memories. If None, 3, or 0 for a protocol that needs none.
+        processes_per_actor: the number of processes that share a Ray actor. If None, each process gets its own actor,
+            up to 16 actors.
+        address: the address of a Ray cluster. If None, use the running cluster, or start one on this host.
+        machines: the number of nodes, named node0, node1 and so on. Processes and memories are assigned to them
+            round-robin. If None, all nodes on Ray, and one in the simulator.
+        topology: the shared-memory graph, for a protocol that runs on one. Each process then owns one memory. If None,
+            every process reaches every memory.
+        placement: ``SPREAD`` uses all the nodes. ``PACK`` uses one node, which always fits because the actors reserve
+            no CPU. ``STRICT_SPREAD`` uses enough nodes that no two memory actors share one, and no two process actors
+            do.
+        resources, labels: on Ray, use only nodes that have these resources and labels, such as ``{"rdma": 1}`` and
+            ``{"rack": "b"}``. The processes and memories on a node share its resources without reserving them.
     """
 
     processes: int | None = None
@@ -71,19 +73,19 @@ class ScalingConfig:
 
 @dataclass(frozen=True)
 class RunConfig:
-    """How it is run.
+    """The engine and the execution settings of a run.
 
     Args:
-        engine: ``sim`` or ``ray``.
-        transport: of live memories: ``auto``, ``verbs``, ``shm`` or ``ray-channel``.
-        schedule: of the simulator: ``constant`` (the common case), ``jitter`` or ``adversary``.
-        seed: of everything random.
-        rounds: instances, one after the other, on the same parties.
-        timeout: seconds after which a live round counts as blocked.
-        register_bytes: the size of every register, instead of the protocol's own.
-        storage: the folder in which to make a run folder; None: nothing is written.
-        trace: whether the last round is drawn, as diagram.html in the run folder. For that live processes keep what
-            they see; the simulator always does.
+        engine: ``sim`` for the simulator, or ``ray``.
+        transport: how processes reach memories on Ray: ``auto``, ``verbs``, ``shm`` or ``ray-channel``.
+        schedule: the simulator's schedule: ``constant`` (the common case), ``jitter`` or ``adversary``.
+        seed: the seed for all random choices.
+        rounds: the number of consecutive protocol instances to run on the same processes and memories.
+        timeout: the seconds after which a round on Ray counts as blocked.
+        register_bytes: the size of each register. If None, use the protocol's own size.
+        storage: the directory in which to create the run folder. If None, nothing is written.
+        trace: whether to draw the last round as diagram.html in the run folder. On Ray this makes the processes record
+            their events; the simulator always records them.
     """
 
     engine: str = "sim"
@@ -98,15 +100,15 @@ class RunConfig:
 
 
 class Experiment:
-    """A protocol to be run.
+    """A protocol together with the inputs, configuration and faults to run it with.
 
     Args:
-        protocol: a built-in name, ``path/to/file.py:ClassName``, or a class of your own.
-        inputs: what each process proposes, or where there are clients, each of them; None: "v0", "v1", ..., or 0, 1,
-            0, ... for a binary protocol.
-        scaling: how many parties.
-        run: how.
-        faults: what crashes, pauses or is cut.
+        protocol: a built-in name, ``path/to/file.py:ClassName``, or a `Protocol` subclass.
+        inputs: the value that each process proposes, or one value per client if the protocol has clients. If None,
+            "v0", "v1", ..., or 0, 1, 0, ... for a binary protocol.
+        scaling: the number and placement of processes and memories.
+        run: the engine and execution settings.
+        faults: the faults to inject, such as crashes, pauses and partitions.
     """
 
     def __init__(
@@ -125,16 +127,16 @@ class Experiment:
         self.faults = tuple(faults)
 
     def scenario(self) -> Scenario:
-        """What this comes down to, validated.
+        """Fill in the defaults and return the validated `Scenario`.
 
         Raises:
-            UsageError: it makes no sense.
+            UsageError: the configuration is invalid.
         """
         choose("engine", self.config.engine, ENGINES)
         protocol = resolve(self.protocol) if isinstance(self.protocol, str) else check_protocol(self.protocol)
         topology = self.scaling.topology
         if topology is not None and not protocol.needs_graph:
-            raise UsageError(f"{protocol.name} does not run on a shared-memory graph; leave out the topology")
+            raise UsageError(f"{protocol.name} does not run on a shared-memory graph; omit the topology")
         n = self.scaling.processes
         if n is None and topology is not None:
             n = topology.n
@@ -147,11 +149,11 @@ class Experiment:
         if n < 1:
             raise UsageError(f"a run needs at least one process, not {n}")
         check_size(n, self.scaling.memories or 0)
-        asking = protocol.clients or n
-        inputs = self._inputs(protocol, asking)
-        if len(inputs) != asking:
+        proposers = protocol.clients or n
+        inputs = self._inputs(protocol, proposers)
+        if len(inputs) != proposers:
             who = "clients" if protocol.clients else "processes"
-            raise UsageError(f"{asking} {who} need {asking} inputs, one each; {len(inputs)} were given")
+            raise UsageError(f"{proposers} {who} need {proposers} inputs, one each; {len(inputs)} were given")
         if protocol.clients:
             inputs = ("",) * n + inputs
         memories = self.scaling.memories
@@ -160,13 +162,15 @@ class Experiment:
         graph = None
         if protocol.needs_graph:
             graph = complete(n) if topology is None else _graph(protocol, topology)
-        there = Placement.of(len(inputs), memories, 1, self.scaling.processes_per_actor, graph=graph is not None)
-        machines = self._machines(there)
+        single_node = Placement.of(len(inputs), memories, 1, self.scaling.processes_per_actor, graph=graph is not None)
+        machines = self._machines(single_node)
         return Scenario(
             protocol=protocol,
             inputs=inputs,
             memories=memories,
-            faults=tuple(on_parties(self.faults, replace(there, machines=machines).parties() if machines else ())),
+            faults=tuple(
+                on_parties(self.faults, replace(single_node, machines=machines).parties() if machines else ())
+            ),
             seed=self.config.seed,
             rounds=self.config.rounds,
             schedule=self.config.schedule,
@@ -182,36 +186,36 @@ class Experiment:
         )
 
     def _machines(self, there: Placement) -> int | None:
-        """How many there are to be; None: as many as there are."""
+        """Return the number of nodes that the placement strategy requires, or None to use all available nodes."""
         machines, placement = self.scaling.machines, self.scaling.placement
         if machines is not None and machines < 1:
-            raise UsageError(f"a run needs at least one machine, not {machines}")
+            raise UsageError(f"a run needs at least one node, not {machines}")
         counts = {"SPREAD": machines, "PACK": 1, "STRICT_SPREAD": max(len(there.processes), len(there.memories))}
         choose("placement", placement, tuple(counts))
         if machines not in (None, counts[placement]):
-            raise UsageError(f"{placement} needs machines={counts[placement]} here, not {machines}; leave machines out")
+            raise UsageError(f"{placement} needs machines={counts[placement]} here, not {machines}; omit machines")
         return counts[placement]
 
     def _inputs(self, protocol: type[Protocol], n: int) -> tuple[Value, ...]:
         if self.inputs is None:
             return tuple(id % 2 if protocol.binary else f"v{id}" for id in range(n))
-        if protocol.binary:  # on the command line they are text
+        if protocol.binary:  # inputs from the command line are strings, so convert "0" and "1"
             return tuple(
                 {"0": 0, "1": 1}.get(value, value) if isinstance(value, str) else value for value in self.inputs
             )
         return tuple(self.inputs)
 
     def run(self, progress: Progress | None = None) -> Result:
-        """Run it and hold every round against the checks.
+        """Run the experiment, verify each round with the protocol's checks, and return the result.
 
         Raises:
-            UsageError: the scenario makes no sense.
-            EnvironmentProblem: the place lacks something that a live run needs.
-            ProtocolError: the protocol's code did what no protocol may do.
-            NotGivingWay: it would not have come to an end.
+            UsageError: the scenario is invalid.
+            EnvironmentProblem: the host or cluster lacks something that a run on Ray needs.
+            ProtocolError: the protocol's code raised an exception or broke a rule of the model.
+            NotGivingWay: the protocol's code ran without yielding, so the run would never have ended.
         """
         if self.config.engine == "ray" and any(map(_names_machine, self.faults)):
-            # What is wrong with the rest is said before a Ray is started.
+            # Faults that name a node need the cluster's node count. Validate everything else before starting Ray.
             rest = Experiment(self.protocol, self.inputs, scaling=self.scaling, run=self.config).scenario()
             if rest.machines is None:
                 from rayrdma.actors.laboratory.coordinator import count_machines
@@ -234,7 +238,7 @@ class Experiment:
 
 @contextmanager
 def _blaming_liars(scenario: Scenario) -> Iterator[None]:
-    """Code that knows crashes only may fail at what a liar says; the error is to tell that."""
+    """Add an explanation to a ProtocolError if the protocol tolerates only crashes but ran with Byzantine processes."""
     try:
         yield
     except ProtocolError as error:
@@ -246,20 +250,20 @@ def _blaming_liars(scenario: Scenario) -> Iterator[None]:
 
 
 def _is_byzantine_log(scenario: Scenario) -> bool:
-    """Return whether one of the library's logs has Byzantine processes, and no code of the user's takes part."""
+    """Return whether the scenario runs a built-in log with Byzantine processes, and includes no user code."""
     return scenario.protocol in LOGS.values() and bool(scenario.byzantine()) and not _own(scenario)
 
 
 def refuse_byzantine_log(scenario: Scenario, failure: str) -> None:
-    """Raise UsageError if a protocol that has failed is one of the library's logs, with Byzantine processes.
+    """Raise UsageError if a failed run was a built-in log with Byzantine processes. ``failure`` describes the failure.
 
-    The logs tolerate only crashes. Whether they survive a behaviour depends on the process and the schedule, so a list
-    of behaviours would also refuse runs that work.
+    The logs tolerate only crashes. Whether they survive a behaviour depends on the process and the schedule, so a fixed
+    list of forbidden behaviours would also reject runs that work.
     """
     if _is_byzantine_log(scenario):
-        liars = ",".join(f"p{process}:{behaviour.name}" for process, behaviour in scenario.byzantine().items())
+        byzantine = ",".join(f"p{process}:{behaviour.name}" for process, behaviour in scenario.byzantine().items())
         raise UsageError(
-            f"{scenario.protocol.name} tolerates only crashes and cannot run with {liars}, so use --crash or the "
+            f"{scenario.protocol.name} tolerates only crashes and cannot run with {byzantine}, so use --crash or the "
             f"behaviour silent: {failure}"
         )
 
@@ -276,10 +280,10 @@ def _dry_run_byzantine_log(scenario: Scenario, engine: str) -> None:
         with Recording(scenario, engine, None) as recording, _blaming_liars(scenario):
             _run_simulated(scenario, recording, None)
     else:
-        from rayrdma.simulator.explore.case import Case  # few runs need the explorer
+        from rayrdma.simulator.explore.case import Case  # imported late: few runs need the explorer
 
-        liars = tuple(fault for fault in scenario.faults if isinstance(fault, Byzantine))
-        course = Case(Scenario(scenario.protocol, scenario.inputs, scenario.memories, liars, scenario.seed)).run()
+        byzantine = tuple(fault for fault in scenario.faults if isinstance(fault, Byzantine))
+        course = Case(Scenario(scenario.protocol, scenario.inputs, scenario.memories, byzantine, scenario.seed)).run()
         if course.observation is None:
             refuse_byzantine_log(scenario, course.wrong[0].what)
 
@@ -293,20 +297,21 @@ def _names_machine(fault: Fault | MachineCrash) -> bool:
 def _graph(protocol: type[Protocol], topology: Topology) -> Graph:
     if not protocol.needs_resilience:
         return topology.graph()
-    from rayrdma.clusters.tolerance import partition_bound  # the solver is loaded only where it is used
+    from rayrdma.clusters.tolerance import partition_bound  # imported late: loads the solver
 
     return topology.graph(partition_bound(topology).value)
 
 
 def replay(file: Path | str, storage: Path | str | None = None) -> Result:
-    """Run a recorded simulation once more, with the same choices.
+    """Replay a recorded simulation with the same scheduling choices, and return its result.
 
     Args:
-        file: the ``replay.json`` of a run folder.
-        storage: the folder in which to make a run folder, with the diagram of the last round; None: nothing is written.
+        file: the ``replay.json`` in a run folder.
+        storage: the directory in which to create a run folder with a diagram of the last round. If None, nothing is
+            written.
     Raises:
-        UsageError: it is no replay file of this version, or its protocol is not there any more.
-        NotReproduced: the run went another way this time.
+        UsageError: the file is not a replay file of this version, or its protocol no longer exists.
+        NotReproduced: the replay differs from the recording.
     """
     recorded = load_replay(Path(file))
     scenario = replace(_recorded(recorded), trace=storage is not None)
@@ -321,15 +326,19 @@ def replay(file: Path | str, storage: Path | str | None = None) -> Result:
             raise NotReproduced(f"{file} is not reproduced: {error}") from error
         if digest.hexdigest() != recorded.trace_sha256:
             raise NotReproduced(
-                f"{file} is not reproduced: the trace is another one; it was recorded with rayrdma "
-                f"{recorded.versions.get('rayrdma', '?')} and the protocol or the library has changed, "
-                "or the protocol draws on something else than process.rng"
+                f"{file} is not reproduced: the trace differs from the one recorded with rayrdma "
+                f"{recorded.versions.get('rayrdma', '?')}; either the protocol or the library has changed, "
+                "or the protocol uses a source of randomness other than process.rng"
             )
     return recording.result()
 
 
 def _recorded(recorded: Replay) -> Scenario:
-    """What was run. If behaviours had other names then, the trace tells."""
+    """Return the recorded scenario.
+
+    Some behaviours were renamed, so a name in an old recording can be ambiguous. The older meaning is used if it
+    reproduces the recorded trace digest.
+    """
     scenario, renamed = recorded.scenario(), recorded.scenario(RENAMED)
     if scenario != renamed:
         digest = hashlib.sha256()
@@ -345,21 +354,21 @@ def _run_simulated(scenario: Scenario, recording: Recording, progress: Progress 
     for simulated in simulate(scenario):
         if recording.rounds == 0 and _own(scenario):
             _expect_the_same_again(scenario, simulated)
-        going_on = recording.add(simulated.observation, simulated.quiescent, simulated.choices)
+        decided = recording.add(simulated.observation, simulated.quiescent, simulated.choices)
         recording.never_struck = simulated.never_struck
         _tell(progress, recording)
-        if not going_on:
+        if not decided:
             break
 
 
 def _own(scenario: Scenario) -> bool:
-    """Whether somebody else's code takes part."""
+    """Return whether the protocol or any Byzantine behaviour is user code, defined outside rayrdma."""
     code = [scenario.protocol, *(fault.does for fault in scenario.faults if isinstance(fault, Byzantine))]
     return not all(each.__module__.startswith("rayrdma.") for each in code)
 
 
 def _expect_the_same_again(scenario: Scenario, simulated: SimulatedRound) -> None:
-    """Run the first round once more, without a word of it."""
+    """Rerun the first round with its output suppressed, and raise an error if the two traces differ."""
     with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
         again = next(simulate(replace(scenario, rounds=1)))
     one, other = (encode_trace(list(run.observation.trace)).splitlines() for run in (simulated, again))
@@ -367,16 +376,16 @@ def _expect_the_same_again(scenario: Scenario, simulated: SimulatedRound) -> Non
 
 
 def _run_live(scenario: Scenario, recording: Recording, progress: Progress | None) -> None:
-    from rayrdma.actors.laboratory.coordinator import Coordinator  # Ray is imported only where it is used
+    from rayrdma.actors.laboratory.coordinator import Coordinator  # imported late: imports Ray
 
     with Coordinator.start(scenario) as coordinator:
         for observation in coordinator.rounds():
-            going_on = recording.add(observation)
+            decided = recording.add(observation)
             recording.transports, recording.messages = coordinator.transports, coordinator.messages
             recording.queue_pairs, recording.machines = coordinator.queue_pairs, coordinator.machines
             recording.addresses = coordinator.addresses
             _tell(progress, recording)
-            if not going_on:
+            if not decided:
                 break
         recording.never_struck = coordinator.never_struck()
 

@@ -1,7 +1,7 @@
-"""The ``rayrdma`` command: a thin skin over `rayrdma.experiment`.
+"""The ``rayrdma`` command line: registers the commands and turns exceptions into exit codes.
 
-Standard output carries the result and nothing else; progress and errors go to standard error. An error is one
-line that names what was wrong and what would be right. `codes` has the exit codes.
+Standard output carries only the result; progress and errors go to standard error. An error is one line that says what
+is wrong and how to fix it. The `codes` module lists the exit codes.
 """
 
 from __future__ import annotations
@@ -34,13 +34,14 @@ COMMANDS = (
     *(table, topology, scale, tradeoff, bench, doctor, status, resume),
     *(ls, backup, restore, accept_replay),
 )
-"""In the order in which the help shows them."""
+"""The commands, in the order in which ``--help`` lists them."""
 
-_TyperUsageError: type[Exception] = typer.BadParameter.__bases__[0]  # typer carries its own click, unexported
+# Typer bundles its own copy of Click and does not export Click's UsageError, so reach it through a subclass.
+_TyperUsageError: type[Exception] = typer.BadParameter.__bases__[0]
 
 app = typer.Typer(
     name="rayrdma",
-    help="Agreement over RDMA: one protocol source, run in a deterministic simulator and on Ray actors.",
+    help="Operate replicated Ray actors, and run consensus protocols in a deterministic simulator or on Ray.",
     epilog=EXPLAINED,
     add_completion=False,
     rich_markup_mode="rich",
@@ -48,29 +49,31 @@ app = typer.Typer(
 )
 for command in COMMANDS:
     app.command()(command)
-app.command(hidden=True)(compare)  # which `make compare` installs more for
+app.command(hidden=True)(compare)  # hidden, because it needs packages that `make compare` installs
 
 
 def main(arguments: list[str] | None = None) -> int:
     """Run the command line and return the exit code.
 
     Args:
-        arguments: None: those of this process, whose standard output and standard error are then the command's too.
+        arguments: the command-line arguments. If None, use ``sys.argv``, and also take over this process's standard
+            output, standard error and SIGTERM handler.
     """
-    # A trace has many events and no cycles: to look at them all every 700 objects takes a quarter of the time.
+    # A trace holds many events but no reference cycles. At the default threshold of 700 allocations, garbage collection
+    # would take a quarter of the run time.
     gc.set_threshold(50_000, 20, 50)
     try:
         if arguments is None:
             take_streams()
-            signal.signal(signal.SIGTERM, signal.default_int_handler)  # whoever ends a job gets what Ctrl-C gets
+            signal.signal(signal.SIGTERM, signal.default_int_handler)  # handle SIGTERM like Ctrl-C
         _look_at(sys.argv[1:] if arguments is None else arguments)
         code = app(arguments, prog_name="rayrdma", standalone_mode=False)
         sys.stdout.flush()
-        if code == INTERRUPTED:  # outside of anything that may take long
+        if code == INTERRUPTED:  # Typer caught a Ctrl-C that arrived outside a `working` block
             return _fail(INTERRUPTED, "interrupted")
         return code if isinstance(code, int) else 0
     except (Interrupted, KeyboardInterrupt) as error:
-        # What was about to start when it came never does; nobody needs to be told of each such coroutine.
+        # An interrupt leaves coroutines that were created but never started. Do not warn about each of them.
         warnings.filterwarnings("ignore", message="coroutine .* was never awaited")
         return _fail(INTERRUPTED, f"interrupted{_notes(error.__cause__ or error)}")
     except RayrdmaError as error:
@@ -78,49 +81,49 @@ def main(arguments: list[str] | None = None) -> int:
     except _TyperUsageError as error:
         return _fail(UsageError.exit_code, _explain(error))
     except MemoryError as error:
-        return _fail(EnvironmentProblem.exit_code, f"this takes more memory than there is here{_notes(error)}")
+        return _fail(EnvironmentProblem.exit_code, f"out of memory{_notes(error)}")
     except (Exception, SystemExit) as error:
         if isinstance(error, ModuleNotFoundError) and error.name in _EXTRAS:
             extra = f"rayrdma[{_EXTRAS[error.name]}]"
-            return _fail(EnvironmentProblem.exit_code, f"this needs {error.name}: pip install '{extra}'")
+            return _fail(EnvironmentProblem.exit_code, f"this command needs {error.name}: pip install '{extra}'")
         if isinstance(error, OSError) and error.errno in _NO_ROOM:
-            return _fail(NotWritten.exit_code, f"can not write {error.filename or 'a file'}: {error.strerror}")
-        # typer makes an exit with 1 of every broken pipe, also of one between actors.
+            return _fail(NotWritten.exit_code, f"cannot write {error.filename or 'a file'}: {error.strerror}")
+        # Typer turns every broken pipe into SystemExit(1), even a pipe between actors. Report the original error.
         return _fail(
             RayrdmaError.exit_code, _admit(error.__context__ or error if isinstance(error, SystemExit) else error)
         )
 
 
 _LISTS = {"--byzantine": ",", "--crash": ",", "--inputs": ",", "--partition": ";", "--pause": ","}
-"""Options that take several values, and what stands between these."""
+"""Maps each option that takes a list of values to the separator between the values."""
 
 
 def _look_at(arguments: list[str]) -> None:
-    """Refuse what is no text, and warn of a list that is given twice: it would be another run than was meant."""
+    """Reject arguments that are not UTF-8, and warn if a list option is repeated, since only its last value is used."""
     for argument in arguments:
         expect_text(argument, "the argument")
     given = [argument.partition("=")[0] for argument in arguments]
-    for option, between in _LISTS.items():
+    for option, separator in _LISTS.items():
         if given.count(option) > 1:
-            warn(f"only the last {option} counts; give it once, with {between!r} between several values")
+            warn(f"only the last {option} is used; pass it once, and separate the values with {separator!r}")
 
 
 _EXTRAS = dict.fromkeys(("matplotlib", "networkx", "pyarrow", "scipy"), "lab") | dict.fromkeys(
     ("grpc", "google", "pysyncobj"), "compare"
 )
-"""What only an extra brings, and which."""
+"""Maps each optional dependency's module name to the pip extra that installs it."""
 _NO_ROOM = {errno.ENOSPC, errno.EDQUOT, errno.EROFS}
 
 
 def _admit(error: BaseException) -> str:
-    """That this is our own mistake, and where its traceback is."""
+    """Save the traceback of an unexpected exception to a temporary file, and return the message for the user."""
     what = traceback.format_exception_only(error)[-1].strip()
     try:
         with tempfile.NamedTemporaryFile("w", prefix="rayrdma-", suffix=".traceback", delete=False) as file:
             file.writelines(traceback.format_exception(error))
     except OSError:
-        return f"a fault of rayrdma itself, not yours: {what}"
-    return f"a fault of rayrdma itself, not yours: {what}; please report it with {file.name}"
+        return f"internal error: {what}"
+    return f"internal error: {what}; please report it and attach {file.name}"
 
 
 def _fail(code: int, error: object) -> int:

@@ -1,12 +1,12 @@
-"""Exit codes. Those from 64 on are of errors, in the manner of sysexits(3): see `rayrdma.model.errors`."""
+"""Exit codes of the command line. Codes from 64 to 74 follow sysexits(3); `rayrdma.model.errors` defines them."""
 
 from __future__ import annotations
 
 VIOLATED, BLOCKED, INTERRUPTED = 1, 2, 130
 
 EXPLAINED = (
-    "Exit codes: 0 decided, or what was looked at holds. 1 violated: a check, or what is claimed, does not hold. 2 "
-    "blocked or unknown. 64 wrong usage. 65 the protocol's code fails, or a recording does not fit it. 69 this machine "
-    "or Ray lacks something or failed. 70 a fault of rayrdma. 74 output that can not be written. 130 interrupted."
+    "Exit codes: 0 success. 1 a check or a claim is violated. 2 blocked, timed out or unknown. 64 usage error. "
+    "65 the protocol's code failed, or a replay differs from its recording. 69 this host or Ray failed, or lacks a "
+    "requirement. 70 internal error in rayrdma. 74 output cannot be written. 130 interrupted."
 )
-"""For the help."""
+"""The list of exit codes at the end of ``rayrdma --help``."""

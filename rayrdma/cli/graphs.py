@@ -1,4 +1,4 @@
-"""Shared-memory graphs: what they tolerate, how they scale and what they cost."""
+"""The commands that study shared-memory graphs: ``topology``, ``scale`` and ``tradeoff``."""
 
 from __future__ import annotations
 
@@ -24,20 +24,24 @@ from .working import put, warn_unused, working
 
 
 def topology(
-    name: Annotated[str, typer.Argument(help="ring, petersen, random-regular, ...; 'file' with --file.")],
-    processes: Annotated[int | None, typer.Option(help="How many.")] = None,
+    name: Annotated[
+        str, typer.Argument(help="A built-in graph (ring, petersen, random-regular, ...) or a graph file.")
+    ],
+    processes: Annotated[int | None, typer.Option(help="Number of processes.")] = None,
     degree: Degree = None,
     offsets: Offsets = None,
     sizes: Sizes = None,
     file: GraphFile = None,
     columns: Columns = None,
-    seconds: Annotated[float, typer.Option(help="For the solver; then a certificate and an attack have to do.")] = 60.0,
+    seconds: Annotated[
+        float, typer.Option(help="Time limit of the exact solver. After it, only bounds are reported.")
+    ] = 60.0,
     seed: Seed = 0,
     as_json: AsJson = False,
 ) -> int:
-    """Show how many crashes a shared-memory graph tolerates, which ones it does not, and how many liars."""
+    """Show how many crashes and Byzantine processes a shared-memory graph tolerates."""
     if not seconds >= 0:
-        raise UsageError(f"a solver can not work for {seconds:g} seconds; give 0 or more")
+        raise UsageError(f"--seconds must be 0 or more, not {seconds:g}")
     with working(lines=False):
         tolerance = analyse(
             read_topology(name, processes, degree, offsets, sizes, file, columns, seed), seconds=seconds, seed=seed
@@ -47,20 +51,26 @@ def topology(
 
 
 def scale(
-    topology: Annotated[str, typer.Option(help="The shared-memory graph: random-regular, ring, ...")],
-    processes: Annotated[int | None, typer.Option(help="How many, such as 100000.")] = None,
-    protocol: Annotated[str, typer.Option(help="hybrid-ben-or, or mm-paxos, which decides once.")] = HybridBenOr.name,
-    crash: Annotated[str, typer.Option(help="Who is dead: none, random, or worst, the best attack found.")] = "none",
-    fraction: Annotated[float | None, typer.Option(help="Of the processes that crash.")] = None,
+    topology: Annotated[str, typer.Option(help="The shared-memory graph: random-regular, ring, ..., or a graph file.")],
+    processes: Annotated[int | None, typer.Option(help="Number of processes, such as 100000.")] = None,
+    protocol: Annotated[str, typer.Option(help="hybrid-ben-or, or mm-paxos (a single decision).")] = HybridBenOr.name,
+    crash: Annotated[
+        str, typer.Option(help="Which processes crash: none, random, or worst (the strongest attack found).")
+    ] = "none",
+    fraction: Annotated[float | None, typer.Option(help="Fraction of the processes that crash.")] = None,
     coin: Annotated[
-        str, typer.Option(help="common: shared beforehand, an extension; or local, as in the paper.")
+        str, typer.Option(help="common (a pre-shared coin, an extension of the paper) or local (as in the paper).")
     ] = "common",
-    arrival: Annotated[str, typer.Option(help="Of messages: asynchronous or synchronous.")] = "asynchronous",
-    inputs: Annotated[str, typer.Option(help="equal or mixed.")] = "mixed",
+    arrival: Annotated[str, typer.Option(help="Message delivery: asynchronous or synchronous.")] = "asynchronous",
+    inputs: Annotated[str, typer.Option(help="The proposed values: equal or mixed.")] = "mixed",
     seed: Seed = 0,
-    engine: Annotated[str, typer.Option(help="ray, or sim: all in this process, as mm-paxos is.")] = "ray",
-    shards: Annotated[int | None, typer.Option(help="Actors that share the processes; one a CPU.")] = None,
-    max_rounds: Annotated[int, typer.Option(help="After which the run is given up.")] = 1000,
+    engine: Annotated[
+        str, typer.Option(help="ray, or sim to run in this process. mm-paxos always runs in this process.")
+    ] = "ray",
+    shards: Annotated[
+        int | None, typer.Option(help="Number of Ray actors to divide the processes among.", show_default="one per CPU")
+    ] = None,
+    max_rounds: Annotated[int, typer.Option(help="Give up after this many rounds.")] = 1000,
     address: Address = None,
     degree: Degree = None,
     offsets: Offsets = None,
@@ -70,24 +80,25 @@ def scale(
     as_json: AsJson = False,
     out: Out = Path("runs"),
 ) -> int:
-    """Run Hybrid Ben-Or itself with 100,000 processes, in shards on Ray, or m&m Paxos with a million."""
-    from rayrdma.studies.scale.ballots import run_ballots, show_ballots  # compiled kernels are loaded only here
+    """Run Hybrid Ben-Or with 100,000 processes, sharded over Ray actors, or m&m Paxos with a million."""
+    from rayrdma.studies.scale.ballots import run_ballots, show_ballots  # imported late: loads compiled kernels
     from rayrdma.studies.scale.run import ScaleConfig, run_scale
 
     choose("protocol", protocol, (HybridBenOr.name, MMPaxos.name))
     warn_unused(engine, {"--address": address})
 
-    told = 0.0
+    reported_at = 0.0
 
     def show(stage: Any) -> None:
-        nonlocal told
-        if stage.decided == 0 and time.monotonic() < told + 1:  # there may be a thousand rounds a second
+        nonlocal reported_at
+        # Report at most once a second until a process decides; rounds can take 1 ms.
+        if stage.decided == 0 and time.monotonic() < reported_at + 1:
             return
-        told = time.monotonic()
+        reported_at = time.monotonic()
         what = f"round {stage.round}, phase {stage.phase}, {tell_bytes(stage.exchanged)} exchanged"
-        tell(f"{what}, {stage.decided:,} of {stage.live:,} decided", stage.decided, stage.live)
+        report(f"{what}, {stage.decided:,} of {stage.live:,} decided", stage.decided, stage.live)
 
-    with working(lines=not as_json) as tell:
+    with working(lines=not as_json) as report:
         graph = read_topology(topology, processes, degree, offsets, sizes, file, columns, seed)
         config = ScaleConfig(
             graph,
@@ -104,7 +115,7 @@ def scale(
             storage=out,
         )
         if crash == "worst":
-            tell("looking for the worst crashes", 0, 1)
+            report("searching for the worst set of crashes", 0, 1)
         if protocol == MMPaxos.name:
             decided = run_ballots(config)
             put(decided, as_json, show_ballots)
@@ -115,24 +126,32 @@ def scale(
 
 
 def tradeoff(
-    degrees: Annotated[str, typer.Option(help="Connections per NIC to look at.")] = "4,8,16,32",
-    processes: Annotated[str, typer.Option(help="Numbers of processes to look at.")] = "100,1000,10000,100000",
+    degrees: Annotated[
+        str, typer.Option(help="Comma-separated degrees (connections per NIC) to evaluate.")
+    ] = "4,8,16,32",
+    processes: Annotated[
+        str, typer.Option(help="Comma-separated process counts to evaluate.")
+    ] = "100,1000,10000,100000",
     seed: Seed = 0,
-    nic_cache_entries: Annotated[int, typer.Option(help="Connection states that a NIC holds.")] = NicCache.entries,
+    nic_cache_entries: Annotated[
+        int, typer.Option(help="Number of connection states in a NIC's cache.")
+    ] = NicCache.entries,
     nic_hit_ns: Annotated[
-        float, typer.Option(help="Nanoseconds of an operation whose states are held.")
+        float, typer.Option(help="Latency of an operation that hits the NIC's cache, in nanoseconds.")
     ] = NicCache.hit_ns,
-    nic_miss_ns: Annotated[float, typer.Option(help="Nanoseconds more if they have to be fetched.")] = NicCache.miss_ns,
+    nic_miss_ns: Annotated[
+        float, typer.Option(help="Extra latency of a cache miss, in nanoseconds.")
+    ] = NicCache.miss_ns,
     as_json: AsJson = False,
     out: Out = Path("runs"),
 ) -> int:
-    """Draw what consensus survives against the connections that it takes, and what they cost by a model."""
-    from rayrdma.studies.tradeoff.sweep import sweep  # compiled kernels are loaded only where they are used
+    """Plot the crashes that consensus tolerates against the connections per NIC and their modelled cost."""
+    from rayrdma.studies.tradeoff.sweep import sweep  # imported late: loads compiled kernels
     from rayrdma.studies.tradeoff.terminal import show
 
     nic = NicCache(nic_cache_entries, nic_hit_ns, nic_miss_ns)
     sizes, connections = read_numbers("--processes", processes), read_numbers("--degrees", degrees)
-    with working(lines=not as_json) as tell:
-        swept = sweep(sizes, connections, seed, nic, out, tell)
+    with working(lines=not as_json) as report:
+        swept = sweep(sizes, connections, seed, nic, out, report)
     put(swept, as_json, show)
     return 0 if swept.holds else VIOLATED

@@ -1,4 +1,4 @@
-"""This machine: what things cost on it, and what works."""
+"""The commands that examine this host: ``bench``, ``compare`` and ``doctor``."""
 
 from __future__ import annotations
 
@@ -15,34 +15,37 @@ from .working import put, working
 
 
 def bench(
-    transport: Annotated[str, typer.Option(help="verbs: this host's RDMA device. any: everything but that.")] = "any",
+    transport: Annotated[
+        str, typer.Option(help="verbs benchmarks this host's RDMA device; any benchmarks everything else.")
+    ] = "any",
     as_json: AsJson = False,
 ) -> int:
-    """Measure what things cost here, each beside its bare cost in the same run."""
+    """Benchmark this host, and show each cost next to a baseline measured in the same run."""
     choose("transport", transport, ("any", "verbs"))
     if transport == "verbs":
-        from rayrdma.benchmarks.verbs import run_verbs_bench as run_bench  # what needs compiling is not needed there
+        # Imported separately: the verbs benchmark does not need the compiled kernels.
+        from rayrdma.benchmarks.verbs import run_verbs_bench as run_bench
     else:
-        from rayrdma.benchmarks.bench import run_bench  # compiled kernels are loaded only where they are used
-    with working(lines=not as_json) as tell:
-        measured = run_bench(tell)
+        from rayrdma.benchmarks.bench import run_bench  # imported late: loads compiled kernels
+    with working(lines=not as_json) as report:
+        measured = run_bench(report)
     put(measured, as_json, show_bench)
     return 0
 
 
 def compare(as_json: AsJson = False) -> int:
-    """Measure replicated actors beside plain ones, PySyncObj, and Redis and etcd, if they are installed."""
+    """Benchmark replicated actors against plain Ray actors, PySyncObj, and Redis and etcd if installed."""
     from rayrdma.benchmarks.compare import compare as run_compare
     from rayrdma.benchmarks.compare import show
 
-    with working(lines=True) as tell:
-        measured = run_compare(tell)
+    with working(lines=True) as report:
+        measured = run_compare(report)
     put(measured, as_json, show)
     return 0
 
 
 def doctor(as_json: AsJson = False) -> int:
-    """Show what works here, and why the rest does not."""
+    """Check which features work on this host, and explain those that do not."""
     findings = examine()
     put(findings, as_json, show_findings)
     return 0

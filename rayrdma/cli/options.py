@@ -1,4 +1,4 @@
-"""Options that several commands share, and what their texts mean."""
+"""Options that several commands share, and the functions that parse their values."""
 
 from __future__ import annotations
 
@@ -15,15 +15,17 @@ from rayrdma.model.errors import UsageError
 from .working import warn
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON object instead of the summary.")]
-Address = Annotated[str | None, typer.Option(help="With --engine ray: of a Ray cluster that is already there.")]
-Out = Annotated[Path, typer.Option(help="The folder in which to make a run folder.")]
-Seed = Annotated[int, typer.Option(help="Of everything random.")]
-Degree = Annotated[int | None, typer.Option(help="Of a random-regular graph.")]
-Offsets = Annotated[str | None, typer.Option(help="Of a circulant graph: 1,5")]
-Sizes = Annotated[str | None, typer.Option(help="Of a torus 4,4; of disjoint-clusters 5,1,1; ...")]
-GraphFile = Annotated[Path | None, typer.Option(help="With the topology 'file': a graph in a format of networkx.")]
+Address = Annotated[str | None, typer.Option(help="Address of a running Ray cluster, for --engine ray.")]
+Out = Annotated[Path, typer.Option(help="Directory in which to create the run folder.")]
+Seed = Annotated[int, typer.Option(help="Seed for all random choices.")]
+Degree = Annotated[int | None, typer.Option(help="Degree of a random-regular graph.")]
+Offsets = Annotated[str | None, typer.Option(help="Offsets of a circulant graph, such as 1,5.")]
+Sizes = Annotated[
+    str | None, typer.Option(help="Sizes of the graph, such as 4,4 (torus) or 5,1,1 (disjoint-clusters).")
+]
+GraphFile = Annotated[Path | None, typer.Option(help="Graph file in a NetworkX format, for the topology 'file'.")]
 Columns = Annotated[
-    str | None, typer.Option(help="Of a table in --file: the two that hold the ends of the edges, as Person,Friend.")
+    str | None, typer.Option(help="The two columns of a graph table that hold the edges, such as Person,Friend.")
 ]
 
 
@@ -37,12 +39,12 @@ def read_topology(
     columns: str | None,
     seed: int,
 ) -> Topology:
-    """The shared-memory graph that these options describe.
+    """Build the shared-memory graph that the command-line options describe.
 
     Raises:
-        UsageError: they make no graph.
+        UsageError: the options do not describe a graph.
     """
-    with warnings.catch_warnings(record=True) as remarks:  # of a file that can be meant in two ways
+    with warnings.catch_warnings(record=True) as caught:  # the file readers warn if a file is ambiguous
         warnings.simplefilter("always", UserWarning)
         topology = make_topology(
             name,
@@ -54,25 +56,23 @@ def read_topology(
             columns=None if columns is None else _cells(columns),
             seed=seed,
         )
-    for remark in remarks:
-        warn(str(remark.message))
+    for warning in caught:
+        warn(str(warning.message))
     return topology
 
 
 def _cells(text: str) -> list[str]:
-    """The names in ``a, b``; one that has a comma stands in quotes."""
+    """Split a comma-separated list of column names. A name that contains a comma must be quoted, as in CSV."""
     return [cell.strip() for cell in next(csv.reader([" ".join(text.split())], skipinitialspace=True))]
 
 
 def read_numbers(option: str, text: str) -> list[int]:
-    """``4,4`` as numbers.
+    """Parse the value of ``option`` as comma-separated integers, such as ``4,4``.
 
     Raises:
-        UsageError: a part of it is none.
+        UsageError: an item is not an integer.
     """
     try:
         return [int(part) for part in text.split(",")]
     except ValueError as error:
-        raise UsageError(
-            f"{option} {text} makes no sense; give whole numbers with commas between, as in 4,4"
-        ) from error
+        raise UsageError(f"{option} {text} is invalid; pass comma-separated integers, such as 4,4") from error

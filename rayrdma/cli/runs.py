@@ -1,4 +1,4 @@
-"""Experiments: one, one once more, and those of the table."""
+"""The commands that run experiments: ``run``, ``replay``, ``play`` and ``table``."""
 
 from __future__ import annotations
 
@@ -34,45 +34,68 @@ TIMES = "Times are delays in the simulator, and seconds on Ray."
 
 def run(
     protocol: Annotated[str, typer.Argument(help="A built-in protocol, or path/to/file.py:ClassName.")],
-    processes: Annotated[int | None, typer.Option(help="How many; one for each input, or mostly 3.")] = None,
-    memories: Annotated[int | None, typer.Option(help="How many; 3, or 0 if the protocol needs none.")] = None,
-    engine: Annotated[str, typer.Option(help="sim or ray.")] = "sim",
-    transport: Annotated[str, typer.Option(help="Of live memories: auto, verbs, shm or ray-channel.")] = "auto",
+    processes: Annotated[
+        int | None, typer.Option(help="Number of processes.", show_default="one per input, or usually 3")
+    ] = None,
+    memories: Annotated[
+        int | None, typer.Option(help="Number of memories.", show_default="3, or 0 if the protocol needs none")
+    ] = None,
+    engine: Annotated[str, typer.Option(help="sim (the simulator) or ray (Ray actors).")] = "sim",
+    transport: Annotated[
+        str, typer.Option(help="How processes reach memories on Ray: auto, verbs, shm or ray-channel.")
+    ] = "auto",
     inputs: Annotated[
-        str | None, typer.Option(help="a,b,c, or @FILE with one value a line. Spaces around a value are left out.")
+        str | None,
+        typer.Option(help="Values to propose: a,b,c, or @FILE with one value per line. Spaces are stripped."),
     ] = None,
     crash: Annotated[
         str,
-        typer.Option(help=f"p0@write:2 (after its 2nd write), m2@0 (at time 0), node1@3 (a machine), ... {TIMES}"),
+        typer.Option(
+            help="Crashes to inject: p0@write:2 (process 0, after its 2nd write), m2@0 (memory 2, at time 0), "
+            f"node1@3 (a whole node), ... {TIMES}"
+        ),
     ] = "",
-    pause: Annotated[str, typer.Option(help=f"p1@3-9: process 1 stands still from time 3 to 9. {TIMES}")] = "",
+    pause: Annotated[
+        str, typer.Option(help=f"Pauses to inject: p1@3-9 pauses process 1 from time 3 to 9. {TIMES}")
+    ] = "",
     partition: Annotated[
         str,
         typer.Option(
-            help=f"p0,m0|p1,p2,m1,m2@1-4, or node0|node1,node2@1-4: cut off from time 1 to 4; > cuts one way. {TIMES}"
+            help="Partitions to inject: p0,m0|p1,p2,m1,m2@1-4 or node0|node1,node2@1-4 separates the two sides "
+            f"from time 1 to 4. Use > instead of | to cut one direction. {TIMES}"
         ),
     ] = "",
-    byzantine: Annotated[str, typer.Option(help="p2:equivocate, p0:file.py:MyAttack, ...")] = "",
+    byzantine: Annotated[
+        str, typer.Option(help="Byzantine processes and their behaviours: p2:equivocate, p0:file.py:MyAttack, ...")
+    ] = "",
     seed: Seed = 0,
-    rounds: Annotated[int, typer.Option(help="Instances, one after the other, on the same parties.")] = 1,
-    schedule: Annotated[str, typer.Option(help="Of the simulator: constant, jitter or adversary.")] = "constant",
-    timeout: Annotated[float, typer.Option(help="Seconds after which a live round counts as blocked.")] = 30.0,
-    register_bytes: Annotated[int | None, typer.Option(help="The size of every register.")] = None,
-    processes_per_actor: Annotated[int | None, typer.Option(help="Live processes that share an actor.")] = None,
+    rounds: Annotated[int, typer.Option(help="Number of consecutive protocol instances to run.")] = 1,
+    schedule: Annotated[
+        str, typer.Option(help="The simulator's schedule: constant, jitter or adversary.")
+    ] = "constant",
+    timeout: Annotated[float, typer.Option(help="Seconds after which a round on Ray counts as blocked.")] = 30.0,
+    register_bytes: Annotated[int | None, typer.Option(help="Size of each register, in bytes.")] = None,
+    processes_per_actor: Annotated[
+        int | None, typer.Option(help="Number of processes that share one Ray actor.")
+    ] = None,
     machines: Annotated[
         int | None,
         typer.Option(
-            help="How many the parties are on. On Ray node0 is this machine, the others follow in the order of "
-            "their addresses, and the result names them.",
+            help="Number of nodes for the processes and memories. On Ray, node0 is this node and the others are "
+            "numbered by address; the result lists them.",
             show_default="1 in the simulator, all on Ray",
         ),
     ] = None,
-    placement: Annotated[str, typer.Option(help="On them: SPREAD, PACK or STRICT_SPREAD.")] = "SPREAD",
+    placement: Annotated[
+        str, typer.Option(help="Placement strategy across the nodes: SPREAD, PACK or STRICT_SPREAD.")
+    ] = "SPREAD",
     address: Address = None,
     trace: Annotated[
-        bool, typer.Option("--trace", help="Draw the last round: diagram.html in the run folder.")
+        bool, typer.Option("--trace", help="Draw the last round as diagram.html in the run folder.")
     ] = False,
-    topology: Annotated[str | None, typer.Option(help="The shared-memory graph: petersen, ring, ...")] = None,
+    topology: Annotated[
+        str | None, typer.Option(help="The shared-memory graph: petersen, ring, ..., or a graph file.")
+    ] = None,
     degree: Degree = None,
     offsets: Offsets = None,
     sizes: Sizes = None,
@@ -81,7 +104,7 @@ def run(
     as_json: AsJson = False,
     out: Out = Path("runs"),
 ) -> int:
-    """Run a protocol and hold it against its checks."""
+    """Run a protocol and verify the run with the protocol's checks."""
     planned = Experiment(
         protocol,
         inputs=None if inputs is None else read_inputs(inputs),
@@ -99,30 +122,34 @@ def run(
         run=RunConfig(engine, transport, schedule, seed, rounds, timeout, register_bytes, out, trace),
         faults=[*parse_crashes(crash), *parse_pauses(pause), *parse_partitions(partition), *parse_byzantine(byzantine)],
     )
-    with working(lines=False) as tell:
-        result = planned.run(lambda done, rounds: tell("rounds", done, rounds))
+    with working(lines=False) as report:
+        result = planned.run(lambda done, rounds: report("rounds", done, rounds))
     put(result, as_json, terminal.show_result)
-    usual = RunConfig()
-    of_ray = {"--address": address, "--transport": transport != usual.transport, "--timeout": timeout != usual.timeout}
-    warn_unused(engine, of_ray, {"--schedule": schedule != usual.schedule})
+    defaults = RunConfig()
+    ray_options = {
+        "--address": address,
+        "--transport": transport != defaults.transport,
+        "--timeout": timeout != defaults.timeout,
+    }
+    warn_unused(engine, ray_options, {"--schedule": schedule != defaults.schedule})
     if result.never_struck:
         unit = "seconds" if engine == "ray" else "delays"
         warn(
-            f"{' and '.join(result.never_struck)} never struck, so the verdict says nothing about that; give an "
-            f"earlier time (in {unit}), an operation that is reached, or more --rounds"
+            f"{' and '.join(result.never_struck)} never triggered, so the verdict does not cover that; use an "
+            f"earlier time (in {unit}), an operation that the run reaches, or more --rounds"
         )
     return result.exit_code
 
 
 def replay(
-    file: Annotated[Path, typer.Argument(help="The replay.json of a simulated run's folder.")],
+    file: Annotated[Path, typer.Argument(help="The replay.json in a simulated run's folder.")],
     trace: Annotated[
-        bool, typer.Option("--trace", help="Draw the last round: diagram.html in a new run folder.")
+        bool, typer.Option("--trace", help="Draw the last round as diagram.html in a new run folder.")
     ] = False,
     as_json: AsJson = False,
     out: Out = Path("runs"),
 ) -> int:
-    """Run a recorded simulation once more, and compare the traces byte for byte."""
+    """Replay a recorded simulation, and verify that its trace is identical."""
     result = experiment.replay(file, out if trace else None)
     if not as_json:
         terminal.console().print(f"replayed {file}: the same trace, byte for byte", soft_wrap=True)
@@ -131,18 +158,18 @@ def replay(
 
 
 def play(
-    file: Annotated[Path, typer.Argument(help="A schedule, a line an event; `explore` writes what it finds as one.")],
+    file: Annotated[Path, typer.Argument(help="A schedule with one event per line, such as `explore` writes.")],
     as_json: AsJson = False,
     out: Out = Path("runs"),
 ) -> int:
-    """Run a schedule that is told line by line, and tell what happens."""
-    told = read_play(read_text(file, "a play tells a schedule, a line an event"))
-    course = told.run()
+    """Run a schedule written in a text file, one event per line, and print what happens."""
+    script = read_play(read_text(file, "pass a schedule file with one event per line"))
+    course = script.run()
     if course.observation is None:
-        experiment.refuse_byzantine_log(told.case.scenario, course.wrong[0].what)
+        experiment.refuse_byzantine_log(script.case.scenario, course.wrong[0].what)
     if not as_json:
         print(*tell_course(course), "", sep="\n")
-    finding = Finding.of(told.case, course)
+    finding = Finding.of(script.case, course)
     result = keep(finding, out)
     if result is None:
         raise ProtocolError(finding.wrong[0].what)
@@ -153,19 +180,19 @@ def play(
 def table(
     engine: Annotated[str, typer.Option(help="sim (bounds and delays), ray (real processes) or both.")] = "both",
     thorough: Annotated[
-        bool, typer.Option("--thorough", help="1,000 schedules a bound, and every protocol on Ray.")
+        bool, typer.Option("--thorough", help="Run 1,000 schedules per bound, and every protocol on Ray.")
     ] = False,
     as_json: AsJson = False,
     out: Out = Path("runs"),
 ) -> int:
-    """Reproduce the talk's comparison table by measurement."""
+    """Measure the protocols to reproduce the talk's comparison table."""
     choose("engine", engine, ENGINES)
     so_far: list[Table] = []
-    with working(lines=not as_json, above=lambda: draw_table(so_far[-1]) if so_far else "") as tell:
-        tell("loading the simulator", 0, 1)
+    with working(lines=not as_json, above=lambda: draw_table(so_far[-1]) if so_far else "") as report:
+        report("loading the simulator", 0, 1)
         from rayrdma.studies.claims.measure import measure_table
 
-        measured = measure_table(engine, out, tell, so_far.append, thorough=thorough)
+        measured = measure_table(engine, out, report, so_far.append, thorough=thorough)
     put(measured, as_json, show_table)
     return 0 if measured.holds else VIOLATED
 
@@ -175,23 +202,25 @@ def _graph_of_run(name: str | None, processes: int | None, seed: int, **describe
         return read_topology(name, processes, seed=seed, **described)
     for option, value in described.items():
         if value is not None:
-            raise UsageError(f"--{option} describes a graph; name it too (--topology random-regular)")
+            raise UsageError(
+                f"--{option} describes a graph, but no graph is selected; add --topology (such as --topology random-regular)"
+            )
     return None
 
 
 def read_inputs(text: str) -> list[str]:
-    """``a,b,c``, or the lines of the file after ``@``, without the spaces around each.
+    """Parse ``--inputs``: either ``a,b,c`` or ``@FILE`` with one value per line. Strip spaces around each value.
 
     Raises:
-        UsageError: the file can not be read, or a value is empty.
+        UsageError: the file cannot be read, or a value is empty.
     """
     if text.startswith("@"):
-        values = read_text(Path(text[1:]), "--inputs @FILE takes one value a line").rstrip().split("\n")
+        values = read_text(Path(text[1:]), "--inputs @FILE takes one value per line").rstrip().split("\n")
         where = "line {} of {}"
     else:
         values, where = text.split(","), "input {} of {!r}"
         if text.startswith(("[", '"')) or (len(values) == 1 and re.search(r"[; ]|\.(txt|csv)$", text)):
-            warn(f"--inputs is read as {values}; give a,b,c without quotes, or @FILE with one value a line")
+            warn(f"--inputs is read as {values}; pass a,b,c without quotes, or @FILE with one value per line")
     values = [value.strip() for value in values]
     for number, value in enumerate(values, 1):
         if not value:

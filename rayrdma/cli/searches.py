@@ -1,4 +1,4 @@
-"""What looks for schedules that break a protocol, or for what is wrong in a history."""
+"""The commands that search for violations: ``explore``, ``mutants``, ``impossibility`` and ``linearizable``."""
 
 from __future__ import annotations
 
@@ -30,43 +30,51 @@ EXHAUSTIVE = "exhaustive"
 
 def explore(
     protocol: Annotated[str, typer.Argument(help="A built-in protocol, or path/to/file.py:ClassName.")],
-    budget: Annotated[str, typer.Option(help="Seconds (60s), or a number of schedules, or of states (10000).")] = "60s",
-    strategy: Annotated[str, typer.Option(help="swarm, random or exhaustive.")] = "swarm",
+    budget: Annotated[
+        str, typer.Option(help="Search limit: a duration (60s), or a number of schedules or states (10000).")
+    ] = "60s",
+    strategy: Annotated[str, typer.Option(help="Search strategy: swarm, random or exhaustive.")] = "swarm",
     faults: Annotated[
-        str, typer.Option(help=f"Kinds that may occur: {', '.join(KINDS)}.", show_default="all")
+        str, typer.Option(help=f"Fault types to inject: {', '.join(KINDS)}.", show_default="all")
     ] = ",".join(KINDS),
-    byzantine: Annotated[str, typer.Option(help="Only these behaviours: equivocate,file.py:MyAttack")] = "",
-    engine: Annotated[str, typer.Option(help="sim: this machine's cores. ray: a cluster's CPUs.")] = "sim",
-    jobs: Annotated[int | None, typer.Option(help="How many look at a time; one a core, or a CPU.")] = None,
+    byzantine: Annotated[
+        str, typer.Option(help="Use only these Byzantine behaviours: equivocate,file.py:MyAttack")
+    ] = "",
+    engine: Annotated[str, typer.Option(help="sim searches on this host's cores; ray on a cluster's CPUs.")] = "sim",
+    jobs: Annotated[int | None, typer.Option(help="Number of parallel workers.", show_default="one per CPU")] = None,
     address: Address = None,
-    go_on: Annotated[bool, typer.Option("--go-on", help="Look for every kind of violation.")] = False,
-    processes: Annotated[int | None, typer.Option(help="Exhaustive: how many.")] = None,
-    memories: Annotated[int | None, typer.Option(help="Exhaustive: how many.")] = None,
-    elections: Annotated[int | None, typer.Option(help="Exhaustive: how often each process may lead.")] = None,
-    preemptions: Annotated[int | None, typer.Option(help="Exhaustive: how often one has to wait for another.")] = None,
-    reduction: Annotated[bool, typer.Option(help="Exhaustive: leave out what makes no difference.")] = True,
+    go_on: Annotated[bool, typer.Option("--go-on", help="Continue after a violation, to find every kind.")] = False,
+    processes: Annotated[int | None, typer.Option(help="Exhaustive only: number of processes.")] = None,
+    memories: Annotated[int | None, typer.Option(help="Exhaustive only: number of memories.")] = None,
+    elections: Annotated[
+        int | None, typer.Option(help="Exhaustive only: how many times each process may become leader.")
+    ] = None,
+    preemptions: Annotated[
+        int | None, typer.Option(help="Exhaustive only: maximum number of preemptions in a schedule.")
+    ] = None,
+    reduction: Annotated[bool, typer.Option(help="Exhaustive only: skip equivalent schedules.")] = True,
     seed: Seed = 0,
     as_json: AsJson = False,
     out: Out = Path("runs"),
 ) -> int:
-    """Look for a schedule that breaks a protocol."""
+    """Search for a schedule that makes a protocol violate its checks."""
     kinds = [kind for kind in faults.split(",") if kind]
-    everything = strategy == EXHAUSTIVE
-    if everything and (jobs not in (None, 1) or seed):
-        raise UsageError("--strategy exhaustive draws nothing, and one process looks; leave out --seed and --jobs")
-    if everything and byzantine:
-        raise UsageError("--strategy exhaustive tries every attack made for the protocol; leave out --byzantine")
-    if everything and (engine != "sim" or address):
-        raise UsageError("with --strategy exhaustive one process looks; leave out --engine and --address")
-    if not everything and ((processes, memories, elections, preemptions) != (None,) * 4 or not reduction):
+    exhaustive = strategy == EXHAUSTIVE
+    if exhaustive and (jobs not in (None, 1) or seed):
+        raise UsageError("--strategy exhaustive is deterministic and runs in one process; omit --seed and --jobs")
+    if exhaustive and byzantine:
+        raise UsageError("--strategy exhaustive tries every attack defined for the protocol; omit --byzantine")
+    if exhaustive and (engine != "sim" or address):
+        raise UsageError("--strategy exhaustive runs in one local process; omit --engine and --address")
+    if not exhaustive and ((processes, memories, elections, preemptions) != (None,) * 4 or not reduction):
         raise UsageError(
-            "--processes, --memories, --elections, --preemptions and --no-reduction are for --strategy exhaustive; "
-            f"{strategy} draws such things"
+            "--processes, --memories, --elections, --preemptions and --no-reduction need --strategy exhaustive; "
+            f"{strategy} chooses these at random"
         )
-    enough = FOR_EVER if go_on else 1
-    if everything:
-        with working(lines=False) as tell:
-            looked = explore_all(
+    max_violations = FOR_EVER if go_on else 1
+    if exhaustive:
+        with working(lines=False) as report:
+            explored = explore_all(
                 protocol,
                 budget,
                 processes=processes,
@@ -74,14 +82,14 @@ def explore(
                 bounds=Bounds(elections=1 if elections is None else elections, preemptions=preemptions),
                 faults=kinds,
                 reduce=reduction,
-                enough=enough,
+                enough=max_violations,
                 storage=out,
-                progress=lambda so_far, seconds: tell(tell_states(so_far, seconds), so_far.states, so_far.states),
+                progress=lambda so_far, seconds: report(tell_states(so_far, seconds), so_far.states, so_far.states),
             )
-        put(looked, as_json, show_exhaustion)
-        return VIOLATED if looked.violations else 0
+        put(explored, as_json, show_exhaustion)
+        return VIOLATED if explored.violations else 0
     warn_unused(engine, {"--address": address})
-    with working(lines=False) as tell:
+    with working(lines=False) as report:
         found = exploration.explore(
             protocol,
             budget,
@@ -92,11 +100,13 @@ def explore(
             engine=engine,
             jobs=jobs,
             address=address,
-            enough=enough,
+            enough=max_violations,
             storage=out,
-            progress=lambda tally, seconds: tell(tell_rate(tally, seconds), tally.schedules, tally.schedules),
+            progress=lambda tally, seconds: report(tell_rate(tally, seconds), tally.schedules, tally.schedules),
             found=lambda wrong: (
-                None if as_json else _tell_found(wrong, "looking on" if go_on else "looking for a smaller run")
+                None
+                if as_json
+                else _tell_found(wrong, "continuing the search" if go_on else "searching for a smaller run")
             ),
         )
     put(found, as_json, show_exploration)
@@ -104,48 +114,54 @@ def explore(
 
 
 def _tell_found(wrong: exploration.Wrong, next: str) -> None:
-    """What comes next takes a while, and somebody may not want to wait."""
+    """Print a violation as soon as it is found, because the next stage is slow and the user may not want to wait."""
     folder = wrong.result and wrong.result.folder
-    again = f"; rayrdma replay {folder}/replay.json runs it again" if folder else ""
+    again = f"; rayrdma replay {folder}/replay.json reproduces it" if folder else ""
     print(f"found: {wrong.what[0]}{again}; {next}", file=sys.stderr)
 
 
 def mutants(
-    protocols: Annotated[list[str] | None, typer.Argument(help="Whose mutants; all that there are.")] = None,
-    budget: Annotated[str, typer.Option(help="Of each: seconds (60s), or a number of schedules (10000).")] = "60s",
-    jobs: Annotated[int | None, typer.Option(help="Mutants that are hunted for at a time; one a core.")] = None,
+    protocols: Annotated[
+        list[str] | None, typer.Argument(help="Protocols whose mutants to test. If omitted, test all.")
+    ] = None,
+    budget: Annotated[
+        str, typer.Option(help="Limit per mutant: a duration (60s) or a number of schedules (10000).")
+    ] = "60s",
+    jobs: Annotated[
+        int | None, typer.Option(help="Number of mutants to test in parallel.", show_default="one per core")
+    ] = None,
     as_json: AsJson = False,
 ) -> int:
-    """Look whether the checks catch every known mistake in the protocols."""
-    with working(lines=False) as tell:
-        scored = score(protocols or (), budget, jobs=jobs, progress=tell)
+    """Verify that the checks catch every mutant: a protocol with a known bug inserted."""
+    with working(lines=False) as report:
+        scored = score(protocols or (), budget, jobs=jobs, progress=report)
     put(scored, as_json, show_score)
     return 0 if scored.holds else VIOLATED
 
 
 def impossibility(
     protocol: Annotated[
-        str | None, typer.Argument(help="One of your own; else three naive ones and two right ones.")
+        str | None, typer.Argument(help="Your own protocol. If omitted, use three naive and two correct protocols.")
     ] = None,
-    processes: Annotated[int, typer.Option(help="How many.")] = 2,
-    memories: Annotated[int, typer.Option(help="How many.")] = 3,
+    processes: Annotated[int, typer.Option(help="Number of processes.")] = 2,
+    memories: Annotated[int, typer.Option(help="Number of memories.")] = 3,
     as_json: AsJson = False,
     out: Out = Path("runs"),
 ) -> int:
-    """Show that two delays are too few for consensus where permissions never change."""
+    """Demonstrate that consensus cannot decide in two delays if permissions never change."""
     with working(lines=False):
         shown = [demonstrate(name, processes, memories, out) for name in ([protocol] if protocol else EXAMPLES)]
     put(shown, as_json, show_impossibility)
-    wrong = any(each.disagreements for each in shown) if protocol else not all(each.as_proved for each in shown)
-    return VIOLATED if wrong else 0
+    violated = any(each.disagreements for each in shown) if protocol else not all(each.as_proved for each in shown)
+    return VIOLATED if violated else 0
 
 
 def linearizable(
     file: Annotated[Path, typer.Argument(help="A history, in the format of rayrdma.checks.history.")],
-    budget: Annotated[str, typer.Option(help="Seconds (60s), or a number of steps (10000).")] = "60s",
+    budget: Annotated[str, typer.Option(help="Search limit: a duration (60s) or a number of steps (10000).")] = "60s",
     as_json: AsJson = False,
 ) -> int:
-    """Check whether a history of operations on registers or texts is linearizable."""
+    """Check whether a history of operations on registers or strings is linearizable."""
     limit = Budget.parse(budget)
     with working(lines=False):
         verdict = check_linearizability(read_history(file), limit.seconds, limit.schedules)

@@ -1,4 +1,4 @@
-"""Standard output and standard error of a command: what can not be written there, and whose fault that is."""
+"""Wrappers for standard output and standard error that handle write failures."""
 
 from __future__ import annotations
 
@@ -11,9 +11,14 @@ from rayrdma.model.errors import NotWritten
 
 
 class _Stream(io.FileIO):
-    """One of the two. A reader that went away, such as ``head``, is no fault: what it does not read is dropped.
+    """Standard output or standard error. After the first failed write, all further output is discarded.
 
-    That the answer can not be written for another reason is said once; that progress can not is nobody's concern.
+    A broken pipe, as when the output is piped to ``head``, is not an error. Any other failure on standard output raises
+    `NotWritten` once. Failures on standard error are ignored, because it does not carry the result.
+
+    Args:
+        descriptor: the file descriptor, 1 or 2.
+        answer: True for standard output, which carries the command's result.
     """
 
     def __init__(self, descriptor: int, answer: bool) -> None:
@@ -28,23 +33,24 @@ class _Stream(io.FileIO):
             except OSError as error:
                 self._lost = True
                 if self._answer and not isinstance(error, BrokenPipeError):
-                    raise NotWritten(f"can not write to standard output: {error.strerror}") from error
+                    raise NotWritten(f"cannot write to standard output: {error.strerror}") from error
         return len(data)
 
 
 def take_streams() -> None:
-    """Let everything that is printed from now on go through the two. Letters that their encoding lacks are escaped.
+    """Replace ``sys.stdout`` and ``sys.stderr`` with `_Stream` wrappers that escape unencodable characters.
 
     Raises:
-        NotWritten: standard output is closed; then nothing is begun whose answer nobody would get.
+        NotWritten: standard output is closed. The command then does not start, because its result would be lost.
     """
     if sys.stderr is None:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), 2)  # or the next file that is opened takes its place
+        # Standard error is closed. Occupy descriptor 2, or the next file opened would get it.
+        os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
         sys.stderr = _text(2, "utf-8", answer=False)
     else:
         sys.stderr = _text(2, sys.stderr.encoding, answer=False)
     if sys.stdout is None:
-        raise NotWritten("standard output is closed; send it to /dev/null if nobody wants to know")
+        raise NotWritten("standard output is closed; redirect it to /dev/null to discard the output")
     sys.stdout = _text(1, sys.stdout.encoding, answer=True)
 
 

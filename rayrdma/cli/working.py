@@ -1,4 +1,4 @@
-"""While a command works, and what it prints in the end."""
+"""Progress reports, warnings and final output of a command."""
 
 from __future__ import annotations
 
@@ -21,19 +21,19 @@ from .codes import INTERRUPTED
 
 T = TypeVar("T")
 Tell = Callable[[str, int, int], None]
-"""Called with (what is being done, parts done, parts)."""
+"""A progress callback. Its arguments are a description of the current activity, the parts done and the total parts."""
 SILENT_SECONDS = 10.0
-"""After which a log says how far it is."""
+"""Seconds between progress lines when standard error is not a terminal."""
 
 
 class Interrupted(RayrdmaError):
-    """Somebody pressed Ctrl-C. (typer would end without a word.)"""
+    """The user pressed Ctrl-C. Raised in place of KeyboardInterrupt, on which Typer would exit without a message."""
 
     exit_code = INTERRUPTED
 
 
 class _Bar(Progress):
-    """A bar with something above it."""
+    """A progress bar with optional content above it, such as a partly filled table."""
 
     above: Callable[[], RenderableType] | None = None
 
@@ -45,11 +45,12 @@ class _Bar(Progress):
 
 @contextmanager
 def working(lines: bool, above: Callable[[], RenderableType] | None = None) -> Iterator[Tell]:
-    """Something that may take long: Ctrl-C is one line, and standard error says how far it is.
+    """Yield a callback that reports progress on standard error, and convert Ctrl-C into `Interrupted`.
 
     Args:
-        lines: whether that is said in a log, too, which has no bar.
-        above: what a terminal shows above the bar.
+        lines: whether to print progress lines if standard error is not a terminal. A terminal always gets a progress
+            bar.
+        above: returns the content to show above the progress bar.
     """
     console = Console(stderr=True, highlight=False, markup=False, emoji=False)
     columns = TextColumn("{task.description}", markup=False), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn()
@@ -70,8 +71,8 @@ def working(lines: bool, above: Callable[[], RenderableType] | None = None) -> I
 
 @contextmanager
 def _logging(console: Console) -> Iterator[Tell]:
-    """Write a line for whatever is begun, and every ten seconds one that says how far it is."""
-    now, began, over = ("working", 0, 1), time.monotonic(), threading.Event()
+    """Yield a progress callback that prints a line for each new activity, and a progress line every ten seconds."""
+    now, started_at, finished = ("working", 0, 1), time.monotonic(), threading.Event()
 
     def tell(what: str, done: int, steps: int) -> None:
         nonlocal now
@@ -79,39 +80,49 @@ def _logging(console: Console) -> Iterator[Tell]:
             console.print(what, soft_wrap=True)
         now = what, done, steps
 
-    def go_on() -> None:
-        while not over.wait(SILENT_SECONDS):
+    def report_periodically() -> None:
+        while not finished.wait(SILENT_SECONDS):
             what, done, steps = now
-            console.print(f"{what} ({done} of {steps} parts done, {time.monotonic() - began:.0f} s)", soft_wrap=True)
+            console.print(
+                f"{what} ({done} of {steps} parts done, {time.monotonic() - started_at:.0f} s)", soft_wrap=True
+            )
 
-    telling = threading.Thread(target=go_on, daemon=True)
-    telling.start()
+    reporter = threading.Thread(target=report_periodically, daemon=True)
+    reporter.start()
     try:
         yield tell
     finally:
-        over.set()
-        telling.join()
+        finished.set()
+        reporter.join()
 
 
 def warn(line: str) -> None:
-    """Say on standard error that a command, which goes on, does not do all that it was asked to."""
+    """Print a warning on standard error. The command continues."""
     print(f"rayrdma: warning: {line}", file=sys.stderr)
 
 
-def warn_unused(engine: str, of_ray: Mapping[str, object], of_simulator: Mapping[str, object] = {}) -> None:
-    """Warn of options that only the other engine uses; each name maps to something true if it was given."""
-    this, other, options = ("Ray", "sim", of_simulator) if engine == "ray" else ("the simulator", "ray", of_ray)
+def warn_unused(engine: str, ray_options: Mapping[str, object], simulator_options: Mapping[str, object] = {}) -> None:
+    """Warn about options that were passed but that the selected engine ignores.
+
+    Args:
+        engine: the selected engine, ``ray`` or ``sim``.
+        of_ray: maps each option that only Ray uses to a value that is truthy if the option was passed.
+        of_simulator: maps each option that only the simulator uses to a value that is truthy if the option was passed.
+    """
+    this, other, options = (
+        ("Ray", "sim", simulator_options) if engine == "ray" else ("the simulator", "ray", ray_options)
+    )
     if engine in ENGINES and (given := [name for name, value in options.items() if value]):
-        warn(f"{this} runs this, and ignores {' and '.join(given)}; did you mean --engine {other}?")
+        warn(f"{this} ignores {' and '.join(given)}; did you mean --engine {other}?")
 
 
 def put(found: T, as_json: bool, show: Callable[[Console, T], None]) -> None:
-    """Print what came of a command: one JSON object, or for people."""
+    """Print a command's result: as one line of JSON if ``as_json`` is set, otherwise by calling ``show``."""
     if as_json:
-        said = msgspec.json.encode(found) + b"\n"
+        encoded = msgspec.json.encode(found) + b"\n"
         if hasattr(sys.stdout, "buffer"):
-            sys.stdout.buffer.write(said)  # in UTF-8, whatever the terminal's encoding is
-        else:  # a notebook, or whoever else catches it as text
-            sys.stdout.write(said.decode())
+            sys.stdout.buffer.write(encoded)  # JSON is always UTF-8, whatever the terminal's encoding
+        else:  # a notebook or a redirect_stdout() target accepts only text
+            sys.stdout.write(encoded.decode())
     else:
         show(terminal.console(), found)

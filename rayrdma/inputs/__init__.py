@@ -1,1 +1,1 @@
-"""What people hand in: text, the names of protocols and behaviours, and the run that they ask for."""
+"""Parsing and validation of user input: text files, references to protocols and behaviours, and scenarios."""

@@ -1,4 +1,4 @@
-"""What is to be run, in either engine: validated, plain, and printed in the result."""
+"""The validated description of a run, which both engines accept."""
 
 from __future__ import annotations
 
@@ -21,21 +21,24 @@ ENGINES = ("sim", "ray")
 TRANSPORTS = ("auto", "verbs", "shm", "ray-channel")
 SCHEDULES = ("constant", "jitter", "adversary")
 MOST = 100_000
-"""Processes, or memories, of one run."""
+"""The maximum number of processes in a run, and also of memories."""
 NAME = 100
-"""Characters of a client's name."""
+"""The maximum length of a client's name, in characters."""
 
 
 @dataclass(frozen=True)
 class Scenario:
-    """One run of a protocol. What is not told here means the same as in `ScalingConfig` and `RunConfig`.
+    """A validated description of one run of a protocol.
+
+    Fields that are not listed here are documented in `ScalingConfig` and `RunConfig`.
 
     Args:
-        inputs: what each process proposes, in every round; their number is n.
-        graph: who may reach which memory, if each process has its own; None: everybody every one.
-        needs: what a machine of Ray must have to be chosen.
+        inputs: the value that each process proposes in every round. Its length is the number of processes.
+        graph: the shared-memory graph, in which each process owns one memory and reaches only its neighbours' memories.
+            If None, every process reaches every memory.
+        needs: the resources and labels that a Ray node must have to be used.
     Raises:
-        UsageError: it makes no sense; the message says what would.
+        UsageError: the scenario is invalid. The message says how to fix it.
     """
 
     protocol: type[Protocol]
@@ -61,43 +64,45 @@ class Scenario:
         for value in self.inputs:
             _check_input(value)
         if self.memories < 0:
-            raise UsageError(f"there can not be {self.memories} memories; give 0 or more")
+            raise UsageError(f"a run cannot have {self.memories} memories; use 0 or more")
         if self.protocol.binary and not all(type(value) is int and value in (0, 1) for value in self.inputs):
-            raise UsageError(f"{self.protocol.name} decides 0 or 1; give only these as inputs (--inputs 0,1,1)")
+            raise UsageError(f"{self.protocol.name} decides 0 or 1; use only these as inputs (--inputs 0,1,1)")
         if self.graph is not None and not self.graph.n == self.n == self.memories:
             raise UsageError(
                 f"on the graph {self.graph.name} each of its {self.graph.n} processes has one memory; "
-                f"there can not be {self.n} processes and {self.memories} memories"
+                f"a run cannot have {self.n} processes and {self.memories} memories"
             )
         if self.protocol.needs_graph and self.graph is None:
             raise UsageError(f"{self.protocol.name} needs a shared-memory graph (--topology complete)")
         if self.n < self.protocol.needs_processes:
-            least = self.protocol.needs_processes
-            raise UsageError(f"{self.protocol.name} needs {least} processes; there are {self.n} (--processes {least})")
+            minimum = self.protocol.needs_processes
+            raise UsageError(
+                f"{self.protocol.name} needs {minimum} processes, but the run has {self.n} (--processes {minimum})"
+            )
         if self.protocol.needs_memories and self.memories == 0:
-            raise UsageError(f"{self.protocol.name} needs memories; give at least one (--memories 3)")
+            raise UsageError(f"{self.protocol.name} needs memories; use at least one (--memories 3)")
         sets = self.protocol.sets
         if self.memories % sets:
             raise UsageError(
-                f"{self.protocol.name} moves over {sets} sets of memories, and {self.memories} can not be shared out "
-                f"evenly; give a multiple of {sets} (--memories {3 * sets})"
+                f"{self.protocol.name} moves between {sets} sets of memories, and {self.memories} cannot be divided "
+                f"evenly; use a multiple of {sets} (--memories {3 * sets})"
             )
-        asked = self.inputs[-self.protocol.clients :] if self.protocol.clients else ()
-        if len(set(asked)) < len(asked) or any(len(str(value)) > NAME for value in asked):
+        client_names = self.inputs[-self.protocol.clients :] if self.protocol.clients else ()
+        if len(set(client_names)) < len(client_names) or any(len(str(value)) > NAME for value in client_names):
             raise UsageError(
-                f"the last {len(asked)} processes of {self.protocol.name} are clients, named by their inputs; "
-                f"give each another one, of at most {NAME} characters"
+                f"the last {len(client_names)} processes of {self.protocol.name} are clients, named by their inputs; "
+                f"give each a distinct input of at most {NAME} characters"
             )
         if self.rounds < 1:
-            raise UsageError(f"there can not be {self.rounds} rounds; give at least 1")
+            raise UsageError(f"a run cannot have {self.rounds} rounds; use at least 1")
         if not self.timeout > 0:
-            raise UsageError(f"a time-out of {self.timeout:g} s makes no sense; give more than 0 seconds")
+            raise UsageError(f"a timeout of {self.timeout:g} s is invalid; use more than 0 seconds")
         if self.register_bytes is not None and self.register_bytes < 1:
             raise UsageError(
-                f"a register can not have {self.register_bytes} bytes; give at least 1 (--register-bytes 256)"
+                f"a register cannot have {self.register_bytes} bytes; use at least 1 (--register-bytes 256)"
             )
         if self.processes_per_actor is not None and self.processes_per_actor < 1:
-            raise UsageError("at least one process must be in an actor (--processes-per-actor 1)")
+            raise UsageError("each actor must host at least one process (--processes-per-actor 1)")
         choose("schedule", self.schedule, SCHEDULES)
         choose("transport", self.transport, TRANSPORTS)
         check_faults(self.faults, self.n, self.memories)
@@ -107,19 +112,19 @@ class Scenario:
 
     @property
     def n(self) -> int:
-        """How many processes."""
+        """The number of processes."""
         return len(self.inputs)
 
     def placement(self, machines: int) -> Placement:
-        """Who is where on so many machines."""
+        """Return the assignment of processes and memories to the given number of nodes."""
         return Placement.of(self.n, self.memories, machines, self.processes_per_actor, graph=self.graph is not None)
 
     def regions(self) -> list[Region]:
-        """The regions of every memory.
+        """Return the regions that each memory holds.
 
         Raises:
-            UsageError: the register size makes no sense.
-            ProtocolError: the protocol does not tell them.
+            UsageError: the register size is invalid.
+            ProtocolError: the protocol fails to declare its regions.
         """
         regions = regions_of(self.protocol, self.n) if self.memories else []
         if self.register_bytes is not None:
@@ -127,29 +132,29 @@ class Scenario:
         return regions
 
     def byzantine(self) -> dict[int, type[Behaviour]]:
-        """The processes that do something else than the protocol, and what."""
+        """Return a map from each Byzantine process to the behaviour that it runs instead of the protocol."""
         return {fault.process: fault.does for fault in self.faults if isinstance(fault, Byzantine)}
 
 
 def _check_input(value: object) -> None:
-    """Raise UsageError unless registers, messages and results can hold ``value``, and it equals itself."""
+    """Raise UsageError unless ``value`` fits in registers, messages and results, and equals itself (unlike NaN)."""
     match value:
         case str():
             expect_text(value, "the input")
         case int() if not -(2**63) <= value < 2**64:
-            raise UsageError(f"the input {value} has more than 64 bits; give it as text")
+            raise UsageError(f"the input {value} has more than 64 bits; pass it as a string")
         case float() if not math.isfinite(value):
-            raise UsageError(f"the input {value} is no finite number; give it as text")
+            raise UsageError(f"the input {value} is not a finite number; pass it as a string")
         case bytes() | int() | float():
             pass
         case _:
-            raise UsageError(f"an input is text, bytes or a number, not {value!r}")
+            raise UsageError(f"an input must be a string, bytes or a number, not {value!r}")
 
 
 def check_size(processes: int, memories: int) -> None:
-    """Raise UsageError where there are more parties than could be made, before the first one is."""
+    """Raise UsageError if there are too many processes or memories. Call this before creating any of them."""
     if max(processes, memories) > MOST:
-        raise UsageError(f"{max(processes, memories):,} processes or memories are too many; {MOST:,} are the most")
+        raise UsageError(f"{max(processes, memories):,} processes or memories are too many; the limit is {MOST:,}")
 
 
 def choose(what: str, value: str, known: tuple[str, ...]) -> None:

@@ -1,4 +1,4 @@
-"""Text that people hand in, whichever editor, spreadsheet or shell wrote it."""
+"""Reads text supplied by users, in the encodings and line endings that editors, spreadsheets and shells produce."""
 
 from __future__ import annotations
 
@@ -9,9 +9,9 @@ from pathlib import Path
 from rayrdma.model.errors import UsageError
 
 SHOWN = 20
-"""Bytes before and behind a wrong one that an error shows."""
+"""The number of bytes of context that a decoding error shows on each side of the invalid byte."""
 
-_MARKED = {  # UTF-32's mark begins as that of UTF-16 does
+_MARKED = {  # UTF-32 comes before UTF-16, because its little-endian byte order mark starts with UTF-16's.
     codecs.BOM_UTF8: "UTF-8",
     codecs.BOM_UTF32_LE: "UTF-32",
     codecs.BOM_UTF32_BE: "UTF-32",
@@ -20,42 +20,53 @@ _MARKED = {  # UTF-32's mark begins as that of UTF-16 does
 }
 
 
-def read_bytes(file: Path, right: str) -> bytes:
-    """What is in a file, for formats that say their encoding themselves; the rest is as for `read_text`."""
+def read_bytes(file: Path, hint: str) -> bytes:
+    """Return a file's raw bytes, for formats that declare their own encoding.
+
+    Args:
+        hint: the advice to append to the error message.
+    Raises:
+        UsageError: the file cannot be read.
+    """
     try:
         return file.read_bytes()
     except OSError as error:
-        raise UsageError(f"can not read {file}: {error.strerror}; {right}") from error
+        raise UsageError(f"cannot read {file}: {error.strerror}; {hint}") from error
 
 
-def read_text(file: Path, right: str) -> str:
-    r"""The text in a file: UTF-8, or what a mark at its beginning says. Lines end in ``\n``; the mark is left out.
+def read_text(file: Path, hint: str) -> str:
+    r"""Return a file's text, decoded as UTF-8 unless a byte order mark specifies another encoding.
+
+    Byte order marks are removed, and line endings are normalized to ``\n``.
 
     Args:
-        right: what to give instead, for the error: "give the replay.json of a run's folder".
+        hint: the advice to append to the error message if the file cannot be read, such as "pass a replay.json".
     Raises:
-        UsageError: it can not be read, or is no text.
+        UsageError: the file cannot be read, or is not text.
     """
-    content = read_bytes(file, right)
+    content = read_bytes(file, hint)
     encoding = next((name for mark, name in _MARKED.items() if content.startswith(mark)), "UTF-8")
     try:
         text = content.decode(encoding)
     except UnicodeDecodeError as error:
         begin = content.rfind(b"\n", 0, error.start) + 1
-        wrong = content[max(begin, error.start - SHOWN) : error.end + SHOWN].split(b"\n")[0].rstrip()
+        excerpt = content[max(begin, error.start - SHOWN) : error.end + SHOWN].split(b"\n")[0].rstrip()
         raise UsageError(
-            f"line {content[:begin].count(10) + 1} of {file} is not text in {encoding}: "
-            f"'{wrong.decode('UTF-8', 'backslashreplace')}'; save the file as UTF-8"
+            f"line {content[:begin].count(10) + 1} of {file} is not valid {encoding}: "
+            f"'{excerpt.decode('UTF-8', 'backslashreplace')}'; save the file as UTF-8"
         ) from error
     if "\0" in text:
-        raise UsageError(f"{file} is no text, or lacks the mark that says that it is UTF-16; save it as UTF-8")
-    # Where files were put together, there are marks before other lines, too. Within a line it is a letter like others.
+        raise UsageError(f"{file} is binary, or UTF-16 without a byte order mark; save it as UTF-8")
+    # Concatenated files have byte order marks at the start of later lines too. A mark inside a line is kept.
     return re.sub("^\ufeff+", "", text.replace("\r\n", "\n").replace("\r", "\n"), flags=re.MULTILINE)
 
 
 def expect_text(text: str, what: str) -> None:
-    """Raise UsageError where ``text`` can not be written: arguments keep bytes that are not UTF-8 as surrogates."""
+    """Raise UsageError if ``text`` cannot be encoded as UTF-8. ``what`` names the text in the message.
+
+    Python keeps the bytes of a command-line argument that are not UTF-8 as surrogates, which cannot be encoded.
+    """
     try:
         text.encode()
     except UnicodeEncodeError as error:
-        raise UsageError(f"{what} {text!r} is not text in UTF-8; type or save it in UTF-8") from error
+        raise UsageError(f"{what} {text!r} is not valid UTF-8; type or save it in UTF-8") from error

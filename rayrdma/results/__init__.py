@@ -1,1 +1,1 @@
-"""What any run leaves: its folder, result, replay and diagram."""
+"""The outputs of a run: its run folder, result, replay file and diagram."""

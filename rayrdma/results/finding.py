@@ -1,4 +1,4 @@
-"""What a search found, run once more and kept as any run is."""
+"""Records a schedule that the explorer found as an ordinary run."""
 
 from __future__ import annotations
 
@@ -14,10 +14,13 @@ from .result import Result
 
 
 def keep(finding: Finding, storage: Path | str | None) -> Result | None:
-    """Run it once more, and write what there is to know of it; a run that ended by an error has no result."""
+    """Rerun a finding's schedule, write its run folder under ``storage``, and return the result.
+
+    Return None if the finding is an error in the protocol's code, because such a run has no result.
+    """
     if any(violation.check == PROTOCOL for violation in finding.wrong):
         return None
-    scenario = replace(finding.case.scenario, trace=True)  # and drawn
+    scenario = replace(finding.case.scenario, trace=True)  # also draw the diagram
     with Recording(scenario, "sim", storage) as recording:
         for simulated in simulate(scenario, [finding.case.record(finding.choices)]):
             recording.add(simulated.observation, simulated.quiescent, simulated.choices)

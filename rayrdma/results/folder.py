@@ -1,7 +1,7 @@
-"""The run folder: ``<storage>/<name>/<time>/`` beside a link ``latest``.
+"""The run folder, ``<storage>/<name>/<time>/``, and the ``latest`` symlink next to it.
 
-Nothing in it is ever half-written: a file appears whole or grows by whole rounds, and ``latest`` names a
-folder only once its result is there. A run that is interrupted leaves what it had.
+The folder never ends up half-written: each file is either replaced atomically or grows by whole rounds, and ``latest``
+points to a folder only after its result is written. An interrupted run keeps its completed rounds.
 """
 
 from __future__ import annotations
@@ -20,13 +20,13 @@ LATEST = "latest"
 
 
 class RunFolder:
-    """A folder of its own for one run.
+    """A newly created directory for the output of one run.
 
     Args:
-        storage: where the folders of all runs are.
-        name: of what is run; folders of one name stand together.
+        storage: the root directory of all run folders.
+        name: the name of the protocol or study. Runs with the same name share a parent directory.
     Raises:
-        NotWritten: it can not be written.
+        NotWritten: the directory cannot be created.
     """
 
     def __init__(self, storage: Path | str, name: str) -> None:
@@ -36,7 +36,7 @@ class RunFolder:
             self.path = _make_unique(parent, time.strftime("%Y%m%d-%H%M%S"))
 
     def write(self, file: str, content: bytes) -> None:
-        """Write a whole file, at once."""
+        """Write a file atomically, replacing any previous content."""
         path = self.path / file
         with _writing(path):
             unfinished = path.with_name(f".{file}.unfinished")
@@ -44,16 +44,16 @@ class RunFolder:
             os.replace(unfinished, path)
 
     def append(self, file: str, content: bytes) -> None:
-        """Add to the end of a file."""
+        """Append to a file, creating it if necessary."""
         path = self.path / file
         with _writing(path), path.open("ab") as stream:
             stream.write(content)
 
     def cut(self, file: str, size: int) -> str:
-        """Leave the first ``size`` bytes of a file, of which more may have been written before an interruption.
+        """Truncate a file to ``size`` bytes, which drops any partial write left by an interruption.
 
         Returns:
-            their SHA-256.
+            The SHA-256 hex digest of the remaining content.
         """
         path = self.path / file
         with _writing(path), path.open("ab+") as stream:
@@ -62,7 +62,7 @@ class RunFolder:
             return hashlib.file_digest(stream, "sha256").hexdigest()
 
     def become_latest(self) -> None:
-        """Let ``latest`` name this folder."""
+        """Point the ``latest`` symlink at this folder, atomically."""
         link = self.path.parent / LATEST
         with _writing(link):
             unfinished = link.with_name(f".{LATEST}.{self.path.name}")
@@ -75,7 +75,7 @@ def _make_unique(parent: Path, name: str) -> Path:
     while True:
         path = parent / (name if attempt == 1 else f"{name}-{attempt}")
         try:
-            path.mkdir()  # atomic: of two runs in the same second one gets the next name
+            path.mkdir()  # atomic: if two runs start in the same second, one gets the next suffix
             return path
         except FileExistsError:
             attempt += 1
@@ -87,5 +87,5 @@ def _writing(path: Path) -> Iterator[None]:
         yield
     except OSError as error:
         raise NotWritten(
-            f"can not write {path}: {error.strerror}; give another folder with --out, or free some room"
+            f"cannot write {path}: {error.strerror}; choose another directory with --out, or free disk space"
         ) from error

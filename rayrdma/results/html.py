@@ -1,4 +1,4 @@
-"""Pages that need nothing from elsewhere. Whatever is given as text stays text on them."""
+"""Helpers that build self-contained HTML pages. Arguments that are plain text are always escaped."""
 
 from __future__ import annotations
 
@@ -9,30 +9,33 @@ from .quantities import seconds
 from .style import STYLE
 
 Cell = str | tuple[str, bool]
-"""What a cell says, and whether that is as it should be."""
+"""A table cell: its text, or a pair of its text and a flag. A False flag highlights the cell as a failure."""
 
 
 def safe(text: str) -> str:
-    """Text as content or attribute of an element: what XML can not hold is replaced."""
+    """Escape text for use as element content or an attribute value, replacing characters that XML forbids."""
     return escape("".join(c if c >= " " or c in "\n\t" else "\ufffd" for c in text if not "\ud800" <= c <= "\udfff"))
 
 
 def element(name: str, kind: str = "", inside: str = "", **attributes: float | str) -> str:
-    """An element of a drawing; ``inside`` is markup, and ``text_anchor`` stands for the attribute text-anchor."""
-    told = {"class": kind} if kind else {}
+    """Return an SVG element with the CSS class ``kind`` and the unescaped markup ``inside``.
+
+    Underscores in attribute names become hyphens, so ``text_anchor`` sets text-anchor.
+    """
+    rendered = {"class": kind} if kind else {}
     for key, value in attributes.items():
-        told[key.replace("_", "-")] = safe(value) if isinstance(value, str) else short(value)
-    head = " ".join((name, *(f'{key}="{value}"' for key, value in told.items())))
+        rendered[key.replace("_", "-")] = safe(value) if isinstance(value, str) else short(value)
+    head = " ".join((name, *(f'{key}="{value}"' for key, value in rendered.items())))
     return f"<{head}>{inside}</{name}>" if inside else f"<{head}/>"
 
 
 def short(value: float) -> str:
-    """A length in pixels, to a tenth of one."""
+    """Format a length in pixels with at most one decimal."""
     return f"{value:.1f}".removesuffix(".0")
 
 
 def page(title: str, parts: Iterable[str], style: str = "") -> str:
-    """A whole page with these parts."""
+    """Return a complete HTML document with ``parts`` as its body and ``style`` added to the shared stylesheet."""
     return (
         '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n'
         '<meta name="viewport" content="width=device-width, initial-scale=1">\n'
@@ -43,14 +46,15 @@ def page(title: str, parts: Iterable[str], style: str = "") -> str:
 
 
 def tell_verdict(text: str, good: bool) -> str:
-    """What all of a page comes down to."""
+    """Return the paragraph that states a page's overall verdict, in green if ``good`` and otherwise in red."""
     return f'<p class="verdict {"good" if good else "bad"}">{safe(text)}</p>'
 
 
 def grid(heads: Sequence[str], rows: Iterable[Sequence[Cell] | str]) -> str:
-    """A table; a row that is one text is the heading of those below it.
+    """Return an HTML table. A row that is a plain string is a heading for the rows below it.
 
-    Below a head ``>like this`` are numbers, below one ```like this`` is code, as is such a heading.
+    A column whose head starts with ``>`` holds right-aligned numbers. A column whose head starts with a backtick is set
+    as code, and so is a heading row that starts with one.
     """
     head = "".join(f"<th{_class(_number(head))}>{safe(head.lstrip('>`'))}</th>" for head in heads)
     body = []
@@ -58,8 +62,8 @@ def grid(heads: Sequence[str], rows: Iterable[Sequence[Cell] | str]) -> str:
         if isinstance(row, str):
             body.append(f'<th class="group" colspan="{len(heads)}">{_code(row, row)}</th>')
         else:
-            told = [(cell, True) if isinstance(cell, str) else cell for cell in row]
-            body.append("".join(_cell(head, text, holds) for head, (text, holds) in zip(heads, told, strict=True)))
+            cells = [(cell, True) if isinstance(cell, str) else cell for cell in row]
+            body.append("".join(_cell(head, text, holds) for head, (text, holds) in zip(heads, cells, strict=True)))
     inside = "".join(f"<tr>{row}</tr>" for row in body)
     return (
         f'<div class="scroll"><table class="figures"><thead><tr>{head}</tr></thead>'
@@ -85,18 +89,18 @@ def _code(head: str, text: str) -> str:
 
 
 def folded(summary: str, *parts: str, open: bool = False) -> str:
-    """What is seen once somebody asks for it."""
+    """Return a collapsible section that shows only ``summary`` until the reader expands it."""
     return f"<details{' open' * open}><summary>{safe(summary)}</summary>{''.join(parts)}</details>"
 
 
 def figure(drawing: str, caption: str) -> str:
-    """An SVG element with words below it, which may have markup."""
+    """Return a figure with an SVG drawing and a caption. The caption is not escaped, so it may contain markup."""
     return f'<figure><div class="scroll">{drawing}</div><figcaption>{caption}</figcaption></figure>'
 
 
 def reproduce(command: str, machine: str, elapsed: float, versions: Mapping[str, str], **more: str) -> str:
-    """What to type to get the same page, and where this one was made."""
-    told = ", ".join(f"{name} {version}" for name, version in versions.items())
-    facts = more | {"machine": machine, "took": seconds(elapsed), "versions": told}
+    """Return the section with the command that reproduces a page, and the host, duration and versions of its run."""
+    version_list = ", ".join(f"{name} {version}" for name, version in versions.items())
+    facts = more | {"machine": machine, "took": seconds(elapsed), "versions": version_list}
     listed = "".join(f"<dt>{name}</dt><dd>{safe(value)}</dd>" for name, value in facts.items())
     return f"<pre><code>{safe(command)}</code></pre><dl>{listed}</dl>"

@@ -1,4 +1,4 @@
-"""Figures as people write them."""
+"""Percentiles, and formatting of durations and counts for display."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from collections.abc import Sequence
 
 
 def percentile(values: Sequence[float], percent: float) -> float:
-    """The least value that ``percent`` per cent of ``values`` do not exceed (nearest rank)."""
+    """Return the nearest-rank percentile: the smallest value that ``percent`` per cent of ``values`` do not exceed."""
     ordered = sorted(values)
     return ordered[max(0, math.ceil(len(ordered) * percent / 100) - 1)]
 
 
 def seconds(value: float) -> str:
-    """A time with three digits and the unit that fits it."""
+    """Format a duration in seconds with three significant digits, in µs, ms or s."""
     for limit, factor, unit in ((1e-3, 1e6, "µs"), (1.0, 1e3, "ms")):
         if value < limit:
             return f"{_digits(value * factor)} {unit}"
@@ -21,7 +21,7 @@ def seconds(value: float) -> str:
 
 
 def round_trips(delays: int) -> str:
-    """A round trip is two delays."""
+    """Format a number of delays as round trips. One round trip is two delays."""
     trips = f"{delays / 2:g}"
     return f"{trips} round trip{'' if trips == '1' else 's'}"
 
@@ -31,12 +31,12 @@ def _digits(value: float) -> str:
 
 
 def tell_sizes(processes: int, clients: int, memories: int) -> str:
-    """``3 processes and 2 clients, 1 memory``, where ``clients`` of the processes are some."""
-    asking = f" and {tell_count(clients, 'client')}" if clients else ""
+    """Format a run's size, such as ``3 processes and 2 clients, 1 memory``. ``processes`` includes the clients."""
+    with_clients = f" and {tell_count(clients, 'client')}" if clients else ""
     others = tell_count(processes - clients, "process", "processes")
-    return f"{others}{asking}, {tell_count(memories, 'memory', 'memories')}"
+    return f"{others}{with_clients}, {tell_count(memories, 'memory', 'memories')}"
 
 
 def tell_count(number: int, one: str, many: str = "") -> str:
-    """``1 slot`` or ``2 slots``; ``many``: what several are called, if an s behind it is not enough."""
+    """Format a count with its noun, such as ``1 slot`` or ``2 slots``. Pass ``many`` for an irregular plural."""
     return f"{number} {one if number == 1 else many or f'{one}s'}"

@@ -1,4 +1,4 @@
-"""Collects the rounds of a run under way, so that whenever it ends there is a `Result` of what it had."""
+"""Collects the rounds of a run as they finish, so that even an interrupted run has a `Result`."""
 
 from __future__ import annotations
 
@@ -26,21 +26,21 @@ RESULT, TRACE, REPLAY, DIAGRAM = "result.json", "trace.jsonl", "replay.json", "d
 
 
 class Recording:
-    """A context: rounds are added while it is open; leaving it, even by an error, writes the run folder.
+    """A context manager that collects a run's rounds, and completes the run folder on exit, even after an exception.
 
     Args:
-        scenario: what is run.
+        scenario: the scenario being run.
         engine: ``sim`` or ``ray``.
-        storage: where to make a run folder; None: nothing is written.
+        storage: the directory in which to create the run folder. If None, nothing is written.
 
     Attributes:
-        transports: how many (process, memory) pairs use which transport.
-        queue_pairs: how many the devices of all processes hold.
-        messages: what carries messages.
-        machines: the parties of each, as "p0" or "m2".
-        addresses: the IP address of each machine, on Ray.
-        never_struck: the planned crashes, restarts, pauses and partitions that have not struck so far.
-        verdict: on the rounds so far; a run ends with the first round that does not decide.
+        transports: the number of (process, memory) pairs that use each transport.
+        queue_pairs: the total number of RDMA queue pairs on the processes' devices.
+        messages: the name of the transport that carries messages.
+        machines: for each node, the processes and memories on it, such as "p0" or "m2".
+        addresses: the IP address of each node, on Ray.
+        never_struck: the planned crashes, restarts, pauses and partitions that have not triggered so far.
+        verdict: the verdict on the rounds so far. A run stops at the first round that does not decide.
     """
 
     def __init__(self, scenario: Scenario, engine: str, storage: Path | str | None) -> None:
@@ -57,35 +57,36 @@ class Recording:
         self.reason = "stopped before the first round ended"
         self._storage = storage
         self._folder: RunFolder | None = None
-        self._kept: list[tuple[Round, Choices | None, int]] = []  # and the size of the round in the trace
+        # Each entry is a round's summary, its scheduling choices, and its size in the trace file in bytes.
+        self._kept: list[tuple[Round, Choices | None, int]] = []
         self._last: Observation | None = None
         self._violations: list[Violation] = []
 
     @property
     def rounds(self) -> int:
-        """How many rounds were added."""
+        """The number of rounds added so far."""
         return len(self._kept)
 
     def add(self, observation: Observation, ended: bool = True, choices: Choices | None = None) -> bool:
-        """Hold a finished round against the checks and keep it.
+        """Run the checks on a finished round, and record the round.
 
         Args:
-            ended: nothing more could happen in it.
-            choices: of the simulator's schedule.
+            ended: True if no further event was possible in the round; False if it was cut short.
+            choices: the simulator's scheduling choices, or None on Ray.
         Returns:
-            whether it decided, so that the run goes on.
+            True if the round decided or completed, so the run should continue.
         """
         with Watchdog():
             violations = check(observation)
         size = self._write(self._storage, observation) if self._storage is not None else 0
-        # One step: an interruption comes before it, and the round never was, or after it, and the round is whole.
+        # A single append commits the round, so an interrupt leaves it either fully recorded or not recorded at all.
         self._kept.append((log_round(observation, live=choices is None), choices, size))
         self._last, self._violations = observation, violations
         self.verdict, self.reason = judge(observation, violations, ended)
         return self.verdict in (DECIDED, DONE)
 
     def result(self) -> Result:
-        """What there is so far."""
+        """Return the result of the rounds recorded so far."""
         last, scenario = self._last, self.scenario
         rounds = [round for round, _, _ in self._kept]
         decided = next((round for round in reversed(rounds) if round.decided), Round(None, None, None, 0))
@@ -134,7 +135,10 @@ class Recording:
         )
 
     def _needs(self, parties: Sequence[str]) -> bool:
-        """Whether more of them are on one of several machines than may fail, if their number tells that."""
+        """Return whether losing the node that hosts ``parties`` would exceed the protocol's fault tolerance.
+
+        Return False if there is only one node, or on a shared-memory graph, where counts do not determine tolerance.
+        """
         if len(self.machines) == 1 or self.scenario.graph is not None:
             return False
         tolerated = self.scenario.protocol.tolerates(self.scenario.n, self.scenario.memories)
@@ -160,17 +164,17 @@ class Recording:
         result = self.result()
         self._folder.write(RESULT, result.json())
         if result.diagram is not None and self._last is not None:
-            from .diagram import page  # of many actors none draws
+            from .diagram import page  # imported late: the many actors that import this module never draw
 
             made_by = (self.scenario, choices[-1]) if choices else None
             drawn = page(self._last, result.verdict, result.reason, result.faults, result.rounds, made_by)
             self._folder.write(DIAGRAM, drawn.encode())
         self._folder.become_latest()
         if error is not None:
-            error.add_note(f"what it had is in {self._folder.path}")
+            error.add_note(f"partial results are in {self._folder.path}")
 
     def _write(self, storage: Path | str, observation: Observation) -> int:
-        if self._folder is None:  # not before there is something to keep
+        if self._folder is None:  # create the folder only when there is a round to write
             self._folder = RunFolder(storage, self.scenario.protocol.name)
         lines = encode_trace(list(observation.log if observation.trace is None else observation.trace))
         self._folder.append(TRACE, lines)
@@ -180,9 +184,10 @@ class Recording:
 def _promises(scenario: Scenario) -> str:
     if scenario.byzantine() and not scenario.protocol.byzantine:
         return f"{scenario.protocol.name} promises nothing if processes are Byzantine"
-    most = tolerated(scenario.protocol, scenario.n, scenario.memories).processes if scenario.byzantine() else 0
-    if len(scenario.byzantine()) > most and scenario.graph is None:  # a graph may tolerate more than any graph does
-        return f"{scenario.protocol.name} promises nothing if more than {most} of {scenario.n} processes are Byzantine"
+    limit = tolerated(scenario.protocol, scenario.n, scenario.memories).processes if scenario.byzantine() else 0
+    # On a shared-memory graph the bound does not apply: a particular graph may tolerate more than the worst case.
+    if len(scenario.byzantine()) > limit and scenario.graph is None:
+        return f"{scenario.protocol.name} promises nothing if more than {limit} of {scenario.n} processes are Byzantine"
     if any(isinstance(fault, Restart) for fault in scenario.faults) and not scenario.protocol.recovers:
-        return f"{scenario.protocol.name} promises nothing if processes start anew"
+        return f"{scenario.protocol.name} promises nothing if processes restart"
     return ""

@@ -1,4 +1,4 @@
-"""The replay file: everything that a simulated run chose, so that it can be run once more, byte for byte."""
+"""The replay file, which records every choice of a simulated run so that the run can be reproduced exactly."""
 
 from __future__ import annotations
 
@@ -23,26 +23,26 @@ NOTHING: Mapping[str, str] = {}
 
 
 class NotReproduced(RayrdmaError):
-    """A replay went another way than its recording: the protocol or the library is not that of then. Exit code 65."""
+    """A replay differs from its recording, usually because the protocol or the library has changed. Exit code 65."""
 
     exit_code = 65
 
 
 class Blob(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """Bytes among the inputs, which JSON has no type for."""
+    """A wrapper for an input of type bytes, which JSON cannot represent directly."""
 
     base64: bytes
 
 
 class Lawless(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A Byzantine process; its behaviour is a built-in name, or ``path/to/file.py:ClassName``."""
+    """A Byzantine process in a replay file. ``behaviour`` is a built-in name or ``path/to/file.py:ClassName``."""
 
     process: int
     behaviour: str
 
 
 class PlannedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unknown_fields=True):
-    """One fault, under the name of its kind."""
+    """One fault in a replay file. Exactly one field is set, and its name gives the type of the fault."""
 
     crash: Crash | None = None
     pause: Pause | None = None
@@ -55,12 +55,12 @@ class PlannedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkno
     def __post_init__(self) -> None:
         if sum(planned is not None for planned in msgspec.structs.astuple(self)) != 1:
             raise ValueError(
-                "a fault is one of a crash, a restart, a pause, a Byzantine process, a lost completion, a clock skew, "
-                "a partition"
+                "a fault must be exactly one of a crash, a restart, a pause, a Byzantine process, a lost completion, "
+                "a clock skew or a partition"
             )
 
     def fault(self, renamed: Mapping[str, str]) -> Fault:
-        """The fault itself; of a behaviour that is ``renamed``, the other one."""
+        """Return the `Fault`. ``renamed`` maps recorded names of Byzantine behaviours to the names to use instead."""
         (planned,) = filter(None, msgspec.structs.astuple(self))
         if isinstance(planned, Lawless):
             return Byzantine(planned.process, resolve_behaviour(renamed.get(planned.behaviour, planned.behaviour)))
@@ -76,24 +76,24 @@ KINDS: dict[type[Fault], str] = {
     Partition: "partition",
     Restart: "restart",
 }
-"""The field of a `PlannedFault` that holds a fault of this type."""
+"""Maps each fault type to the `PlannedFault` field that holds it."""
 
 
 class Heading(msgspec.Struct, frozen=True):
-    """What tells a replay file of this version from any other file."""
+    """The fields that identify a replay file and its format version. They are decoded before the rest."""
 
     format: str
     version: int
 
 
 class Replay(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """A recorded run.
+    """The content of a replay file.
 
     Attributes:
         protocol: a built-in name, or ``path/to/file.py:ClassName``.
-        choices: of each round, what the schedule chose.
-        trace_sha256: of the trace that these choices made.
-        versions: of what it was recorded with.
+        choices: the scheduling choices of each round.
+        trace_sha256: the digest of the trace that these choices produced.
+        versions: the versions of Python and the packages that recorded the run.
     """
 
     protocol: str
@@ -111,10 +111,10 @@ class Replay(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     version: int = VERSION
 
     def scenario(self, renamed: Mapping[str, str] = NOTHING) -> Scenario:
-        """What was run, with other behaviours under the names that are ``renamed``.
+        """Return the recorded scenario. ``renamed`` maps recorded behaviour names to the names to use instead.
 
         Raises:
-            UsageError: the protocol is not there any more.
+            UsageError: the protocol no longer exists.
         """
         return Scenario(
             protocol=resolve(self.protocol),
@@ -130,7 +130,7 @@ class Replay(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 def encode_replay(scenario: Scenario, choices: list[Choices], trace_sha256: str, versions: dict[str, str]) -> bytes:
-    """The replay file of a run."""
+    """Return the content of a run's replay file, as JSON."""
     replay = Replay(
         protocol=refer(scenario.protocol),
         inputs=[_plain(value) for value in scenario.inputs],
@@ -148,30 +148,30 @@ def encode_replay(scenario: Scenario, choices: list[Choices], trace_sha256: str,
 
 
 def load_replay(path: Path) -> Replay:
-    """The recording in a file.
+    """Read and validate a replay file.
 
     Raises:
-        UsageError: it can not be read, or is no replay file of this version.
+        UsageError: the file cannot be read, or is not a replay file of this version.
     """
-    example = "give the replay.json of a simulated run's folder"
-    content = read_text(path, example)
+    hint = "pass the replay.json from a simulated run's folder"
+    content = read_text(path, hint)
     try:
         heading = msgspec.json.decode(content, type=Heading)
     except msgspec.MsgspecError as error:
-        raise UsageError(f"{path} is no replay file; {example}") from error
+        raise UsageError(f"{path} is not a replay file; {hint}") from error
     if heading.format != FORMAT:
-        raise UsageError(f"{path} is a {heading.format!r} file, not a {FORMAT!r} one; {example}")
+        raise UsageError(f"{path} is a {heading.format!r} file, not a {FORMAT!r} one; {hint}")
     if heading.version != VERSION:
         raise UsageError(
-            f"{path} has version {heading.version} of the replay format, this rayrdma reads version {VERSION}; "
+            f"{path} has version {heading.version} of the replay format, but this rayrdma reads version {VERSION}; "
             "replay it with the rayrdma that wrote it"
         )
     try:
         replay = msgspec.json.decode(content, type=Replay)
     except msgspec.MsgspecError as error:
-        raise UsageError(f"{path} is a corrupt replay file: {error}; {example}") from error
+        raise UsageError(f"{path} is a corrupt replay file: {error}; {hint}") from error
     if not replay.choices:
-        raise UsageError(f"{path} is a corrupt replay file: it has no round; {example}")
+        raise UsageError(f"{path} is a corrupt replay file: it has no round; {hint}")
     return replay
 
 

@@ -1,4 +1,4 @@
-"""What every run returns, in both engines."""
+"""The `Result` that a run returns in either engine, and the rules that determine its verdict."""
 
 from __future__ import annotations
 
@@ -18,17 +18,20 @@ EXIT_CODES = {DECIDED: 0, DONE: 0, VIOLATED: 1, BLOCKED: 2, UNKNOWN: 2}
 
 
 class Round(msgspec.Struct, frozen=True):
-    """One instance of the protocol.
+    """The summary of one round: one instance of the protocol.
 
     Attributes:
-        first_decision_delays: causal depth of the decision that came first, in delays.
-        first_decision_seconds: from that process's call of the protocol to its decision (live runs).
-        first_decider: who that was.
-        decided: how many processes decided.
-        delays: "p0" -> causal depth of its decision, of those that decided.
-        rounds_taken: the most rounds of a randomised protocol that one of them took; 0: it counts none.
-        refused_by_devices: "p0" -> how many of its operations RDMA devices refused, of those of whom they did.
-        slots: where agreement goes on, how many delays each slot took at the leader that decided it.
+        first_decision_delays: the causal depth of the first decision, in delays. None if no process decided.
+        first_decision_seconds: the time from the first decider's call of the protocol to its decision. None in the
+            simulator.
+        first_decider: the process that decided first.
+        decided: the number of processes that decided.
+        delays: maps each process that decided ("p0") to the causal depth of its decision.
+        rounds_taken: for a randomised protocol, the most internal rounds that any process needed. 0 if the protocol
+            does not count rounds.
+        refused_by_devices: maps a process ("p0") to the number of its operations that RDMA devices rejected. Processes
+            with none are omitted.
+        slots: for a replicated log, the delays that each slot took at the leader that decided it.
     """
 
     first_decision_delays: int | None
@@ -42,30 +45,36 @@ class Round(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True):
-    """A finished run.
+    """The outcome of a run.
 
     Attributes:
-        transports: how many (process, memory) pairs used which transport; ``messages``: what carried messages.
-        clients: how many of the processes, the last ones, only ask the others.
-        machines: "node0" -> the parties that are on it, if there are several machines.
-        needed: those of the machines whose loss is more than the protocol tolerates.
-        addresses: "node0" -> the IP address of that machine, on Ray.
+        transports: the number of (process, memory) pairs that used each transport.
+        messages: the name of the transport that carried messages.
+        clients: how many of the processes are clients, which only send requests. They are the last processes.
+        machines: maps each node ("node0") to the processes and memories on it. Empty if there is only one node.
+        needed: the nodes whose loss would exceed the protocol's fault tolerance.
+        addresses: maps each node ("node0") to its IP address, on Ray.
         topology: the name of the shared-memory graph, or None.
-        names: "p0" -> what the graph's file calls this process, if it has names.
-        decisions: "p0" -> value, of the last round; where agreement goes on, that of its last slot.
-        slots: "p0" -> the last slot that it applied in the last round, where agreement goes on.
-        first_decision_delays: of the last round that decided.
-        first_decision_seconds: of the last round that decided; None in the simulator.
-        never_struck: those of the faults that came too late, or not at all: whoever was to crash did not do so much.
-        verdict: ``decided``, ``violated``, ``blocked`` or ``unknown``.
-        reason: one line; for a blocked run the wait that can never end.
-        signatures: "p0" -> {"made": ..., "verified": ...}, in the last round, of those that needed any.
-        refused_by_devices: "p0" -> how many of its operations RDMA devices refused, in all rounds.
-        queue_pairs: how many the RDMA devices of all processes held, towards memories.
-        promises: what the protocol does not promise under these faults, or empty.
-        checks: the names of the checks that the run was held against.
-        folder: where it was written, if it was.
-        diagram: the page with the space-time diagram of the last round, if one was written.
+        names: maps each process ("p0") to its name in the graph file, if the file has names.
+        decisions: maps each process ("p0") to the value that it decided in the last round. For a replicated log, this
+            is the value of its last slot.
+        slots: for a replicated log, maps each process ("p0") to the last slot that it applied in the last round.
+        first_decision_delays: the delays until the first decision, in the last round that decided.
+        first_decision_seconds: the time until the first decision, in the last round that decided. None in the
+            simulator.
+        never_struck: the planned faults that never triggered, because the run ended first or the process never reached
+            the given operation.
+        verdict: ``decided``, ``done``, ``violated``, ``blocked`` or ``unknown``.
+        reason: a one-line explanation of the verdict. For a blocked run, the wait that can never end.
+        signatures: maps each process ("p0") that used signatures in the last round to ``{"made": ..., "verified":
+            ...}``.
+        refused_by_devices: maps a process ("p0") to the number of its operations that RDMA devices rejected, over all
+            rounds.
+        queue_pairs: the total number of RDMA queue pairs from the processes to the memories.
+        promises: a note if the injected faults are outside the protocol's guarantees; otherwise empty.
+        checks: the names of the checks that were run.
+        folder: the path of the run folder, or None if nothing was written.
+        diagram: the path of the space-time diagram of the last round, or None if none was written.
     """
 
     protocol: str
@@ -104,16 +113,16 @@ class Result(msgspec.Struct, frozen=True):
 
     @property
     def exit_code(self) -> int:
-        """0 decided or done, 1 violated, 2 blocked or unknown."""
+        """The command's exit code: 0 for decided or done, 1 for violated, 2 for blocked or unknown."""
         return EXIT_CODES[self.verdict]
 
     def json(self) -> bytes:
-        """The result as one JSON object."""
+        """Encode the result as one JSON object."""
         return msgspec.json.encode(self)
 
 
 def log_round(observation: Observation, live: bool) -> Round:
-    """What is kept of one round."""
+    """Summarize one round. ``live`` is True for a run on Ray, where times are in seconds."""
     refused = {f"p{process}": count for process, count in observation.refused_by_devices.items()}
     if not observation.decisions:
         return Round(None, None, None, 0, refused_by_devices=refused)
@@ -125,19 +134,19 @@ def log_round(observation: Observation, live: bool) -> Round:
 
 
 def judge(observation: Observation, violations: list[Violation], ended: bool) -> tuple[str, str]:
-    """The verdict on one round, and its reason.
+    """Return the verdict on one round, and the reason for it.
 
     Args:
-        ended: the round came to an end by itself: nothing more can happen in it.
+        ended: True if no further event was possible in the round; False if it was cut short.
     """
     if violations:
         return VIOLATED, str(violations[0])
     if observation.undecided:
         return BLOCKED, "; ".join(_who_waits(observation.undecided))
     if not ended:
-        return UNKNOWN, "more could happen when it ended: at its limit of events, or a play without a last 'and so on'"
+        return UNKNOWN, "the run was cut short: it reached its event limit, or the play does not end with 'and so on'"
     if not observation.protocol.decides:
-        return DONE, "all that are alive did what they had to do"
+        return DONE, "every live process completed its work"
     if not observation.decisions:
         return BLOCKED, "no process is left to decide"
     last = max(decided.slot for decided in observation.decisions)
@@ -150,7 +159,7 @@ def judge(observation: Observation, violations: list[Violation], ended: bool) ->
 
 
 TOLD_ONE_BY_ONE = 5
-"""Of processes that wait for the same; more are counted."""
+"""At most this many processes with the same wait are listed individually. A larger group is shown as a count."""
 
 
 def _who_waits(undecided: Mapping[int, str]) -> Iterator[str]:
@@ -169,9 +178,10 @@ def _wait(what: str) -> str:
 
 
 def versions() -> dict[str, str]:
-    """Of everything that could change a figure."""
+    """Return the versions of Python and of every package that could affect a measurement."""
     packages = ("ray", "numpy", "msgspec", "pyzmq", "pynacl", "cloudpickle")
-    found = {"python": platform.python_version(), "rayrdma": VERSION, "numba": "not used"}  # releases had that key
+    # Numba is no longer used, but earlier releases reported this key.
+    found = {"python": platform.python_version(), "rayrdma": VERSION, "numba": "not used"}
     for package in packages:
         try:
             found[package] = importlib.metadata.version(package)

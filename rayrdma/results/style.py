@@ -1,4 +1,4 @@
-"""The look of the table's page: one sheet, no resource from anywhere else, light and dark."""
+"""The stylesheet that all generated pages share. It loads no external resources, and has light and dark themes."""
 
 STYLE = """
 :root {

@@ -1,4 +1,4 @@
-"""Results for people at a terminal."""
+"""Prints results in a terminal."""
 
 from __future__ import annotations
 
@@ -19,40 +19,51 @@ WIDTH_OF_A_FILE = 120
 
 
 def console() -> Console:
-    """Standard output: as wide as the terminal, or wide enough for a table in a file. No text has markup."""
+    """Return a console for standard output, with markup disabled. Redirected output is 120 columns wide."""
     width = None if sys.stdout.isatty() else WIDTH_OF_A_FILE
     return Console(width=width, highlight=False, soft_wrap=False, markup=False, emoji=False)
 
 
 def grid(*heads: str) -> Table:
-    """An empty table; below a head ``>like this`` are numbers."""
-    made = Table(box=box.SIMPLE_HEAD, padding=(0, 1), pad_edge=False, show_edge=False)
+    """Return an empty table with these column heads. A head that starts with ``>`` right-aligns its column."""
+    table = Table(box=box.SIMPLE_HEAD, padding=(0, 1), pad_edge=False, show_edge=False)
     for head in heads:
-        made.add_column(head.removeprefix(">"), justify="right" if head[:1] == ">" else "left")
-    return made
+        table.add_column(head.removeprefix(">"), justify="right" if head[:1] == ">" else "left")
+    return table
 
 
 def show_facts(
     console: Console, name: str, verdict: tuple[str, str], facts: Iterable[tuple[str, str]], width: int = 12
 ) -> None:
-    """What was looked at, what came of it and in which style that is written, and a line for each thing to know."""
+    """Print a title line followed by one indented row per fact.
+
+    Args:
+        name: the title, such as a protocol's or an actor's name.
+        verdict: the text to print after the title, and its Rich style. Empty text prints nothing.
+        facts: (label, text) pairs.
+        width: the width of the label column.
+    """
     console.print(Text.assemble((name, "bold"), *(("  ", verdict) if verdict[0] else ())), soft_wrap=True)
-    for what, told in facts:
-        print_indented(console, Text(f"  {what:{width}}", "dim"), told)
+    for what, text in facts:
+        print_indented(console, Text(f"  {what:{width}}", "dim"), text)
 
 
 def print_indented(console: Console, head: Text, what: str) -> None:
-    """Print ``what`` after ``head``, its further lines below its first; a path is never broken."""
+    """Print ``head`` followed by ``what``, wrapped with a hanging indent. Words and paths are never split."""
     width = max(1, console.width - len(head))
     lines = textwrap.wrap(what, width, break_on_hyphens=False, break_long_words=False) or [""]
     console.print(Text.assemble(head, f"\n{' ' * len(head)}".join(lines)), soft_wrap=True)
 
 
 def show_result(console: Console, result: Result) -> None:
-    """A run in a dozen lines."""
+    """Print the summary of a run."""
     verdict = result.verdict, f"bold {COLOURS[result.verdict]}"
-    if result.never_struck and result.verdict in (DECIDED, DONE):  # it must not pass for a run that survived them
-        verdict = f"{result.verdict}, but {tell_count(len(result.never_struck), 'fault')} never struck", "bold yellow"
+    # Make clear that the run did not survive these faults: they never happened.
+    if result.never_struck and result.verdict in (DECIDED, DONE):
+        verdict = (
+            f"{result.verdict}, but {tell_count(len(result.never_struck), 'fault')} never triggered",
+            "bold yellow",
+        )
     show_facts(console, result.protocol, verdict, _facts(result))
 
 
@@ -67,20 +78,20 @@ def _facts(result: Result) -> Iterator[tuple[str, str]]:
     if len(times) == 1:
         yield "time", f"{seconds(times[0])} to the first decision"
     elif times:
-        middle, worst = seconds(percentile(times, 50)), seconds(percentile(times, 99))
-        yield "time", f"p50 {middle}, p99 {worst} to the first decision"
+        p50, p99 = seconds(percentile(times, 50)), seconds(percentile(times, 99))
+        yield "time", f"p50 {p50}, p99 {p99} to the first decision"
     if taken := [round.rounds_taken for round in result.round_log if round.rounds_taken]:
-        mean, most = sum(taken) / len(taken), percentile(taken, 99)
-        yield "randomised", f"{mean:.3g} rounds to decide on average, p99 {most:g}, at most {max(taken)}"
+        mean, p99_rounds = sum(taken) / len(taken), percentile(taken, 99)
+        yield "randomised", f"{mean:.3g} rounds to decide on average, p99 {p99_rounds:g}, at most {max(taken)}"
     yield "parties", f"{tell_sizes(result.processes, result.clients, result.memories)}, engine {result.engine}"
     if result.machines:
-        yield "machines", _machines(result)
+        yield "nodes", _machines(result)
     if result.topology is not None:
         yield "topology", result.topology
     if result.names:
         yield "names", ", ".join(f"{process} = {name}" for process, name in result.names.items())
     yield "rounds", f"{result.rounds}, seed {result.seed}"
-    faults = (f"{fault} (never struck)" if fault in result.never_struck else fault for fault in result.faults)
+    faults = (f"{fault} (never triggered)" if fault in result.never_struck else fault for fault in result.faults)
     yield "faults", ", ".join(faults) or "none"
     if result.promises:
         yield "note", result.promises
@@ -89,7 +100,7 @@ def _facts(result: Result) -> Iterator[tuple[str, str]]:
         yield "signatures", f"made and verified: {used}"
     if refused := result.refused_by_devices:
         count = tell_count(sum(refused.values()), "operation")
-        whose = ", ".join(name if len(refused) == 1 else f"{name} {of_it}" for name, of_it in refused.items())
+        whose = ", ".join(name if len(refused) == 1 else f"{name} {rejected}" for name, rejected in refused.items())
         yield "refused", f"{count} by devices ({whose})"
     carriers = [f"{name} for {count} pairs" for name, count in result.transports.items()] or ["no memory"]
     if result.queue_pairs:
@@ -104,7 +115,7 @@ def _facts(result: Result) -> Iterator[tuple[str, str]]:
 
 
 def _decisions(result: Result) -> Iterator[tuple[str, str]]:
-    """Who decided what, and how soon."""
+    """Yield the rows that show which processes decided which value, and after how many delays."""
     for value in dict.fromkeys(map(repr, result.decisions.values())):
         deciders = [process for process, decided in result.decisions.items() if repr(decided) == value]
         yield "decision", f"{value} by {', '.join(deciders)}"
@@ -114,26 +125,29 @@ def _decisions(result: Result) -> Iterator[tuple[str, str]]:
 
 
 def _machines(result: Result) -> str:
-    """Who is where, and what the loss of one machine would mean; on a graph that depends on who is left."""
+    """Describe what runs on each node, and whether the protocol survives the loss of one node.
+
+    The second part is omitted for a shared-memory graph, where it depends on which processes survive.
+    """
     at = {name: f" ({address})" for name, address in result.addresses.items()}
     lines = [f"{name}{at.get(name, '')}: {' '.join(parties)}" for name, parties in result.machines.items()]
     if result.needed:
-        lines.append(f"the loss of {' or '.join(result.needed)} is more than it tolerates")
+        lines.append(f"the loss of {' or '.join(result.needed)} exceeds the protocol's tolerance")
     elif result.topology is None:
-        lines.append("it survives the loss of any one")
+        lines.append("the protocol survives the loss of any one node")
     return "; ".join(lines)
 
 
 def _log(result: Result) -> Iterator[tuple[str, str]]:
-    """How far the log came, and how long a slot took."""
+    """Yield the rows for a replicated log: the slots that each process applied, and the delays per slot."""
     applied = ", ".join(f"{name}: {slot}" for name, slot in result.slots.items())
     yield "log", f"{tell_count(max(result.slots.values()), 'slot')}; applied by {applied}"
     if delays := result.round_log[-1].slots:
-        yield "delays", f"p50 {percentile(delays, 50)}, at most {max(delays)} from the proposal of a slot on"
+        yield "delays", f"p50 {percentile(delays, 50)}, at most {max(delays)} from a slot's proposal to its decision"
 
 
 def _others(result: Result) -> str:
-    """How long the others took to decide, in the last round that decided."""
+    """Describe the delays of every decision after the first, in the last round that decided. Empty if there is none."""
     last = next((round for round in reversed(result.round_log) if round.decided), None)
     delays = sorted([*last.delays.values()][1:]) if last is not None else []
     if not delays:

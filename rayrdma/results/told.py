@@ -1,4 +1,4 @@
-"""What happened in a run as text: what memories were asked and did, who heard what, and what was decided."""
+"""Describes a run as lines of text: memory operations and their effects, delivered messages, and decisions."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from .diagram.words import tell, tell_operation
 
 
 def tell_course(course: Course) -> Iterator[str]:
-    """All that happened, who waits for ever, and what is wrong with it."""
+    """Yield the lines that describe a run: its events, then the blocked processes, then the violations."""
     if course.observation is not None:
         yield from tell_trace(course.observation.trace or ())
         for process, wait in course.observation.undecided.items():
@@ -24,9 +24,10 @@ def tell_course(course: Course) -> Iterator[str]:
 
 
 def tell_trace(trace: Sequence[Event]) -> Iterator[str]:
-    """A line for each time at which something happened, and for what happened; alike at several memories is one."""
+    """Yield one line per event, prefixed by its time. Consecutive events that differ only in memory share a line."""
     end = len(trace)
-    while end and isinstance(trace[end - 1], LeaderChanged):  # whom Omega names when all is over changes nothing
+    # Drop trailing leader changes: they no longer affect the run.
+    while end and isinstance(trace[end - 1], LeaderChanged):
         end -= 1
     lines = [line for event in trace[:end] if (line := _line(event)) is not None]
     for (time, before, after), alike in groupby(lines, key=lambda line: (line[0], line[1], line[3])):
@@ -35,7 +36,10 @@ def tell_trace(trace: Sequence[Event]) -> Iterator[str]:
 
 
 def _line(event: Event) -> tuple[float, str, str, str] | None:
-    """Its time, and what is told of it: before, at and after the memory."""
+    """Return an event's time, the text before the memory's name, that name, and the text after it.
+
+    Return None for an event that is not shown.
+    """
 
     def told(before: str, memory: str = "", after: str = "") -> tuple[float, str, str, str]:
         return event.time, before, memory, after

@@ -1,4 +1,4 @@
-"""A run as a space-time diagram: told from its trace, laid out, drawn, on one self-contained page."""
+"""Renders a run's trace as a space-time diagram on a self-contained HTML page."""
 
 from .document import page
 

@@ -1,4 +1,4 @@
-"""A run as one self-contained HTML page: what came of it in words, and its space-time diagram."""
+"""Assembles the HTML page of a run: a summary of the outcome, the space-time diagram and its legend."""
 
 from __future__ import annotations
 
@@ -35,14 +35,15 @@ def page(
     rounds: int = 1,
     made_by: tuple[Scenario, Choices] | None = None,
 ) -> str:
-    """The page.
+    """Return a self-contained HTML page with the space-time diagram of one round.
 
     Args:
-        observation: the run; its trace is drawn, or its log if it is a live one that has no trace.
-        verdict, reason: what came of it, as in a `Result`.
-        faults: what was injected, as in a `Result`.
-        rounds: of the run; this one was the last.
-        made_by: what makes the simulator run it once more, to see what its trace does not tell.
+        observation: the round to draw. Its trace is drawn; a run on Ray has no trace, so its log is drawn instead.
+        verdict, reason: the outcome of the run, as in `Result`.
+        faults: the injected faults, as in `Result`.
+        rounds: the number of rounds in the run. ``observation`` is the last of them.
+        made_by: the scenario and scheduling choices of the round. They let the simulator rerun it to show process state
+            that the trace does not record.
     """
     corrected: dict[int, float] = {}
     live = observation.trace is None
@@ -50,9 +51,9 @@ def page(
         events = observation.trace
     else:
         events, corrected = aligned(observation.log)
-    looks, whole = 0, events
+    idle_reads, whole = 0, events
     if observation.protocol.clients:
-        events, looks = without_vain_looks(events)
+        events, idle_reads = without_vain_looks(events)
     trace = Trace(events, live)
     deciding = trace.deciding()
     differing = disagreement(deciding)
@@ -64,7 +65,7 @@ def page(
     parts = [
         _head(observation, verdict, reason, faults, rounds),
         _quorums(deciding, roots, both),
-        *(f"<p>{safe(text)}</p>" for text in _limits(observation, layout, looks, corrected if live else None)),
+        *(f"<p>{safe(text)}</p>" for text in _limits(observation, layout, idle_reads, corrected if live else None)),
         markup.around(f'<div class="spacetime">{draw_names(layout, both)}{draw_run(layout)}</div>', walk),
         _key(live),
         f'<div id="tip"></div>\n<script>{SCRIPT}{markup.SCRIPT}</script>',
@@ -88,13 +89,13 @@ def _head(observation: Observation, verdict: str, reason: str, faults: Sequence[
 
 def _quorums(deciding: Sequence[Deciding], differing: Sequence[Deciding], both: Sequence[str]) -> str:
     of_a_log = any(each.decided.slot for each in deciding)
-    told = list(tell_slots(deciding)) if of_a_log else [(each.decided.process, str(each)) for each in deciding]
-    items = [f'<li class="c{process % COLOURS}">{safe(text)}</li>' for process, text in told[:MOST_SENTENCES]]
-    if len(told) > MOST_SENTENCES:
-        items.append(f"<li>{len(told) - MOST_SENTENCES} more decided.</li>")
+    sentences = list(tell_slots(deciding)) if of_a_log else [(each.decided.process, str(each)) for each in deciding]
+    items = [f'<li class="c{process % COLOURS}">{safe(text)}</li>' for process, text in sentences[:MOST_SENTENCES]]
+    if len(sentences) > MOST_SENTENCES:
+        items.append(f"<li>{len(sentences) - MOST_SENTENCES} more decided.</li>")
     if differing:
         items.append(f'<li class="meet">{safe(_tell_meeting(differing, both))}</li>')
-    return f'<ul class="quorums">{"".join(items)}</ul>' if items else '<p class="quorums">Nobody decided.</p>'
+    return f'<ul class="quorums">{"".join(items)}</ul>' if items else '<p class="quorums">No process decided.</p>'
 
 
 def _tell_meeting(roots: Sequence[Deciding], both: Sequence[str]) -> str:
@@ -102,44 +103,44 @@ def _tell_meeting(roots: Sequence[Deciding], both: Sequence[str]) -> str:
     where = f" in slot {one.decided.slot}" if one.decided.slot else ""
     who = [f"p{each.decided.process} decided {tell(each.decided.value, 60)}{where}" for each in roots]
     if not one.parties or not other.parties:
-        return f"{who[0]}, but {who[1]}; whose answers they counted is not known of both."
-    after = [f"{said} after {', '.join(each.parties)}" for said, each in zip(who, roots, strict=True)]
-    met = f"both counted {tell_parties(both)}" if both else "as far as the trace tells, no party was counted by both"
+        return f"{who[0]}, but {who[1]}; at least one of their quorums is unknown."
+    after = [f"{decision} after {', '.join(each.parties)}" for decision, each in zip(who, roots, strict=True)]
+    met = f"both counted {tell_parties(both)}" if both else "according to the trace, their quorums do not intersect"
     return f"{'; '.join(after)}; {met}."
 
 
 def _limits(
-    observation: Observation, layout: Layout, looks: int, corrected: Mapping[int, float] | None
+    observation: Observation, layout: Layout, idle_reads: int, corrected: Mapping[int, float] | None
 ) -> Iterator[str]:
-    if looks:
-        yield f"Not drawn: {looks:,} reads in which a process found nothing new. Followers look all the time."
+    if idle_reads:
+        yield f"Not drawn: {idle_reads:,} reads in which a process found nothing new. Followers poll continuously."
     drawn = layout.last - layout.first
     if drawn < layout.total:
         yield (
-            f"The trace has {layout.total:,} events; drawn are {drawn:,} of them, {layout.first + 1:,} to "
-            f"{layout.last:,}: what leads to its decisions, or else to its end. All are in trace.jsonl."
+            f"The trace has {layout.total:,} events; the diagram shows {drawn:,} of them, {layout.first + 1:,} to "
+            f"{layout.last:,}, leading up to the decisions or the end of the run. trace.jsonl has all events."
         )
     hidden = observation.n + observation.memories - len(layout.lanes)
     if hidden > 0:
-        yield f"{hidden} parties to which nothing happens in what is drawn have no lane."
+        yield f"{hidden} processes and memories have no lane, because they have no events in this part of the trace."
     if corrected is not None:
         yield (
-            "A live run: this is what the processes saw. When an operation took effect at its memory nobody saw: that "
-            "is drawn half-way between request and answer. So it is not known either who held a permission when. A "
-            "process that was killed, or is Byzantine, left no trace. Gaps in time are drawn by their logarithm."
+            "A live run: the diagram shows what the processes observed. They cannot see when an operation takes "
+            "effect, so it is drawn halfway between request and response, and permission holders are not shown. A "
+            "killed or Byzantine process leaves no trace. Gaps in time are drawn on a logarithmic scale."
         )
         if corrected:
             ahead = ", ".join(f"p{process} by {seconds(ahead)}" for process, ahead in sorted(corrected.items()))
             yield (
-                "The clocks of its processes do not agree. Some are set forward here, by the least with which no "
+                "The processes' clocks disagree. The diagram moves some of them forward, just enough that no "
                 f"message arrives before it was sent: {ahead}."
             )
     elif observation.memories and not any(map(dynamic, observation.regions)):
-        yield "No region of this protocol can change its permission: memories have no bands."
+        yield "No region of this protocol can change its permission, so memories have no bands."
 
 
 def _key(live: bool) -> str:
-    """What the signs mean."""
+    """Return the legend, which explains the diagram's symbols."""
 
     def mark(kind: str, y: float = 12) -> str:
         return draw_mark(Mark(kind, 23, y, 0))
@@ -148,27 +149,27 @@ def _key(live: bool) -> str:
         return draw_arrow(Arrow(kind, 3, y1, 40, y2, open))
 
     signs = [
-        (arrow("request", 3, 20), "operation on its way to a memory"),
-        (arrow("response", 20, 4), "its answer"),
+        (arrow("request", 3, 20), "request to a memory"),
+        (arrow("response", 20, 4), "response"),
         (arrow("message", 12, 12), "message"),
         (arrow("message", 12, 12, open=True), "did not arrive"),
         (mark("write"), "write takes effect"),
         (mark("read"), "read takes effect, or a message to oneself"),
-        (mark("permission"), "permission changes hands"),
-        (mark("no-change"), "change of permission that changed nothing"),
+        (mark("permission"), "permission changes"),
+        (mark("no-change"), "permission change without effect"),
         (mark("nak"), "nak: refused, no effect"),
         (mark("crash"), "crash"),
         (mark("decision"), "decision"),
         (mark("leader", 7), "Omega names another leader"),
-        (mark("note", 3), "a process notes something"),
-        (mark("refusal"), "a process does not believe another one"),
+        (mark("note", 3), "a process records a note"),
+        (mark("refusal"), "a process rejects another as Byzantine"),
         (
             '<g class="halo"><path d="M4 12L42 12"/></g><line class="request" x1="3" y1="12" x2="42" y2="12"/>',
-            "counted by a decision: answers of its last wait",
+            "quorum of a decision: the responses of its last wait",
         ),
     ]
     if live:
-        signs = [(mark("unseen"), "operation at its memory, moment unknown"), *signs[:4], *signs[8:]]
+        signs = [(mark("unseen"), "operation at its memory, time unknown"), *signs[:4], *signs[8:]]
     else:
         band = '<g class="band c0"><rect x="3" y="5" width="40" height="14"/></g>'
         signs.insert(4, (band, "who may write a region of a memory"))
@@ -178,10 +179,10 @@ def _key(live: bool) -> str:
     )
     return (
         f'<div class="key">{listed}</div>'
-        '<p class="quiet">Each process has a colour; what it asks for and says is drawn in it. What happens in one '
-        "instant is drawn from left to right, as it happened. What was long under way is faint, unless a decision "
-        "counted it. Point at anything to see its values.</p>"
-        '<p class="quiet">Whom a decision counted is told from the trace: those who answered the operation, or sent a '
-        "message of the kind and phase, after whose last answer the process decided. A protocol that counts over "
-        "several phases, or whose messages travel through memories, counted more than that.</p>"
+        '<p class="quiet">Operations and messages have the colour of the process that issued them. Events at the same '
+        "instant are drawn in order, from left to right. Arrows that were in flight for a long time are faint, unless "
+        "a decision counted them. Hover over anything to see its values.</p>"
+        '<p class="quiet">Quorums are inferred from the trace. The last response before a decision identifies an '
+        "operation, or a message type and phase; the quorum is everyone who responded to it. If a protocol counts "
+        "over several phases, or sends its messages through memories, its real quorum is larger.</p>"
     )

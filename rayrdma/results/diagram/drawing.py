@@ -1,4 +1,4 @@
-"""A layout as SVG: two elements, the names of the lanes, which stay in sight, and what happened on them."""
+"""Renders a `Layout` as two SVG elements: the lane names, which stay visible while scrolling, and the events."""
 
 from __future__ import annotations
 
@@ -10,20 +10,20 @@ from .shapes import BYZANTINE, LEFT, Arrow, Band, Label, Lane, Layout, Mark, Sha
 
 NAMES_WIDTH = 118
 COLOURS = 6
-"""Processes have one of so many, and their numbers everywhere, for those who do not tell colours apart."""
+"""The number of process colours. Processes are also labelled by number, for colour-blind readers."""
 LONG_UNDER_WAY = 250
 TICK_ROOM = 7.0
-"""What a character of the axis takes."""
+"""The width of one character of an axis label, in pixels."""
 
 
 def draw_names(layout: Layout, both: Container[str] = ()) -> str:
-    """The names of the lanes; those of parties in ``both`` deciding quorums stand out."""
+    """Draw the lane names. Parties in ``both``, the intersection of two conflicting quorums, are marked."""
     parts = [part for lane in layout.lanes for part in _name(lane, lane.party in both)]
     return _svg("names", NAMES_WIDTH, layout.height, "Names of the lanes", parts)
 
 
 def draw_run(layout: Layout) -> str:
-    """What happened."""
+    """Return the SVG of the run: the time axis, lanes, permission bands, arrows, marks and labels."""
     parts = [
         *map(_shade, layout.shades),
         *_axis(layout),
@@ -51,12 +51,12 @@ def _colour(process: int) -> str:
 
 
 def _pointed(kind: str, tip: str, inside: str) -> str:
-    """What shows its tip when somebody points at it."""
+    """Wrap markup in a group that shows ``tip`` on hover."""
     return element("g", f"t {kind}", f"<title>{safe(tip)}</title>{inside}")
 
 
 def _walked(part: Arrow | Mark) -> str:
-    """It says when it happens, for who walks through the run."""
+    """Draw an arrow or mark, tagged with its trace positions so that the step-through script can reveal it."""
     if isinstance(part, Arrow):
         return element("g", "", draw_arrow(part), data_at=part.at, data_arrives=part.arrives)
     return element("g", "", draw_mark(part), data_at=part.at)
@@ -124,7 +124,7 @@ def _stroke(stroke: Stroke) -> str:
 
 
 def draw_arrow(arrow: Arrow) -> str:
-    """A line that is easy to point at; its head is filled for what is asked or said, and open for an answer."""
+    """Draw an arrow with a wide hover area. Requests and messages have a filled head, and responses an open one."""
     kind = f"{arrow.kind}{' open' * arrow.open}{' begun' * arrow.begun}{' refused' * arrow.nak}"
     ends = {"x1": arrow.x1, "y1": arrow.y1, "x2": arrow.x2, "y2": arrow.y2}
     line = element("line", "reach", "", **ends) + element("line", kind, "", **ends)
@@ -144,7 +144,7 @@ def draw_arrow(arrow: Arrow) -> str:
 
 
 def draw_mark(mark: Mark) -> str:
-    """The sign of something that happened."""
+    """Draw the symbol of one event."""
     x, y = mark.x, mark.y
 
     def circle(kind: str, r: float) -> str:
@@ -178,7 +178,7 @@ def draw_mark(mark: Mark) -> str:
 
 
 def _way(*points: tuple[float, float]) -> str:
-    """Straight lines from one point to the next."""
+    """Return SVG path data that joins the points with straight lines."""
     return "M" + "L".join(f"{short(x)} {short(y)}" for x, y in points)
 
 

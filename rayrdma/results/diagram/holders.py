@@ -1,4 +1,4 @@
-"""Who held which permission when: the memories' own rules, applied to the changes in a trace once more."""
+"""Reconstructs who held each permission over time, by applying a trace's permission changes to model memories."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from .words import tell_parties
 
 @dataclass(frozen=True)
 class Change:
-    """What the change of a permission that took effect at a position of the trace came to."""
+    """The effect of one permission change: a region's permission before and after the event at ``position``."""
 
     position: int
     memory: int
@@ -28,13 +28,13 @@ class Change:
 
 
 def dynamic(region: Region) -> bool:
-    """Whether its permission can change at all."""
+    """Return whether the region's permission can ever change."""
     policy: Any = region.legal_change
     return not region.covers and getattr(policy, "policy", policy) is not static
 
 
 def memories_of(observation: Observation) -> list[Memory]:
-    """The memories of a run, as they are at its start."""
+    """Return new model memories in the state in which the run started."""
     graph, regions = observation.graph, observation.regions
     return [
         Memory(regions if graph is None else graph.regions(memory, regions)) for memory in range(observation.memories)
@@ -42,7 +42,7 @@ def memories_of(observation: Observation) -> list[Memory]:
 
 
 def changes(observation: Observation, events: Sequence[Event]) -> list[Change]:
-    """Every change of permission that took effect, those that were not legal too: they changed nothing."""
+    """Return every permission change that reached a memory. An illegal change has ``before == after``."""
     memories, found = memories_of(observation), []
     for position, event in enumerate(events):
         if isinstance(event, TookEffect) and event.operation is CHANGE_PERMISSION:
@@ -55,7 +55,7 @@ def changes(observation: Observation, events: Sequence[Event]) -> list[Change]:
 
 
 def tell_writers(permission: Permission, n: int) -> list[str]:
-    """Who may write, from the longest way to say it to the shortest."""
+    """Return alternative labels that say who may write, from the longest to the shortest."""
     writers = sorted(permission.writers)
     if not writers:
         return ["nobody may write", "nobody", "-"]

@@ -1,4 +1,4 @@
-"""What is written beside the line of a process: where there is room, in the longest form that fits."""
+"""Places text labels next to the lanes, using the longest wording that fits the free space."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ from .words import shorten, tell, tell_operation, tell_parties
 
 ABOVE_NAKS = 19
 Text = tuple[float, Sequence[str], int]
-"""Where it should begin, ways to say it from the longest to the shortest, and the position of its event."""
+"""A label to place: its x coordinate, its wordings from longest to shortest, and its event's trace position."""
 
 
 def labels_of(lane: Lane, timeline: Timeline, n: int) -> Iterator[Label]:
-    """Above the line what a process asks and says, below it what becomes of it."""
+    """Yield a process's labels: operations and messages above its line, and events such as decisions below it."""
     above = [lane.y - LINE_OF_PROCESS + row for row in ROWS_OF_LABELS]
     yield from _place("step", sorted(_steps(lane, timeline, n)), lane.number, above, timeline.width)
     yield from _place("event", sorted(_events(lane, timeline)), lane.number, [lane.y + 22], timeline.width)
 
 
 def found_at(lane: Lane, timeline: Timeline) -> Iterator[Label]:
-    """Beside each read of a memory, what it found."""
+    """Yield a label for each read on a memory's lane, showing the value that was read."""
     texts: list[Text] = []
     for position, event in timeline.drawn:
         if not isinstance(event, TookEffect) or event.response is NAK:
@@ -48,18 +48,18 @@ def found_at(lane: Lane, timeline: Timeline) -> Iterator[Label]:
 
 
 def fitting(forms: Sequence[str], room: float) -> str:
-    """The first of these that needs no more room; empty if none does."""
+    """Return the first of ``forms`` that fits in ``room`` pixels, or an empty string if none fits."""
     return next((form for form in forms if len(form) * CHARACTER <= room), "")
 
 
 def _place(kind: str, texts: Sequence[Text], process: int, rows: Sequence[float], width: float) -> Iterator[Label]:
-    """Where no other one is; those that fit nowhere are left out: they can be pointed at."""
+    """Yield non-overlapping labels in the given rows. Omit a text that does not fit; its tooltip shows it."""
     ends = [0.0] * len(rows)
     for number, (x, forms, at) in enumerate(texts):
         free = [row for row in range(len(rows)) if ends[row] <= x]
         if not free:
             continue
-        following = number + len(free)  # the first that needs this row, too
+        following = number + len(free)  # the index of the next label that will need this row
         limit = texts[following][0] if following < len(texts) else width - 4
         if text := fitting(forms, limit - x):
             label = Label(kind, x, rows[free[0]], text, process, at)
@@ -68,19 +68,19 @@ def _place(kind: str, texts: Sequence[Text], process: int, rows: Sequence[float]
 
 
 def _steps(lane: Lane, timeline: Timeline, n: int) -> Iterator[Text]:
-    """Each once, however many parties it goes to."""
-    asked: dict[tuple[float, str], tuple[list[str], int]] = {}
-    said: dict[tuple[float, str, str], tuple[list[str], int]] = {}
+    """Yield the label of each operation and message of a process, once even if it goes to several parties."""
+    operations: dict[tuple[float, str], tuple[list[str], int]] = {}
+    messages: dict[tuple[float, str, str], tuple[list[str], int]] = {}
     for position, event in timeline.drawn:
         if isinstance(event, Issued) and f"p{event.process}" == lane.party:
             forms = tell_operation(event.operation, event.region, event.register, event.argument)
-            asked.setdefault((timeline.x[position], forms[0]), (forms, position))
+            operations.setdefault((timeline.x[position], forms[0]), (forms, position))
         elif isinstance(event, Sent) and f"p{event.process}" == lane.party:
-            told = timeline.x[position], tell(event.message, 40), type(event.message).__name__
-            said.setdefault(told, ([], position))[0].append(f"p{event.to}")
-    for (x, _), (forms, at) in asked.items():
+            key = timeline.x[position], tell(event.message, 40), type(event.message).__name__
+            messages.setdefault(key, ([], position))[0].append(f"p{event.to}")
+    for (x, _), (forms, at) in operations.items():
         yield x + 2, forms, at
-    for (x, message, kind), (to, at) in said.items():
+    for (x, message, kind), (to, at) in messages.items():
         whom = "all" if len(to) >= max(2, n - 1) else tell_parties(to)
         yield x + 2, [f"{message} → {whom}", message, kind], at
 

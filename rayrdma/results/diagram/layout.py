@@ -1,4 +1,4 @@
-"""Where everything of a run stands in its drawing; nothing is drawn yet."""
+"""Computes the coordinates of everything in a run's diagram. Rendering is a separate step."""
 
 from __future__ import annotations
 
@@ -37,9 +37,9 @@ from .timeline import SLOT, Timeline, parties_of, party_of, place
 from .words import shorten
 
 ALL_SHOWN = 16
-"""So many parties all have a lane; of more those have one that do something in what is drawn."""
+"""Up to this many parties (processes and memories) all get a lane. In a larger run, only active ones do."""
 SHORT_OF_THE_LANE, OPEN_RUN = 15, 40
-"""An open arrow ends so far above or below where it was going, at most so far to the right of where it began."""
+"""Pixel limits for an arrow that never arrives: its vertical gap to the target lane, and its maximum width."""
 
 MARKS: dict[type[Event], str] = {
     Crashed: "crash",
@@ -49,13 +49,13 @@ MARKS: dict[type[Event], str] = {
     Noted: "note",
     Refused: "refusal",
 }
-"""What stands on the lane of a party, and under which sign."""
+"""Maps each event type that is drawn on a party's lane to its symbol."""
 
 Legs = tuple[list[Arrow], list[Mark]]
 
 
 def lay_out(observation: Observation, trace: Trace, deciding: Sequence[Deciding], focus: int | None = None) -> Layout:
-    """The drawing of a run, or if it is long of the part up to shortly after ``focus`` or its last decision."""
+    """Return the layout of a run. A long run is cropped to end shortly after ``focus``, or after its last decision."""
     timeline = place(trace.events, trace.live, focus)
     first = timeline.drawn[0][0] if timeline.drawn else 0
     last = first + len(timeline.drawn)
@@ -76,7 +76,7 @@ def lay_out(observation: Observation, trace: Trace, deciding: Sequence[Deciding]
 
 
 def _lanes(observation: Observation, timeline: Timeline) -> tuple[list[Lane], float]:
-    """And where the last one ends. Those of parties to which nothing happens are folded: they take little room."""
+    """Return the lanes and the diagram's total height. The lane of a party with no events is collapsed."""
     active = {party for _, event in timeline.drawn for party in parties_of(event)}
     did = {party_of(event) for _, event in timeline.drawn}
     if observation.n + observation.memories <= ALL_SHOWN:
@@ -135,7 +135,7 @@ def _bands(
 
 
 class _Strokes:
-    """Makes the arrows of operations and messages."""
+    """A builder for the arrows of operations and messages."""
 
     def __init__(self, trace: Trace, timeline: Timeline, lanes: Sequence[Lane], changed: Sequence[Change]) -> None:
         self._trace = trace
@@ -144,7 +144,7 @@ class _Strokes:
         self._changed = {change.position: change for change in changed}
 
     def all(self, deciding: Sequence[Deciding]) -> list[Stroke]:
-        """Of what is drawn; those that are counted in a decision say so."""
+        """Return a stroke for each visible operation and message, marking those that belong to a decision's quorum."""
         counted = {
             id(answer): (each.decided.process, each.position)
             for each in deciding
@@ -165,7 +165,10 @@ class _Strokes:
         return strokes
 
     def _legs(self, exchange: Exchange) -> Legs:
-        """There and back. In a live run nobody saw when an operation took effect: that is drawn half-way."""
+        """Return an operation's request and response arrows, and the mark where it takes effect.
+
+        A run on Ray does not record when an operation takes effect, so the mark is placed halfway.
+        """
         start, effect, end = map(self._x, (exchange.issued, exchange.effect, exchange.responded))
         if start is effect is end is None:
             return [], []
@@ -173,9 +176,9 @@ class _Strokes:
             effect = (start + end) / 2
         process, memory = self._y[f"p{exchange.process}"], self._y[f"m{exchange.memory}"]
         at = exchange.responded if exchange.effect is None else exchange.effect
-        there = self._leg("request", start, process, effect, memory)
-        back = self._leg("response", effect, memory, end, process, exchange.response is NAK)
-        arrows = self._during(there, exchange.issued, at) + self._during(back, at, exchange.responded)
+        request = self._leg("request", start, process, effect, memory)
+        response = self._leg("response", effect, memory, end, process, exchange.response is NAK)
+        arrows = self._during(request, exchange.issued, at) + self._during(response, at, exchange.responded)
         if effect is None:
             return arrows, []
         return arrows, [Mark(self._kind(exchange), effect, memory, exchange.process, at=at or 0)]
@@ -200,7 +203,7 @@ class _Strokes:
         return self._during(self._leg("message", start, y1, end, y2), message.sent, message.delivered), []
 
     def _during(self, arrows: list[Arrow], start: int | None, end: int | None) -> list[Arrow]:
-        """These arrows, under way between two positions of the trace."""
+        """Set the trace positions between which the arrows are in flight, and return the arrows."""
         for arrow in arrows:
             arrow.at, arrow.arrives = start or 0, len(self._trace.events) if end is None else end
         return arrows
@@ -208,7 +211,10 @@ class _Strokes:
     def _leg(
         self, kind: str, start: float | None, y1: float, end: float | None, y2: float, nak: bool = False
     ) -> list[Arrow]:
-        """One that did not arrive ends before it does; one that began before what is drawn has a short way."""
+        """Return a list of at most one arrow.
+
+        An arrow that never arrives stops short of its target. One that starts before the visible range is shortened.
+        """
         if end is not None:
             return [Arrow(kind, end - SLOT if start is None else start, y1, end, y2, begun=start is None, nak=nak)]
         if start is None:

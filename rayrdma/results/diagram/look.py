@@ -1,4 +1,4 @@
-"""The look of a space-time diagram, and the script that shows what lies under the pointer; nothing from elsewhere."""
+"""The stylesheet and the tooltip script of a space-time diagram. Neither loads external resources."""
 
 LOOK = """
 :root {

@@ -1,22 +1,23 @@
-"""Whose answers a process was counting when it decided, as far as a trace tells.
+"""Infers from a trace which responses a process counted when it decided: the quorum of the decision.
 
-A trace does not say what protocol code waits for; it says after which event a process decided. From that:
+A trace does not record what protocol code waits for, only the event after which a process decided. The quorum is
+inferred from that event:
 
-* If it was the answer of a memory, counted are the answers that the decider got, until it decided, to the same
-  operation (kind, region, register and value) on each memory. A read says nothing of its phase; so it has to follow
-  the same last write of the decider to that memory. Where a process looked again and again, only answers as deep as the
-  last one belong to its last look. A decision is exactly as deep as the deepest answer that it counts: if it is not,
-  the quorum is not known.
-* If it was a message, counted are the messages of the same type and phase that the decider got until it decided: those
-  that are equal to it but for who signed them and for what lists they carry.
-* If the decider asked memories in the step in which it last said something to several processes, or to any while it
-  asked memories, answers of both kinds count.
-* If it is a slot of a log, counted are the writes of that slot that were acknowledged before; who follows has none, for
-  it was told by the memories.
-* If it was a message of a type that its sender sent after its own decision only, the decider was told: it counted
-  nobody. It may have got that message earlier, and looked at it only after an answer that does not fit its decision.
+* After a memory's response, the quorum is the responses to the same operation (kind, region, register and value) that
+  the decider received from each memory before deciding. A read does not identify its phase, so it must also follow the
+  same last write by the decider to that memory. If the process polled, only responses with the same causal depth as the
+  last one belong to its last poll. A decision has exactly the depth of the deepest response that it counts; if the
+  depths differ, the quorum is unknown.
+* After a message, the quorum is the messages of the same type and phase that the decider received before deciding.
+  These are the messages that equal the last one except for their signers and the lists that they carry.
+* If the decider issued memory operations in the same step as its last request message, responses of both kinds count. A
+  request message is one sent to several processes, or sent in a step that also issued memory operations.
+* For a slot of a log, the quorum is the writes of that slot that were acknowledged before the decision. A follower has
+  no quorum, because it learned the decision from the memories.
+* After a message of a type that its sender sent only after deciding, the decider was notified of the decision and has
+  no quorum. It may have received that message earlier, and processed it only after an unrelated response.
 
-These are the answers of the last wait. What a protocol counted in earlier phases is not in it.
+The quorum covers only the last wait, not the responses that a protocol counted in earlier phases.
 """
 
 from __future__ import annotations
@@ -40,13 +41,14 @@ from .words import tell, tell_parties, tell_place
 
 @dataclass(frozen=True)
 class Deciding:
-    """How one process came to its decision.
+    """The inferred cause of one process's decision.
 
     Attributes:
-        position: of the decision in the trace.
-        exchanges, messages: the answers that it counted; none: it was told, or the trace does not tell.
-        told_by: who told it the decision.
-        unknown: why the trace does not tell.
+        position: the index of the decision in the trace.
+        exchanges, messages: the memory responses and messages that the process counted. Both are empty if it was
+            notified of the decision, or if the quorum is unknown.
+        told_by: the process that notified it of the decision, or None.
+        unknown: the reason why the quorum cannot be inferred, or empty.
     """
 
     decided: Decided
@@ -58,23 +60,23 @@ class Deciding:
 
     @property
     def parties(self) -> tuple[str, ...]:
-        """Whose answers it counted: ``m0``, ``p2``."""
+        """The memories and processes whose responses were counted, such as ``m0`` and ``p2``."""
         memories = sorted({exchange.memory for exchange in self.exchanges})
         processes = sorted({message.sender for message in self.messages})
         return *(f"m{memory}" for memory in memories), *(f"p{process}" for process in processes)
 
     @property
     def refusals(self) -> tuple[str, ...]:
-        """Those of them that answered with a nak."""
+        """The counted memories that responded with a NAK."""
         return tuple(sorted({f"m{exchange.memory}" for exchange in self.exchanges if exchange.response is NAK}))
 
     def __str__(self) -> str:
-        """One sentence."""
+        """Describe the decision and its quorum in one sentence."""
         who = f"p{self.decided.process} decided {tell(self.decided.value, 60)}"
         if self.told_by is not None:
-            return f"{who} because p{self.told_by}, which had decided, told it."
+            return f"{who} because p{self.told_by}, which had decided, notified it."
         if self.unknown:
-            return f"{who}; whose answers it counted, the trace does not tell: {self.unknown}."
+            return f"{who}; the trace does not show its quorum: {self.unknown}."
         return f"{who} after {' and '.join(filter(None, (self._tell_exchanges(), self._tell_messages())))}."
 
     def _tell_exchanges(self) -> str:
@@ -97,10 +99,10 @@ class Deciding:
 
 @dataclass(frozen=True)
 class Trace:
-    """A trace with what belongs together in it.
+    """A trace, with its events grouped into operations, messages and decisions.
 
     Args:
-        live: it has no effects, and times are those of a clock.
+        live: True for a run on Ray, whose trace has clock times and no `TookEffect` events.
     """
 
     events: Sequence[Event]
@@ -108,16 +110,16 @@ class Trace:
 
     @cached_property
     def exchanges(self) -> list[Exchange]:
-        """All operations."""
+        """All memory operations in the trace."""
         return exchanges_of(self.events)
 
     @cached_property
     def messages(self) -> list[Message]:
-        """All messages."""
+        """All messages in the trace."""
         return messages_of(self.events)
 
     def deciding(self) -> list[Deciding]:
-        """Every decision, in the order of the trace."""
+        """Return every decision with its inferred quorum, in trace order."""
         return [
             self._deciding(position, event) for position, event in enumerate(self.events) if isinstance(event, Decided)
         ]
@@ -134,16 +136,16 @@ class Trace:
             None,
         )
         if cause is None:
-            return Deciding(decided, position, unknown="it had got no answer and no message")
+            return Deciding(decided, position, unknown="it had received no response and no message")
         at, event = cause
         if not self.live and event.time != decided.time:
-            return self._unlike(position, decided, "it decided without an answer or a message that came just then")
+            return self._unlike(position, decided, "no response or message arrived at the time of the decision")
         if isinstance(event, Responded):
             return self._by_memories(position, decided, event.number)
         return self._by_messages(position, decided, at)
 
     def _written(self, position: int, decided: Decided) -> Iterator[Exchange]:
-        """The writes of a slot that who decided it knew to be done."""
+        """Yield the decider's writes of the decided slot that were acknowledged before the decision."""
         for exchange in self._own[decided.process].values():
             written = exchange.argument if exchange.operation is WRITE_RANGE else [exchange.argument]
             of_this = any(isinstance(entry, Entry) and entry.index == decided.slot for entry in written)
@@ -160,7 +162,9 @@ class Trace:
         if any(self._asked_with(asked, exchange) for exchange in own if _same_phase(exchange, last)):
             return Deciding(decided, position, tuple(alike), tuple(self._answers(asked, position)))
         if max(exchange.depth for exchange in alike) != decided.depth:
-            return self._unlike(position, decided, f"it is {decided.depth} delays deep, the answers before it are not")
+            return self._unlike(
+                position, decided, f"it is {decided.depth} delays deep, but the responses before it are not"
+            )
         return Deciding(decided, position, tuple(alike))
 
     def _by_messages(self, position: int, decided: Decided, at: int) -> Deciding:
@@ -181,7 +185,7 @@ class Trace:
         return Deciding(decided, position, tuple(exchanges), tuple(alike))
 
     def _alike(self, last: Exchange, position: int) -> list[Exchange]:
-        """What was answered before this position of the operations in the same phase as ``last``, one a memory."""
+        """Return the operations in the same phase as ``last`` that completed before ``position``, one per memory."""
         alike = [
             exchange
             for exchange in self._own[last.process].values()
@@ -192,34 +196,40 @@ class Trace:
         return alike
 
     def _answers(self, asked: Sequence[Message], position: int) -> list[Message]:
-        """What those that were asked said to all appearance in answer: what most of them sent afterwards."""
+        """Return the likely replies to the messages in ``asked``: the largest group of matching messages received
+        since.
+        """
         kinds: dict[str, list[Message]] = defaultdict(list)
-        own = {message.delivered for message in asked}  # what a process asks it asks itself, too
+        own = {message.delivered for message in asked}  # a broadcast also reaches its sender, which is not a reply
         for delivered, message in self._received[asked[0].sender].items():
             if (asked[0].sent or 0) < delivered < position and delivered not in own:
                 kinds[repr(_content(message.message))].append(message)
         return max(kinds.values(), key=len, default=[])
 
     def _asked_with(self, asked: Sequence[Message], exchange: Exchange) -> bool:
-        """Whether an operation was issued in a step of its process in which it said this."""
+        """Return whether the process issued the operation in the same step in which it sent one of ``asked``."""
         steps = self._steps[exchange.process]
         return any(steps[exchange.issued] == steps[message.sent] for message in asked if message.sent is not None)
 
     def _unlike(self, position: int, decided: Decided, unknown: str) -> Deciding:
-        """Of a decision that does not fit what came before it."""
+        """Explain a decision that does not match the preceding event: by an earlier notification, or as unknown."""
         received = self._received[decided.process].items()
-        told = (message for at, message in received if at < position and self._told(message, decided))
-        by = next(told, None)
+        notifications = (message for at, message in received if at < position and self._told(message, decided))
+        by = next(notifications, None)
         return Deciding(decided, position, told_by=by.sender) if by else Deciding(decided, position, unknown=unknown)
 
     def _told(self, last: Message, decided: Decided) -> bool:
-        """Whether its sender sent messages of this type after its own decision only, which was the same one."""
-        value, said = self._when_deciding.get(last.sender, (None, frozenset()))
-        return last.sender in self._when_deciding and value == decided.value and type(last.message) not in said
+        """Return whether ``last`` is a notification of the decision.
+
+        A notification comes from a sender that decided the same value, and sent no message of this type before
+        deciding.
+        """
+        value, sent_types = self._when_deciding.get(last.sender, (None, frozenset()))
+        return last.sender in self._when_deciding and value == decided.value and type(last.message) not in sent_types
 
     @cached_property
     def _own(self) -> dict[int, dict[int, Exchange]]:
-        """The operations of each process by their numbers."""
+        """The operations of each process, keyed by process and then by operation number."""
         found: dict[int, dict[int, Exchange]] = defaultdict(dict)
         for exchange in self.exchanges:
             found[exchange.process][exchange.number] = exchange
@@ -227,7 +237,7 @@ class Trace:
 
     @cached_property
     def _received(self) -> dict[int, dict[int, Message]]:
-        """The messages that each process got, by their positions in the trace."""
+        """The messages that each process received, keyed by process and then by the trace position of the delivery."""
         found: dict[int, dict[int, Message]] = defaultdict(dict)
         for message in self.messages:
             if message.delivered is not None:
@@ -236,7 +246,9 @@ class Trace:
 
     @cached_property
     def _steps(self) -> dict[int, dict[int, int]]:
-        """For each process, of each position at which it asks or says something that at which its step began."""
+        """For each process, a map from the trace position of each operation or send to the position where its step
+        began.
+        """
         began: dict[int, int] = defaultdict(lambda: -1)
         found: dict[int, dict[int, int]] = defaultdict(dict)
         for position, event in enumerate(self.events):
@@ -247,7 +259,10 @@ class Trace:
         return found
 
     def _last_asked(self, process: int, position: int) -> list[Message]:
-        """What a process last said to several, or while it asked memories, before this position; to each of them."""
+        """Return the copies, one per receiver, of the last request message that a process sent before ``position``.
+
+        A request message is one sent to several processes, or sent in a step that also issued memory operations.
+        """
         steps = self._steps[process]
         asking = {steps[exchange.issued] for exchange in self._own[process].values()}
         alike: dict[str, list[Message]] = {}
@@ -263,19 +278,19 @@ class Trace:
 
     @cached_property
     def _when_deciding(self) -> dict[int, tuple[Any, frozenset[type]]]:
-        """What each process decided, and the types of the messages that it had sent by then."""
-        said: dict[int, set[type]] = defaultdict(set)
+        """For each process that decided, its value and the message types that it had sent before deciding."""
+        sent_types: dict[int, set[type]] = defaultdict(set)
         found: dict[int, tuple[Any, frozenset[type]]] = {}
         for event in self.events:
             if isinstance(event, Sent):
-                said[event.process].add(type(event.message))
+                sent_types[event.process].add(type(event.message))
             elif isinstance(event, Decided):
-                found.setdefault(event.process, (event.value, frozenset(said[event.process])))
+                found.setdefault(event.process, (event.value, frozenset(sent_types[event.process])))
         return found
 
 
 def _same_phase(one: Exchange, other: Exchange) -> bool:
-    """Whether these are the same operation in the same phase of their process, on whatever memories."""
+    """Return whether two operations are the same operation in the same phase, possibly on different memories."""
     alike = one.operation, one.region, one.register
     if alike != (other.operation, other.region, other.register) or one.argument != other.argument:
         return False
@@ -283,7 +298,7 @@ def _same_phase(one: Exchange, other: Exchange) -> bool:
 
 
 def _content(message: Any) -> Any:
-    """What the messages of one phase have in common, whoever sends them, and for whichever acceptor."""
+    """Return a key that is equal for all messages of one phase. It ignores signers, acceptors and list contents."""
     if isinstance(message, Signed):
         return message.role, _content(message.value)
     if isinstance(message, Record):
@@ -293,7 +308,7 @@ def _content(message: Any) -> Any:
 
 
 def disagreement(deciding: Sequence[Deciding]) -> tuple[Deciding, Deciding] | None:
-    """The first two that decided differently."""
+    """Return the first two decisions of the same slot that have different values, or None if all agree."""
     return next(
         (
             (first, other)
@@ -306,7 +321,7 @@ def disagreement(deciding: Sequence[Deciding]) -> tuple[Deciding, Deciding] | No
 
 
 def root(of: Deciding, deciding: Sequence[Deciding]) -> Deciding:
-    """The decision that it goes back to: its own, or that of who told it."""
+    """Follow the chain of notifications back from the decision ``of``, and return the original decision."""
     seen = {of.decided.process}
     while of.told_by is not None and of.told_by not in seen:
         seen.add(of.told_by)

@@ -1,6 +1,6 @@
-"""What a drawing is made of, with places in pixels: plain data.
+"""The plain data classes that make up a diagram. Coordinates are in pixels.
 
-``at`` is the position in the trace from which on a part of it has happened.
+A shape's ``at`` is the index of its event in the trace. The step-through view reveals the shape at that point.
 """
 
 from __future__ import annotations
@@ -8,20 +8,20 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 LEFT, RIGHT, TOP = 26, 90, 54
-"""Room around the instants of a drawing."""
+"""The margins around the diagram's events, in pixels."""
 PROCESS, LINE_OF_PROCESS, ROWS_OF_LABELS = 82, 46, (17, 32)
 MEMORY, LINE_OF_MEMORY, BAND = 46, 24, 17
 FOLDED = 26
-"""Heights of lanes, where in them the line is, and heights within them."""
+"""Lane geometry in pixels: the height of each kind of lane, and the offsets of its line, label rows and bands."""
 BYZANTINE = "Byzantine"
-"""What is written below the name of such a process."""
+"""The remark shown below the name of a Byzantine process."""
 CHARACTER = 6.3
-"""The most that a character of a label takes; one of 11 pixels in the usual fonts takes less on average."""
+"""The width allowed for one character of a label, in pixels. Common 11-pixel fonts are narrower on average."""
 
 
 @dataclass
 class Lane:
-    """A party: its line from ``left`` to ``right``; ``ended``: it crashed there."""
+    """The horizontal line of one process or memory. If ``ended`` is True, the party crashed at ``right``."""
 
     party: str
     what: str
@@ -35,7 +35,7 @@ class Lane:
 
 @dataclass
 class Band:
-    """Who may write a region of a memory, for a while."""
+    """A bar on a memory's lane that shows who may write a region during an interval."""
 
     memory: int
     region: str
@@ -49,13 +49,14 @@ class Band:
 
 @dataclass
 class Arrow:
-    """A leg of an operation, or a message.
+    """An operation's request or response, or a message.
 
     Attributes:
         kind: ``request``, ``response`` or ``message``.
-        open: it did not arrive in what is drawn.
-        begun: it left before what is drawn.
-        arrives: the position of its end in the trace, as ``at`` is that of its start.
+        open: True if the arrow does not arrive within the visible part of the trace.
+        begun: True if the arrow starts before the visible part of the trace.
+        at: the trace position at which the arrow starts.
+        arrives: the trace position at which the arrow ends.
     """
 
     kind: str
@@ -72,13 +73,13 @@ class Arrow:
 
 @dataclass
 class Mark:
-    """Something that happened at one place.
+    """The symbol of one event on a lane.
 
     Attributes:
-        kind: of an operation ``read``, ``write``, ``permission``, ``no-change``, ``nak``, or ``unseen`` if nobody saw
-            it take effect; ``self``, a message to oneself; ``crash``, ``decision``, ``leader``, ``note``,
-            ``refusal``.
-        process: in whose colour it is drawn; -1: in none's.
+        kind: for an operation, ``read``, ``write``, ``permission``, ``no-change``, ``nak``, or ``unseen`` if its effect
+            was not observed. For a message from a process to itself, ``self``. Otherwise ``crash``, ``decision``,
+            ``leader``, ``note`` or ``refusal``.
+        process: the process whose colour the mark has, or -1 for the neutral colour.
     """
 
     kind: str
@@ -91,7 +92,12 @@ class Mark:
 
 @dataclass
 class Stroke:
-    """All that is drawn of one operation or message; ``counted_by``: who decided after it, at ``counted_at``."""
+    """The arrows and marks of one operation or message.
+
+    Attributes:
+        counted_by: the process whose decision counted this operation or message, or None.
+        counted_at: the trace position of that decision.
+    """
 
     process: int
     tip: str
@@ -103,7 +109,7 @@ class Stroke:
 
 @dataclass
 class Label:
-    """Text whose left edge is at ``x``, in a place of its own."""
+    """A text label whose left edge is at ``x``. Labels do not overlap."""
 
     kind: str
     x: float
@@ -114,13 +120,13 @@ class Label:
 
     @property
     def right(self) -> float:
-        """Where it ends at most."""
+        """The estimated x coordinate of the label's right edge, as an upper bound."""
         return self.x + len(self.text) * CHARACTER
 
 
 @dataclass
 class Tick:
-    """An instant: from the first to the last of its slots; ``cut``: not all of the gap before it is drawn."""
+    """One instant on the time axis, from ``x`` to ``right``. If ``cut`` is True, the gap before it is shortened."""
 
     x: float
     right: float
@@ -130,7 +136,7 @@ class Tick:
 
 @dataclass
 class Shade:
-    """A process that is paused."""
+    """The shaded interval during which a process is paused."""
 
     process: int
     left: float
@@ -141,13 +147,13 @@ class Shade:
 
 @dataclass
 class Layout:
-    """A run, laid out.
+    """The complete layout of a run's diagram.
 
     Attributes:
-        unit: of the texts of its ticks.
-        first, last: the events of the trace that are drawn, ``last`` not among them.
-        total: how many events the trace has.
-        x: of each event that is drawn, by its position.
+        unit: the unit of the time axis.
+        first, last: the half-open range of trace positions that is drawn.
+        total: the number of events in the trace.
+        x: maps the trace position of each drawn event to its x coordinate.
     """
 
     width: float

@@ -1,4 +1,4 @@
-"""A log that was drawn: what of its trace is worth it, and what each slot came to."""
+"""Diagram support for replicated logs: filters polling out of the trace, and summarizes each slot."""
 
 from __future__ import annotations
 
@@ -16,31 +16,32 @@ from .words import tell, tell_parties
 
 
 def without_vain_looks(events: Sequence[Event]) -> tuple[list[Event], int]:
-    """The trace without reads in which a process found nothing, or what it had seen there before; and how many.
+    """Return the trace without reads that found nothing new, and the number of reads removed.
 
-    Whoever follows a log looks again and again.
+    Followers of a log poll continuously, and their reads would crowd out everything else.
     """
     seen: dict[Any, Any] = {}
-    vain: set[tuple[int, int]] = set()
-    for look in exchanges_of(events):
-        if look.operation in (READ, READ_REGION) and (look.effect or look.responded) is not None:
-            # What is published lies on all memories: to find it on one of them is news.
-            place = look.process, look.region, look.register, look.memory if look.region != NOTES else -1
-            nothing = isinstance(look.response, tuple) and not any(look.response)
-            if nothing or look.response == seen.get(place):
-                vain.add((look.process, look.number))
-            seen[place] = look.response
+    idle: set[tuple[int, int]] = set()
+    for read in exchanges_of(events):
+        if read.operation in (READ, READ_REGION) and (read.effect or read.responded) is not None:
+            # The NOTES region is published to all memories, so only the first read of a value on any of them is new.
+            place = read.process, read.region, read.register, read.memory if read.region != NOTES else -1
+            nothing = isinstance(read.response, tuple) and not any(read.response)
+            if nothing or read.response == seen.get(place):
+                idle.add((read.process, read.number))
+            seen[place] = read.response
     kept = [
         event
         for event in events
-        if not (isinstance(event, Issued | TookEffect | Responded) and (event.process, event.number) in vain)
-        and not (isinstance(event, Noted) and event.what in (ASKED, TOLD, EXECUTED))  # messages and decisions say so
+        if not (isinstance(event, Issued | TookEffect | Responded) and (event.process, event.number) in idle)
+        # These notes repeat what the messages and decisions already show.
+        and not (isinstance(event, Noted) and event.what in (ASKED, TOLD, EXECUTED))
     ]
-    return kept, len(vain)
+    return kept, len(idle)
 
 
 def tell_slots(deciding: Sequence[Deciding]) -> Iterator[tuple[int, str]]:
-    """Of each slot who decided it first, and a sentence."""
+    """Yield, for each slot, the process that decided it first and a sentence that describes the slot."""
     slots: dict[int, list[Deciding]] = {}
     for each in deciding:
         slots.setdefault(each.decided.slot, []).append(each)

@@ -1,4 +1,4 @@
-"""What belongs together in a trace: the two ends of a message, the three moments of an operation; and it in words."""
+"""Groups trace events into operations (issue, effect, response) and messages (send, delivery), and describes them."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from .holders import Change
 from .words import tell, tell_place
 
 When = Callable[[int], str]
-"""The time at a position of the trace, in words."""
+"""A function that formats the time of the event at a trace position."""
 
 
 @dataclass(slots=True)
@@ -37,10 +37,11 @@ class Exchange:
     """One operation of a process on a memory.
 
     Attributes:
-        issued, effect, responded: positions in the trace; None: it is not in there.
-        overwritten: what its process had written to that memory last, when this was issued; None: nothing.
-        response: what the memory answered, as far as anybody saw it.
-        depth: of the response at the process, in delays.
+        issued, effect, responded: the trace positions of the operation's three events. None if the trace lacks the
+            event.
+        overwritten: the last value that the process had written to this memory when it issued the operation, or None.
+        response: the memory's response, or None if the trace does not record it.
+        depth: the causal depth of the response at the process, in delays.
     """
 
     process: int
@@ -60,7 +61,7 @@ class Exchange:
 
 @dataclass(slots=True)
 class Message:
-    """One message; ``sent`` and ``delivered`` are positions in the trace, None: it is not in there."""
+    """One message. ``sent`` and ``delivered`` are trace positions, or None if the trace lacks that event."""
 
     sender: int
     to: int
@@ -70,9 +71,9 @@ class Message:
 
 
 def exchanges_of(trace: Sequence[Event]) -> list[Exchange]:
-    """All operations, in the order in which they were issued."""
+    """Return all memory operations in the trace, in the order in which they were issued."""
     found: dict[tuple[int, int], Exchange] = {}
-    written: dict[tuple[int, int], Any] = {}  # by process and memory
+    written: dict[tuple[int, int], Any] = {}  # the last value written, by (process, memory)
     for position, event in enumerate(trace):
         if isinstance(event, Issued):
             found[event.process, event.number] = Exchange(
@@ -99,10 +100,10 @@ def exchanges_of(trace: Sequence[Event]) -> list[Exchange]:
 
 
 def messages_of(trace: Sequence[Event]) -> list[Message]:
-    """All messages.
+    """Return all messages in the trace, pairing each send with its delivery.
 
-    Messages have no number. Of those that say the same to the same process, the one that was sent first is taken to
-    arrive first; one that arrives more often than it was sent is there with its end only.
+    Messages have no ids, so equal messages between the same two processes are paired in FIFO order. A duplicate
+    delivery becomes a `Message` whose ``sent`` is None.
     """
     ends: dict[tuple[int, int, str], tuple[list[int], list[int]]] = defaultdict(lambda: ([], []))
     for position, event in enumerate(trace):
@@ -119,7 +120,7 @@ def messages_of(trace: Sequence[Event]) -> list[Message]:
 
 
 def tell_exchange(exchange: Exchange, when: When, change: Change | None) -> str:
-    """An operation: what it was, its three moments, and its response."""
+    """Return an operation's tooltip: its arguments, the times of its issue, effect and response, and its result."""
     what = f"{NAMES[exchange.operation]} {tell_place(exchange.operation, exchange.region, exchange.register)}"
     lines = [f"p{exchange.process} → m{exchange.memory}: {what}"]
     if exchange.argument is not None:
@@ -130,7 +131,7 @@ def tell_exchange(exchange: Exchange, when: When, change: Change | None) -> str:
     if exchange.responded is not None:
         moments.append(f"answered at {when(exchange.responded)}, {exchange.depth} delays deep")
     else:
-        moments.append("no answer arrived")
+        moments.append("no response arrived")
     lines.append("; ".join(moments))
     if change is not None:
         changed = "from then on" if change.before != change.after else "it changed nothing: as before"
@@ -141,14 +142,14 @@ def tell_exchange(exchange: Exchange, when: When, change: Change | None) -> str:
 
 
 def tell_message(message: Message, when: When) -> str:
-    """A message and its two ends."""
+    """Return a message's tooltip: its content, and the times at which it was sent and delivered."""
     sent = "sent more than once" if message.sent is None else f"sent at {when(message.sent)}"
     got = "not delivered" if message.delivered is None else f"delivered at {when(message.delivered)}"
     return f"p{message.sender} → p{message.to}: {tell(message.message)}\n{sent}; {got}"
 
 
 def tell_happening(event: Event) -> str:
-    """What happens to a party, or what it finds; empty for what is told otherwise."""
+    """Describe a crash, restart, decision, leader change, note or refusal. Return an empty string for other events."""
     match event:
         case Crashed():
             return f"{event.what[0]}{event.number} crashes"

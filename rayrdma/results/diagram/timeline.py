@@ -1,10 +1,10 @@
-"""Which part of a trace is drawn, and where each of its events stands on the axis of time.
+"""Selects the part of a trace to draw, and positions each of its events on the time axis.
 
-Time runs to the right. Each instant of the trace has a column. What happens to one party in one instant is one after
-the other in the trace, and stands so, in slots of that column; what a process does because of it shares its slot.
+Time runs from left to right, and each instant has a column. Events that happen to one party at the same instant take
+consecutive slots in that column, in trace order. A process's reaction to an event shares that event's slot.
 
-The live processes of one host share a clock; those of different hosts count from when their host was started. In a log
-of both, a message may arrive before it is sent: their clocks are made to agree with the order of cause and effect.
+On Ray, processes on one host share a clock, but each host's clock counts from its own boot. A merged log can therefore
+show a message arriving before it was sent, so the clocks are shifted to respect causality.
 """
 
 from __future__ import annotations
@@ -24,29 +24,31 @@ from .shapes import LEFT, RIGHT, Tick
 from .story import messages_of
 
 MOST_EVENTS = 1000
-"""That are drawn; of a longer trace those around the decisions."""
+"""The maximum number of events drawn. A longer trace is cropped to the events around its decisions."""
 AFTERWARDS = 40
-"""Of them come after the last decision, if there are so many."""
+"""The number of events that a cropped diagram shows after the last decision, if the trace has that many."""
 WIDE, NARROWEST, WIDEST = 990, 44, 110
-"""A short run takes this width if a delay then takes between these, so that a window of 1,300 pixels shows all of it; a
-long run takes what it needs."""
+"""The preferred width of a diagram, and the minimum and maximum width of one delay, in pixels.
+
+A short run is scaled to the preferred width, so that it fits a 1,300-pixel window. A long run is wider.
+"""
 SLOT = 15
 LONGEST_GAP = 4
-"""Delays that are drawn to scale; of a longer gap in which nothing happens a part is left out."""
+"""The longest gap between events that is drawn to scale, in delays. A longer gap is shortened."""
 AT_LEAST = 1e-7
-"""Seconds that a message takes."""
+"""The minimum latency assumed for a message when aligning clocks, in seconds."""
 
 
 @dataclass(frozen=True)
 class Timeline:
-    """Where events stand.
+    """The horizontal positions of the drawn events.
 
     Attributes:
-        drawn: the events that are drawn, with their positions in the trace.
-        x: of each of these positions.
-        width: of the whole drawing.
-        unit: of the axis.
-        began: the time that a live run calls 0.
+        drawn: the (trace position, event) pairs that are drawn.
+        x: maps each drawn trace position to its x coordinate.
+        width: the width of the whole diagram, in pixels.
+        live: True for a run on Ray, whose times are in seconds rather than delays.
+        began: the clock time that the axis of a run on Ray shows as 0.
     """
 
     drawn: Sequence[tuple[int, Event]]
@@ -58,18 +60,18 @@ class Timeline:
 
     @property
     def unit(self) -> str:
-        """In which the ticks count."""
+        """The unit of the time axis."""
         return "µs since the first event of the run" if self.live else "delays"
 
     def tell(self, time: float) -> str:
-        """A time as the axis has it."""
+        """Format a time in the unit of the axis."""
         return f"{(time - self.began) * 1e6:,.0f}" if self.live else f"{time:g}"
 
 
 def window(events: Sequence[Event], focus: int | None = None, most: int = MOST_EVENTS) -> tuple[int, int]:
-    """The positions from which and to which (exclusively) a trace is drawn: to shortly after that of ``focus``.
+    """Return the half-open range of trace positions to draw: at most ``most`` events, ending shortly after ``focus``.
 
-    Without one it is the last decision; if there is none, the end.
+    ``focus`` defaults to the last decision, or to the end of the trace if there is no decision.
     """
     if focus is None:
         decided = (at for at in range(len(events) - 1, -1, -1) if isinstance(events[at], Decided))
@@ -79,7 +81,7 @@ def window(events: Sequence[Event], focus: int | None = None, most: int = MOST_E
 
 
 def place(events: Sequence[Event], live: bool, focus: int | None = None) -> Timeline:
-    """The timeline of the part of a trace that is drawn."""
+    """Select the events to draw, and return their `Timeline`."""
     first, last = window(events, focus)
     drawn = list(enumerate(events))[first:last]
     slots = _slots(drawn)
@@ -103,7 +105,7 @@ def place(events: Sequence[Event], live: bool, focus: int | None = None) -> Time
 
 
 def party_of(event: Event) -> str:
-    """On whose lane an event stands: ``p0``, ``m2``."""
+    """Return the name of the lane on which an event is drawn, such as ``p0`` or ``m2``."""
     match event:
         case TookEffect():
             return f"m{event.memory}"
@@ -113,7 +115,7 @@ def party_of(event: Event) -> str:
 
 
 def parties_of(event: Event) -> Iterable[str]:
-    """Everybody who has to do with an event."""
+    """Yield every process and memory involved in an event."""
     yield party_of(event)
     match event:
         case TookEffect():
@@ -132,27 +134,29 @@ def _slots(drawn: Sequence[tuple[int, Event]]) -> dict[int, int]:
     for position, event in drawn:
         lane = party_of(event), event.time
         before = taken.get(lane, -1)
-        # What a party does is in the slot of what happened to it before.
-        does = isinstance(event, Issued | Sent | Decided | Noted | Refused)
-        slots[position] = taken[lane] = max(before, 0) if does else before + 1
+        # A party's own action shares the slot of the event that triggered it.
+        is_action = isinstance(event, Issued | Sent | Decided | Noted | Refused)
+        slots[position] = taken[lane] = max(before, 0) if is_action else before + 1
     return slots
 
 
 def _gap(time: float, live: bool) -> float:
-    """In delays, or of a live run in pixels, which grow with the logarithm of the microseconds."""
+    """Return the drawn size of a time gap: in delays for a simulation, or in pixels on a log scale for a run on Ray."""
     return 14 + 9 * math.log2(1 + time * 1e6) if live else min(time, LONGEST_GAP)
 
 
 def aligned(log: Sequence[Any]) -> tuple[list[Event], dict[int, float]]:
-    """The log in the order of corrected clocks, and by how many seconds each clock was set forward.
+    """Return the log sorted by corrected time, and the seconds by which each corrected clock was moved forward.
 
-    Each by the least with which no message arrives before it was sent; those that are right are not touched.
+    Each clock is moved by the smallest amount at which no message arrives before it was sent. Clocks that need no
+    correction are left unchanged.
     """
     ahead: dict[int, float] = defaultdict(float)
     ways = _ways(log)
-    for _ in range(len({sender for sender, _ in ways}) + 1):  # a path of causes visits each process once
-        for (sender, to), least in ways.items():
-            ahead[to] = max(ahead[to], ahead[sender] - least)
+    # Relax the constraints as in Bellman-Ford: a longest causal path visits each process at most once.
+    for _ in range(len({sender for sender, _ in ways}) + 1):
+        for (sender, to), slack in ways.items():
+            ahead[to] = max(ahead[to], ahead[sender] - slack)
     corrected = {process: seconds for process, seconds in ahead.items() if seconds > 0}
     events = [
         msgspec.structs.replace(event, time=event.time + corrected[event.process])
@@ -164,10 +168,10 @@ def aligned(log: Sequence[Any]) -> tuple[list[Event], dict[int, float]]:
 
 
 def _ways(log: Sequence[Event]) -> dict[tuple[int, int], float]:
-    """The least time that a message seems to take from one process to another, less what it takes at least."""
-    least: dict[tuple[int, int], float] = defaultdict(lambda: math.inf)
+    """Return, for each (sender, receiver) pair, the smallest apparent message latency minus `AT_LEAST`."""
+    slack: dict[tuple[int, int], float] = defaultdict(lambda: math.inf)
     for message in messages_of(log):
         if message.sent is not None and message.delivered is not None and message.sender != message.to:
-            way = log[message.delivered].time - log[message.sent].time - AT_LEAST
-            least[message.sender, message.to] = min(way, least[message.sender, message.to])
-    return least
+            latency = log[message.delivered].time - log[message.sent].time - AT_LEAST
+            slack[message.sender, message.to] = min(latency, slack[message.sender, message.to])
+    return slack

@@ -1,4 +1,4 @@
-"""Values and operations of a trace in words, short enough for a drawing."""
+"""Formats a trace's values and operations as text that is short enough for a diagram."""
 
 from __future__ import annotations
 
@@ -37,16 +37,16 @@ from rayrdma.replication.consensus.sessions import Opened
 
 BYTES_TOLD = 6
 NESTED = 8
-"""Levels of a value that are told: a liar may nest it as deep as it pleases."""
+"""The maximum nesting depth that is formatted. A Byzantine process can nest a value arbitrarily deep."""
 
 
 def tell(value: Any, most: int = 400, levels: int = NESTED) -> str:
-    """A value for a person, in at most ``most`` characters; no character in it is a control character."""
+    """Format a value for display, in at most ``most`` characters and without control characters."""
     return shorten(_tell(value, levels, most), most)
 
 
 def _tell(value: Any, levels: int, most: int) -> str:
-    """What is longer than ``most`` characters is right only as far as these go."""
+    """Format a value. Only the first ``most`` characters of the result are accurate, so the caller must truncate it."""
     if value is None:
         return "-"
     if isinstance(value, Outcome):
@@ -60,8 +60,8 @@ def _tell(value: Any, levels: int, most: int) -> str:
     if isinstance(value, Signed):
         return f"{_tell(value.value, levels - 1, most)} signed by p{value.signer}"
     if isinstance(value, Record):
-        if (said := tell_record(value)) is not None:
-            return said
+        if (text := tell_record(value)) is not None:
+            return text
         name = type(value).__name__
         return f"{name}({_tell_parts(msgspec.structs.astuple(value), levels - 1, most - len(name))})"
     if isinstance(value, tuple | list):
@@ -70,36 +70,36 @@ def _tell(value: Any, levels: int, most: int) -> str:
 
 
 def _tell_parts(parts: Iterable[Any], levels: int, most: int) -> str:
-    """No more of them than can be seen: a proof holds the proofs of all earlier rounds."""
-    told = []
+    """Format items until ``most`` characters are used. Values can be huge: a proof contains all earlier proofs."""
+    texts = []
     for part in parts:
-        told.append(_tell(part, levels, most))
-        most -= len(told[-1]) + 2
+        texts.append(_tell(part, levels, most))
+        most -= len(texts[-1]) + 2
         if most < -2:
             break
-    return ", ".join(told)
+    return ", ".join(texts)
 
 
 def shorten(text: str, most: int) -> str:
-    """``text``, or what fits of it."""
+    """Truncate ``text`` to at most ``most`` characters, ending in an ellipsis if it was cut."""
     return text if len(text) <= most else f"{text[: most - 1]}…"
 
 
 def tell_parties(parties: Iterable[str]) -> str:
-    """``m0, m1 and m2``."""
+    """Join names into an English list, such as ``m0, m1 and m2``."""
     listed = list(parties)
     return " and ".join(filter(None, (", ".join(listed[:-1]), *listed[-1:])))
 
 
 def tell_place(operation: Kind, region: str, register: int) -> str:
-    """What an operation works on: ``slots[2]``, or all of ``slots``, or of a range ``slots[2...]``."""
+    """Format an operation's target: a register (``slots[2]``), a region (``slots``) or a range (``slots[2...]``)."""
     if operation in (READ_REGION, CHANGE_PERMISSION):
         return region
     return f"{region}[{register}{'...' if operation in (READ_RANGE, WRITE_RANGE) else ''}]"
 
 
 def tell_operation(operation: Kind, region: str, register: int, argument: Any) -> list[str]:
-    """An operation in words, from the longest to the shortest way to say it."""
+    """Return alternative labels for an operation, from the longest to the shortest."""
     name = NAMES[operation]
     place = f"{name} {tell_place(operation, region, register)}"
     if operation is CHANGE_PERMISSION:
@@ -114,11 +114,11 @@ def tell_operation(operation: Kind, region: str, register: int, argument: Any) -
 
 
 def tell_record(value: Any) -> str | None:
-    """What a record of a log says; None: it is none."""
+    """Format one of the replicated log's own record types. Return None for any other value."""
     match value:
         case Entry():
-            said = tell_record(read_batch(value.batch))
-            return f"slot {value.index}: {said} (number {value.number}, commit {value.commit})"
+            text = tell_record(read_batch(value.batch))
+            return f"slot {value.index}: {text} (number {value.number}, commit {value.commit})"
         case Batch():
             return "; ".join(tell_record(request) or "" for request in value.requests) or "nothing"
         case Command():
@@ -133,8 +133,8 @@ def tell_record(value: Any) -> str | None:
             return f"request {value.number}: {tell_record(value.request) or 'read'}"
         case Response():
             answer = value.answer
-            said = tell_text(answer) if isinstance(answer, bytes) else tell_record(answer) or type(answer).__name__
-            return f"answer {value.number}: {said}"
+            text = tell_text(answer) if isinstance(answer, bytes) else tell_record(answer) or type(answer).__name__
+            return f"answer {value.number}: {text}"
         case Redirect():
             return f"ask {value.number} again"
         case Opened():
@@ -149,11 +149,11 @@ def tell_record(value: Any) -> str | None:
 
 
 def tell_text(data: bytes) -> str:
-    """What a command is about, or its answer, where it is text."""
+    """Format a command's arguments or result: as a string if the bytes are printable, otherwise as their length."""
     text = data.decode("ascii", "replace")
     return repr(text) if text.isprintable() else f"{len(data)} bytes"
 
 
 def tell_memories(memories: Sequence[int]) -> str:
-    """``m3, m4, m5``."""
+    """Format memory numbers as ``m3, m4, m5``."""
     return ", ".join(f"m{memory}" for memory in memories)

@@ -1,1 +1,1 @@
-"""A diagram can be walked, event by event. All that its page shows then is worked out here, none of it there."""
+"""The walk: the diagram's event-by-event view. This package computes every step; the page only displays them."""

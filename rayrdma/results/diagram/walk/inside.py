@@ -1,6 +1,6 @@
-"""What a simulated process knows and no trace tells: what it waits for, its fields, and the variables of its tasks.
+"""Inspects the state of a simulated process that no trace records: its wait, its fields and its tasks' variables.
 
-They are read as a debugger reads them. What only makes a protocol run, such as its process and its waits, is left out.
+The state is read as a debugger would read it. Runtime objects, such as the `Process` and its waits, are omitted.
 """
 
 from __future__ import annotations
@@ -29,11 +29,11 @@ from .knowledge import FIELDS, LONGEST, STATE, TASKS, Knowledge
 MACHINERY = (Process, Protocol, Completion, Nursery, Signal, Watch, Random, ModuleType)
 PLAIN = (type(None), int, float, str, bytes, range, Enum, Permission, Record)
 LEVELS, ITEMS, FRAMES = 3, 8, 12
-"""So deep a value is told, so many of its items, and so many coroutines of a process."""
+"""Display limits: the nesting depth of a value, the items per collection, and the coroutine frames per process."""
 
 
 def look_into(stepper: Stepper, id: int, knowledge: Knowledge) -> None:
-    """Bring the rows of one process up to date."""
+    """Update the rows in ``knowledge`` with the current state of process ``id``."""
     party, process = f"p{id}", stepper.processes[id]
     if process.crashed:
         knowledge.put(party, STATE, "waits for", None)
@@ -43,21 +43,21 @@ def look_into(stepper: Stepper, id: int, knowledge: Knowledge) -> None:
         knowledge.put(party, STATE, "leader", f"p{process.omega}")
     try:
         wait = "nothing: it has returned" if process.current.done else process.current.waiting_for()
-        # A Byzantine process does not run its protocol's object.
+        # A Byzantine process runs its behaviour, not the protocol instance, so it has no protocol fields to show.
         fields = {} if process.byzantine else dict(_fields(stepper.protocol_of(id)))
         fields |= {f"stable[{name!r}]": _words(value) for name, value in vars(process).get("stable", {}).items()}
         tasks = dict(_tasks(process.current))
-    except Exception as error:  # of the protocol's own code, at a moment at which no run calls it
-        wait, fields, tasks = f"not known: asking it raised {type(error).__name__}", {}, {}
+    except Exception as error:  # The protocol's own code may fail, because a normal run never calls it at this point.
+        wait, fields, tasks = f"unknown: inspecting it raised {type(error).__name__}", {}, {}
     knowledge.put(party, STATE, "waits for", wait.removeprefix("needs "))
     knowledge.replace(party, FIELDS, fields)
     knowledge.replace(party, TASKS, tasks)
 
 
 def _fields(protocol: Protocol) -> Iterator[tuple[str, str]]:
-    """An object among them, such as an acceptor, has a row for each of its own."""
+    """Yield a (name, text) row per protocol field. A nested object, such as an acceptor, gets a row per attribute."""
     for name, value in _attributes(protocol):
-        if name in ("settled", "rounds_taken") and not value:  # every protocol has them, and few use them
+        if name in ("settled", "rounds_taken") and not value:  # every protocol inherits these fields, but few use them
             continue
         if isinstance(value, (*PLAIN, Iterable)) or not _attributes(value):
             yield name, _words(value)
@@ -66,18 +66,18 @@ def _fields(protocol: Protocol) -> Iterator[tuple[str, str]]:
 
 
 def _tasks(main: Task[Any]) -> Iterator[tuple[str, str]]:
-    """Where each coroutine stands, and its variables."""
+    """Yield a (name, text) row for each coroutine, with its current source line and its local variables."""
     count: Counter[str] = Counter()
     for frame in islice(_frames(main), FRAMES):
         name = frame.f_code.co_name
         count[name] += 1
         variables = [f"{key}={_words(value)}" for key, value in _told(frame.f_locals.items()) if key != "self"]
-        told = ", ".join((f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}", *variables))
-        yield name if count[name] == 1 else f"{name} ({count[name]})", told
+        text = ", ".join((f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}", *variables))
+        yield name if count[name] == 1 else f"{name} ({count[name]})", text
 
 
 def _frames(awaited: Completion[Any] | None) -> Iterator[FrameType]:
-    """Of a task, and of the tasks that it waits for."""
+    """Yield the protocol-code frames of a task, and of the tasks that it awaits."""
     if isinstance(awaited, First):
         for member in awaited.members:
             yield from _frames(member)
@@ -101,7 +101,7 @@ def _attributes(thing: object) -> list[tuple[str, Any]]:
 
 
 def _words(value: Any, levels: int = LEVELS) -> str:
-    """The same in every run: without an address, and with sets in order."""
+    """Format a value deterministically: without memory addresses, and with sets sorted."""
     if isinstance(value, PLAIN):
         return tell(value, LONGEST)
     if levels == 0 or isinstance(value, MACHINERY) or callable(value):
@@ -110,23 +110,26 @@ def _words(value: Any, levels: int = LEVELS) -> str:
         parts = (f"{_words(key, levels - 1)}: {_words(part, levels - 1)}" for key, part in value.items())
         return f"{{{_some(parts, len(value))}}}"
     if isinstance(value, set | frozenset):
-        if len(value) > LONGEST:  # to put all in order would take long
+        if len(value) > LONGEST:  # sorting a large set would be slow
             return f"{{{len(value)} in all}}"
         return f"{{{_some(sorted(_words(part, levels - 1) for part in value), len(value))}}}"
     if isinstance(value, list | tuple | deque):
         return f"[{_some((_words(part, levels - 1) for part in value), len(value))}]"
     attributes = _attributes(value)
-    if not attributes and " at 0x" not in (own := repr(value)):  # as a date, or a number of numpy's
+    if not attributes and " at 0x" not in (own := repr(value)):  # for example, a date or a NumPy scalar
         return own[:LONGEST]
     parts = (f"{name}={_words(part, levels - 1)}" for name, part in attributes)
     return f"{type(value).__name__}({_some(parts, len(attributes))})"
 
 
 def _some(parts: Iterable[str], count: int) -> str:
-    """How many there are comes first if not all are told: the end may be cut off, and growth is a change."""
-    told = ""
+    """Join formatted items. If some are omitted, start with the total count.
+
+    The count comes first so that it survives truncation, and so that a collection that grows shows as changed.
+    """
+    text = ""
     for number, part in enumerate(parts):
-        if number == ITEMS or len(told) > LONGEST:
-            return f"{count} in all: {told}, …"
-        told += f", {part}" if number else part
-    return told
+        if number == ITEMS or len(text) > LONGEST:
+            return f"{count} in all: {text}, …"
+        text += f", {part}" if number else part
+    return text

@@ -1,4 +1,4 @@
-"""What each party knows after each event, as far as a trace tells: rows of a name and a value, in sections."""
+"""Tracks the state of each process and memory after each trace event, as (name, value) rows grouped in sections."""
 
 from __future__ import annotations
 
@@ -28,23 +28,27 @@ from ..holders import memories_of, tell_writers
 from ..story import tell_happening
 from ..words import shorten, tell, tell_operation, tell_parties, tell_place
 
-SECTIONS = ("", "asked, and no answer yet", "last heard", "noted", "fields", "tasks", "permissions", "registers")
+SECTIONS = ("", "awaiting response", "last received", "noted", "fields", "tasks", "permissions", "registers")
 STATE, ASKED, HEARD, NOTED, FIELDS, TASKS, PERMISSIONS, REGISTERS = range(len(SECTIONS))
 LONGEST = 200
-"""Characters of a value."""
+"""The maximum length of a displayed value, in characters."""
 
 Row = tuple[str, int, str]
-"""A party, a section and a name."""
+"""The key of a row: its party, the index of its section, and its name."""
 
 
 class Knowledge:
-    """Takes the events of a run one by one. Of a live run nobody saw what its memories held."""
+    """The displayed state of every process and memory, updated one event at a time.
+
+    A run on Ray does not record the contents of its memories, so they have no register or permission rows.
+    """
 
     def __init__(self, observation: Observation) -> None:
         self._n = observation.n
         self._memories = memories_of(observation) if observation.trace is not None else []
         self._rows: dict[tuple[str, int], dict[str, str]] = {}
-        self._before: dict[Row, str | None] = {}  # of the rows that were touched since the last `changes`
+        # The previous value of each row that was set since the last call of `changes`.
+        self._before: dict[Row, str | None] = {}
         self._issued: dict[tuple[int, int], Issued] = {}
         for process in sorted(observation.byzantine):
             self.put(f"p{process}", STATE, "is", "Byzantine")
@@ -54,7 +58,7 @@ class Knowledge:
                     self.put(f"m{number}", PERMISSIONS, name, self._permission(region.permission))
 
     def put(self, party: str, section: int, name: str, value: str | None) -> None:
-        """Set a row; None removes it."""
+        """Set a row's value, or remove the row if ``value`` is None."""
         rows = self._rows.setdefault((party, section), {})
         self._before.setdefault((party, section, name), rows.get(name))
         if value is None:
@@ -63,21 +67,21 @@ class Knowledge:
             rows[name] = shorten(value, LONGEST)
 
     def replace(self, party: str, section: int, rows: Mapping[str, str]) -> None:
-        """Set all rows of a section."""
+        """Replace all rows of one section of a party."""
         for name in {**self._rows.get((party, section), {}), **rows}:
             self.put(party, section, name, rows.get(name))
 
     def changed(self) -> bool:
-        """Whether there are `changes`."""
+        """Return whether any row has changed since the last call of `changes`."""
         return any(self._rows[row[:2]].get(row[2]) != before for row, before in self._before.items())
 
     def changes(self) -> list[tuple[Row, str | None]]:
-        """The rows that are not as they were when this was last asked."""
+        """Return the rows that changed since the last call, with their new values. None marks a removed row."""
         touched, self._before = self._before, {}
         return [(row, now) for row, before in touched.items() if (now := self._rows[row[:2]].get(row[2])) != before]
 
     def take(self, event: Event) -> str:
-        """Let an event happen; and tell it in a sentence."""
+        """Apply an event to the rows, and return a sentence that describes it."""
         party = f"p{getattr(event, 'process', '')}"
         match event:
             case Issued():
@@ -99,8 +103,8 @@ class Knowledge:
                 self.put(party, HEARD, f"p{event.sender}", message)
                 return f"{party} hears from p{event.sender}: {message}"
             case Paused() | Resumed():
-                self.put(party, STATE, "stands still", "yes" if isinstance(event, Paused) else None)
-                return f"{party} {'pauses' if isinstance(event, Paused) else 'goes on'}"
+                self.put(party, STATE, "paused", "yes" if isinstance(event, Paused) else None)
+                return f"{party} {'pauses' if isinstance(event, Paused) else 'resumes'}"
             case Crashed():
                 self.put(f"{event.what[0]}{event.number}", STATE, "has crashed", "yes")
             case Restarted():
@@ -118,7 +122,7 @@ class Knowledge:
         return shorten(tell_happening(event), 2 * LONGEST)
 
     def _apply(self, event: TookEffect) -> None:
-        """By the memory's own rules."""
+        """Apply an operation to the model memory, and update the rows of the affected registers or permission."""
         if event.operation in READS:
             return
         party, memory = f"m{event.memory}", self._memories[event.memory]

@@ -1,4 +1,4 @@
-"""What a walk adds to the page of a diagram. All of it is hidden until its script runs."""
+"""The HTML, CSS and script of the diagram's event-by-event view. The view stays hidden until its script runs."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ LOOK, SCRIPT, _FRAME = (
 
 
 def around(diagram: str, walk: Walk) -> str:
-    """The controls above a diagram, and the panels below it."""
-    # Without a "<" no text can end the element that it is in.
+    """Return the diagram's markup with the controls above it, and the state panels and the walk's JSON below it."""
+    # Escape every "<", so that no value in the JSON can close the script element.
     data = json.dumps(msgspec.to_builtins(walk), separators=(",", ":")).replace("<", "\\u003c")
     above, below = _FRAME.split("<!-- diagram -->")
     return f'{above}{diagram}{below}<script type="application/json" id="walk-data">{data}</script>'

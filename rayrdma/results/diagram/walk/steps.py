@@ -1,7 +1,7 @@
-"""A run in steps, as plain data for its page: what happened, what changed by it, and what else could have come next.
+"""Splits a run into steps for the page: each step's event, its state changes, and the alternative next events.
 
-The first round of a simulated run is made once more, to look into its processes between its events. Any other run is
-cut into steps by its trace.
+The first round of a simulated run is rerun, to inspect its processes between events. Any other run is split into steps
+from its trace alone. A "play" is a schedule as text, which ``rayrdma play`` runs.
 """
 
 from __future__ import annotations
@@ -31,21 +31,24 @@ from .inside import look_into
 from .knowledge import SECTIONS, Knowledge, Row
 
 MOST_PARTIES = 40
-"""Of a run with more processes and memories, or with more events up to the end of what is drawn, the trace alone is
-walked: each moment has an option for each pair of processes, and a play has all events from the start."""
+"""A run with more than `MOST_PARTIES` processes and memories, or more than `MOST_EVENTS` events up to the end of the
+diagram, is not rerun. The page would be too large: each step has an option for each pair of processes, and a play lists
+every event from the start.
+"""
 MOST_EVENTS = 5_000
 MOST_SENTENCES = 12
-"""Of one step."""
+"""The maximum number of sentences that describe one step."""
 
 
 class Step(msgspec.Struct):
-    """One event and all that its party did because of it; the first step is all before the walk.
+    """One event together with its party's reaction. The first step stands for everything before the diagram starts.
 
     Attributes:
-        end: the position in the drawn trace after it.
-        place: of its event in the drawing, as x and y; None: it has none.
-        changes: the number of each row that it changed, and the new value; None: the row is gone.
-        lines: how many of the play lead to here; None: no play does.
+        end: the position in the drawn trace just after this step.
+        place: the (x, y) coordinates of the event in the diagram, or None if it is not drawn.
+        told: the sentences that describe the step.
+        changes: the index and new value of each row that the step changed. A value of None removes the row.
+        lines: the number of lines of the play that lead to this step, or None if no play does.
     """
 
     end: int
@@ -56,7 +59,7 @@ class Step(msgspec.Struct):
 
 
 class Offer(msgspec.Struct):
-    """An `Option`, with the steps after which it is there: from each first to each last one."""
+    """An alternative next event (an `Option`). ``spans`` holds the inclusive ranges of steps that offer it."""
 
     line: str
     detail: str
@@ -67,13 +70,13 @@ class Offer(msgspec.Struct):
 
 
 class Walk(msgspec.Struct):
-    """All that a page knows of it.
+    """All the data that the page's script needs to step through a run.
 
     Attributes:
-        rows: that a party has at some time.
-        headers, lines: of the run as a play.
-        offers: in the order in which they are due.
-        why: one sentence, for the steps to which no play leads.
+        rows: the key of every state row that exists at any step.
+        headers, lines: the header lines and event lines of the run as a play.
+        offers: the alternative next events, in the order in which they are due.
+        why: the sentence shown at steps that no play leads to, explaining why they offer no alternatives.
     """
 
     parties: list[str]
@@ -94,34 +97,35 @@ def walk_of(
     rounds: int,
     made_by: tuple[Scenario, Choices] | None,
 ) -> Walk:
-    """The walk through what is drawn; ``drawn`` is the ``whole`` trace without what is not worth drawing."""
+    """Return the steps of the drawn part of a run. ``drawn`` is the ``whole`` trace without the filtered events."""
     steps = _Steps(observation, whole, drawn, layout)
     if observation.trace is None:
-        why = "this run was on Ray, where nobody sees what is under way"
+        why = "this run was on Ray, which does not record the events in flight"
     elif made_by is None:
-        why = "it is not known what made this run"
+        why = "the scenario and schedule of this run are unknown"
     elif rounds > 1:
-        why = "a play tells a first round, and this is a later one"
+        why = "a play can describe only the first round, and this is a later one"
     elif observation.n + observation.memories > MOST_PARTIES:
         why = f"this run has more than {MOST_PARTIES} processes and memories"
     elif steps.last > MOST_EVENTS:
         why = f"this run has more than {MOST_EVENTS:,} events"
     else:
-        with redirect_stdout(StringIO()), redirect_stderr(StringIO()):  # the protocol has said it once
+        # The original run has already printed the protocol's output.
+        with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
             why = steps.by_simulator(*made_by)
         if not why:
             return steps.walk
         steps = _Steps(observation, whole, drawn, layout)
     steps.by_trace()
-    steps.walk.why = f"Only what the trace tells is shown, and no other events are offered: {why}."
+    steps.walk.why = f"Only the trace is shown, and no other events are offered: {why}."
     return steps.walk
 
 
 class _Steps:
-    """Makes a walk, in one of two ways.
+    """A builder that fills in a `Walk`, either from the trace alone or by rerunning the simulator.
 
     Attributes:
-        last: the position in the whole trace at which it ends.
+        last: the position in the unfiltered trace at which the walk ends.
     """
 
     def __init__(
@@ -138,7 +142,7 @@ class _Steps:
         self.walk = Walk(list(self._y), [], [])
 
     def by_trace(self) -> None:
-        """A step is an event, and what the same process does next."""
+        """Build the steps from the trace alone. A step is one event plus the same process's immediate actions."""
         whole = self._whole
         for event in whole[: self._first]:
             self._knowledge.take(event)
@@ -147,15 +151,19 @@ class _Steps:
         for last in range(first + 1, self.last + 1):
             follows = last < self.last and isinstance(whole[last], Issued | Sent | Decided | Noted | Refused)
             if not (follows and party_of(whole[last]) == party_of(whole[first])):
-                told = self._take(first, last)
-                if told:
-                    self._add(first, last, told)
+                sentences = self._take(first, last)
+                if sentences:
+                    self._add(first, last, sentences)
                 first = last
 
     def by_simulator(self, scenario: Scenario, choices: Choices) -> str:
-        """A step is an event of the simulator by which something is drawn or changes; why not, if that fails."""
+        """Build the steps by rerunning the simulator. Return an empty string on success, or else the reason for
+        failure.
+
+        A step is a simulator event that is drawn or that changes a row.
+        """
         happenings: list[Happening] = []
-        after: list[int] = []  # how many happenings are over at each step
+        after: list[int] = []  # for each step, the number of simulator events completed so far
 
         def see(stepper: Stepper, happening: Happening) -> bool:
             if happening.first >= self.last < len(self._whole) or len(happenings) > MOST_EVENTS:
@@ -173,35 +181,39 @@ class _Steps:
             return f"this run has more than {MOST_EVENTS:,} events"
         end = max(self.last, happenings[-1].last if happenings else 0)
         if not after or encode_trace(list(trace[:end])) != encode_trace(list(self._whole[:end])):
-            return "this run did not go the same way a second time"
+            return "a rerun produced a different trace"
         self._offer(retell(scenario, choices, happenings, trace, set(after)), after)
         return ""
 
     def _happens(self, stepper: Stepper, happening: Happening) -> bool:
-        """Take what came of an event; whether that is a step."""
+        """Apply the effects of a simulator event, and return whether the event became a step."""
         entry, first, last = happening.entry, happening.first, happening.last
-        told = self._take(first, last)
+        sentences = self._take(first, last)
         if last < self._first:
             return False
         begins = not self.walk.steps
         kind, whose = ("", NOBODY) if entry is None else what(entry)[:2]
-        # What the others wait for says how many are alive.
+        # After a crash, inspect every process: the description of a wait includes how many parties are alive.
         crash = any(isinstance(event, Crashed) for event in self._whole[first:last])
         if begins or crash or whose == NOBODY:
             for process in stepper.processes:
                 look_into(stepper, process.id, self._knowledge)
         elif kind != EFFECT:
             look_into(stepper, whose, self._knowledge)
-        if entry is not None and kind in (TIMER, CHANGED) and (told or (first == last and self._knowledge.changed())):
-            told = [say(entry), *told]  # no trace says that it woke
-        if begins or told:
-            self._add(first, last, told)
-        return begins or bool(told)
+        if (
+            entry is not None
+            and kind in (TIMER, CHANGED)
+            and (sentences or (first == last and self._knowledge.changed()))
+        ):
+            sentences = [say(entry), *sentences]  # the trace has no event for a wake-up, so describe it here
+        if begins or sentences:
+            self._add(first, last, sentences)
+        return begins or bool(sentences)
 
     def _take(self, first: int, last: int) -> list[str]:
-        """Let these events happen; sentences, if one of them is drawn."""
-        told = [self._knowledge.take(event) for event in self._whole[first:last]]
-        return told if bisect_left(self._positions, first) < bisect_left(self._positions, last) else []
+        """Apply the events from ``first`` up to ``last``. Return their descriptions, or [] if none is drawn."""
+        sentences = [self._knowledge.take(event) for event in self._whole[first:last]]
+        return sentences if bisect_left(self._positions, first) < bisect_left(self._positions, last) else []
 
     def _add(self, first: int, last: int, told: list[str]) -> None:
         start, end = bisect_left(self._positions, first), bisect_left(self._positions, last)
@@ -242,7 +254,7 @@ class _Steps:
 
 
 def _detail(entry: Entry | None) -> str:
-    """What its line does not say of an event."""
+    """Return the details that an event's line in a play omits, such as a message's content."""
     if entry is None:
         return ""
     kind, _, _, about = what(entry)

@@ -1,4 +1,4 @@
-// Shows the steps that steps.py has worked out. It runs no protocol, and whatever it is given stays text.
+// Displays the steps that steps.py computed. This script runs no protocol code, and inserts all data as text, not HTML.
 {
   const $ = (id) => document.getElementById(id);
   const walk = JSON.parse($("walk-data").textContent);
@@ -13,8 +13,8 @@
   const byName = new Intl.Collator("en", { numeric: true }).compare;
 
   let now = last;
-  const choices = new Map(); // by step: the offers that were chosen after it, each with its line
-  const folded = new Set(["tasks"]); // the sections of which only the title is seen
+  const choices = new Map(); // maps a step to the alternative events that the user chose after it, with their lines
+  const folded = new Set(["tasks"]); // the titles of the collapsed sections
 
   function make(tag, className, ...inside) {
     const made = Object.assign(document.createElement(tag), { className });
@@ -22,7 +22,7 @@
     return made;
   }
 
-  // A button that is really disabled would lose the focus.
+  // Use aria-disabled, because a button with the disabled attribute would lose the keyboard focus.
   const allow = (id, allowed) => $(id).setAttribute("aria-disabled", !allowed);
 
   function go(step, follow = true) {
@@ -30,7 +30,7 @@
     const { told } = walk.steps[now];
     $("slider").value = now;
     $("count").textContent = `step ${now} of ${last}`;
-    $("present").textContent = now ? told[0] : "The start of what is drawn.";
+    $("present").textContent = now ? told[0] : "The start of the diagram.";
     $("doing").textContent = told.map((sentence) => `${sentence}.`).join(" ");
     for (const id of ["to-start", "back"]) allow(id, now > 0);
     for (const id of ["forward", "to-end"]) allow(id, now < last);
@@ -56,7 +56,7 @@
     if (follow && (place || !now) && !seen) frame.scrollLeft = cx - 0.4 * room;
   }
 
-  // What the parties know
+  // The state panels of processes and memories
 
   function showParties() {
     const values = new Map(walk.steps.slice(0, now).flatMap((step) => step.changes));
@@ -71,7 +71,7 @@
     const known = new Set(walk.rows.map(([party]) => party));
     const cards = walk.parties.filter((party) => known.has(party)).map((party) => card(party, lists.get(party)));
     $("parties").replaceChildren(...cards);
-    // Beside the diagram the panel scrolls by itself, as little as shows the first change.
+    // When the panel is beside the diagram it has its own scrollbar. Scroll just enough to show the first changed row.
     $("knowing").scrollTop = 0;
     const changed = $("parties").querySelector(":is(section > dl, [open]) .changed")?.getBoundingClientRect();
     const panel = $("knowing").getBoundingClientRect();
@@ -100,7 +100,7 @@
     return made;
   }
 
-  // Of a value with many parts only those are struck out that are gone.
+  // Render one row. If a value has several name=value parts, strike out only the old parts that no longer apply.
   function showRow({ name, value, before, changed }) {
     const [parts, old] = [value, before].map((text) => text?.split(/, (?=\w+=)/) ?? []);
     const gone = changed ? old.filter((part) => !parts.includes(part)).join(", ") : "";
@@ -108,9 +108,10 @@
     return make("div", changed ? "changed" : "", make("dt", "", name), " ", told);
   }
 
-  // What else could happen
+  // Alternative next events
 
-  // What is under way stays so until it is chosen: so much is known after a choice, without running anything.
+  // Return the events still available after the user's choices. An event in flight stays available until it is
+  // chosen, so this needs no simulation. New events that a choice would cause are unknown here.
   function offered(chosen) {
     const ended = chosen.map(({ offer }) => offer.ends);
     const counts = new Map();
@@ -134,9 +135,9 @@
     const chosen = choices.get(now) ?? [];
     const open = offered(chosen);
     const taken = chosen.length ? null : walk.lines[lines];
-    const groups = new Map([["under way", []], ["faults", []], ["Omega", []]]);
+    const groups = new Map([["in flight", []], ["faults", []], ["Omega", []]]);
     for (const each of open) {
-      const group = each.offer.under_way ? "under way" : each.offer.needs.includes("omega") ? "Omega" : "faults";
+      const group = each.offer.under_way ? "in flight" : each.offer.needs.includes("omega") ? "Omega" : "faults";
       const button = make("button", each.line === taken ? "taken" : "", make("span", "", each.line));
       const detail = [each.offer.detail, each.line === taken && "came next in this run"].filter(Boolean);
       button.append(...detail.map((text) => make("small", "", text)));
@@ -169,7 +170,7 @@
       $("done").textContent = "Copied.";
     } catch {
       $("play").select();
-      $("done").textContent = "The browser does not let this page copy; the play is selected.";
+      $("done").textContent = "The browser blocked clipboard access. The play is selected, so you can copy it yourself.";
     }
   }
 
@@ -182,7 +183,8 @@
 
   // Buttons and keys
 
-  // The first move brings all into view, unless that would pull a button away from under the pointer.
+  // The first move opens the panels. It scrolls them into view only for a key press, because after a click that
+  // would move the button away from the pointer.
   function move(step, byPointer = true) {
     if (!$("walk").className) {
       $("walk").className = "walking";
@@ -214,7 +216,7 @@
   $("copy").onclick = copy;
   $("save").onclick = save;
 
-  // Within another page there is room for the diagram only, until somebody walks.
+  // In an iframe only the diagram fits, so keep the panels collapsed until the user starts stepping.
   $("knowing").open = $("choosing").open = window.top === window.self;
   $("controls").hidden = $("panels").hidden = false;
   go(last, false);
