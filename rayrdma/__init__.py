@@ -1,6 +1,6 @@
-"""Agreement over RDMA: actors whose state outlives them, and one protocol source for a simulator and for Ray.
+"""Replicated Ray actors whose state survives failures, and a laboratory for consensus protocols over RDMA.
 
-Importing this imports nothing else: each name comes with its module, when it is first used.
+Importing this package is cheap and does not import Ray: each public name is imported from its module on first use.
 """
 
 import sys
@@ -165,7 +165,8 @@ def __getattr__(name: str) -> Any:
     try:
         if not name.startswith("_"):
             module = import_module(f"{__name__}.{name}")
-            import_module(f"{__name__}.experiment")  # and all that this needs: rayrdma.model.process is found, too
+            # Importing experiment loads its dependencies, so that attributes such as rayrdma.model.process exist.
+            import_module(f"{__name__}.experiment")
             return module
     except ModuleNotFoundError as error:
         if error.name != f"{__name__}.{name}":

@@ -202,9 +202,7 @@ def _graph_of_run(name: str | None, processes: int | None, seed: int, **describe
         return read_topology(name, processes, seed=seed, **described)
     for option, value in described.items():
         if value is not None:
-            raise UsageError(
-                f"--{option} describes a graph, but no graph is selected; add --topology (such as --topology random-regular)"
-            )
+            raise UsageError(f"--{option} describes a graph; select one too, as in --topology random-regular")
     return None
 
 
