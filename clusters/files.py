@@ -19,6 +19,9 @@ from .pajek import read_pajek
 from .room import BYTES_PER_NODE, require_bytes
 from .xml_graphs import read_xml
 
+_JSON_START = re.compile(r'\s*(\{\s*"[^"\n]*"\s*:|\[\s*[\[{])')
+"""Matches the start of a JSON object, or of a JSON array of arrays or objects, in a file with a table's suffix."""
+
 
 def read_graph(file: Path, columns: Sequence[str] = ()) -> Drawing:
     """The graph in a file; of a table, ``columns`` may name the two that hold the ends of the edges.
@@ -37,6 +40,10 @@ def read_graph(file: Path, columns: Sequence[str] = ()) -> Drawing:
     text = read_text(file, RIGHT)
     if reader is read_edge_list and text.lstrip().lower().startswith(("*vertices", "*network")):
         reader = read_pajek  # which is saved as .txt, too
+    if reader is read_edge_list and _JSON_START.match(text):
+        if columns:
+            raise UsageError(f"{file} holds JSON, not a table; omit --columns")
+        reader = _read_node_link
     return read_edge_list(text, file, columns) if columns else reader(text, file)
 
 

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import csv
+import os
 import warnings
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
-from rayrdma.clusters.topology import Topology, make_topology
+from rayrdma.clusters.topology import TOPOLOGIES, Topology, make_topology
 from rayrdma.model.errors import UsageError
 
 from .working import warn
@@ -41,9 +42,15 @@ def read_topology(
 ) -> Topology:
     """Build the shared-memory graph that the command-line options describe.
 
+    ``name`` is a built-in graph, the path of a graph file, or the word ``file`` if ``file`` holds the path.
+
     Raises:
         UsageError: the options do not describe a graph.
     """
+    if _is_graph_path(name):
+        if file is not None:
+            raise UsageError(f"both {name} and --file {file} name a graph file; pass only one of them")
+        name, file = "file", Path(name)
     with warnings.catch_warnings(record=True) as caught:  # the file readers warn if a file is ambiguous
         warnings.simplefilter("always", UserWarning)
         topology = make_topology(
@@ -59,6 +66,14 @@ def read_topology(
     for warning in caught:
         warn(str(warning.message))
     return topology
+
+
+def _is_graph_path(name: str) -> bool:
+    """Return whether a topology argument is a file path. A built-in name wins over a file of the same name.
+
+    A name with a suffix or a slash counts as a path even if the file is missing, so that the error reports the file.
+    """
+    return name != "file" and name not in TOPOLOGIES and bool(Path(name).suffix or os.sep in name)
 
 
 def _cells(text: str) -> list[str]:

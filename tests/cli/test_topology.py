@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import sys
 from pathlib import Path
 
@@ -82,8 +83,56 @@ def test_a_run_says_who_its_processes_are(rayrdma: Command, tmp_path: Path) -> N
     assert "p0 = Ann, p1 = Bob" in ran.output
 
 
+@pytest.mark.parametrize(
+    "command",
+    [["topology"], ["run", "hybrid-ben-or", "--topology"], ["scale", "--engine", "sim", "--topology"]],
+    ids=lambda command: command[0],
+)
+def test_a_path_is_accepted_as_a_topology(rayrdma: Command, command: list[str]) -> None:
+    Path("friends.csv").write_text("Year,Person,Friend\n2020,Ann,Bob\n2021,Bob,Eve\n")
+    finished = rayrdma(*command, "friends.csv", "--columns", "Person,Friend")
+    assert finished.code == 0, finished.errors
+    assert "friends.csv" in finished.output
+
+
+def test_a_path_gives_the_same_graph_as_the_file_option(rayrdma: Command) -> None:
+    Path("friends.csv").write_text("Ann,Bob\nBob,Eve\n")
+    assert shown(rayrdma, "friends.csv") == shown(rayrdma, "file", "--file", "friends.csv")
+
+
+def test_a_built_in_name_wins_over_a_file(rayrdma: Command) -> None:
+    Path("petersen").write_text("Ann,Bob\n")
+    assert rayrdma("topology", "petersen", "--json").json["n"] == 10
+
+
+def test_a_wrong_path_is_reported_as_a_file(rayrdma: Command) -> None:
+    rayrdma.fails(64, ["cannot read missing.csv: No such file"], "topology", "missing.csv")
+    rayrdma.fails(64, ["graphs/friends", "suffix"], "topology", "graphs/friends")
+    rayrdma.fails(64, ["a.csv", "--file b.csv", "pass only one"], "topology", "a.csv", "--file", "b.csv")
+
+
+@pytest.mark.parametrize("indent", [None, 2])
+def test_a_json_graph_in_a_txt_file_is_read(rayrdma: Command, indent: int | None) -> None:
+    graph = {"nodes": [{"id": "Ann"}, {"id": "Bob"}, {"id": "Eve"}], "links": [{"source": "Ann", "target": "Bob"}]}
+    Path("graph.txt").write_text("\n" + json.dumps(graph, indent=indent))
+    found = rayrdma("topology", "graph.txt", "--json").json
+    assert (found["names"], found["edges"]) == (["Ann", "Bob", "Eve"], 1)
+    rayrdma.fails(64, ["graph.txt holds JSON", "omit --columns"], "topology", "graph.txt", "--columns", "a,b")
+
+
+@pytest.mark.parametrize("text", ['{"nodes": [{"id": 0}', '{"Ann": ["Bob"]}', "[[0, 1], [1, 2]]"])
+def test_other_json_in_a_txt_file_gets_an_example(rayrdma: Command, text: str) -> None:
+    Path("graph.txt").write_text(text)
+    rayrdma.fails(64, ["graph.txt", "JSON", '{"nodes": [{"id": 0}'], "topology", "graph.txt")
+
+
+def test_quoted_names_in_brackets_are_not_json(rayrdma: Command) -> None:
+    Path("graph.txt").write_text('"[[a]]" b\nb c\n')
+    assert rayrdma("topology", "graph.txt", "--json").json["edges"] == 2
+
+
 def test_what_the_extra_brings_is_named(rayrdma: Command, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(sys.modules, "networkx", None)
     Path("friends.gml").write_text("graph []")
     finished = rayrdma("topology", "file", "--file", "friends.gml")
-    assert (finished.code, finished.said()) == (69, "this needs networkx: pip install 'rayrdma[lab]'\n")
+    assert (finished.code, finished.said()) == (69, "this command needs networkx: pip install 'rayrdma[lab]'\n")
