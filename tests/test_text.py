@@ -30,9 +30,9 @@ def test_text_is_read_as_it_was_meant(content: bytes, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("content", "said"),
     [
-        ("a\nZürich,1\nc".encode("latin-1"), r"line 2 of .*in.txt is not text in UTF-8: 'Z\\xfcrich,1'; save"),
-        (b"\xff\xfe\x00", r"line 1 of .*in.txt is not text in UTF-16"),
-        ("a\n".encode("utf-16-le"), "in.txt is no text, or lacks the mark that says that it is UTF-16"),
+        ("a\nZürich,1\nc".encode("latin-1"), r"line 2 of .*in.txt is not valid UTF-8: 'Z\\xfcrich,1'; save"),
+        (b"\xff\xfe\x00", r"line 1 of .*in.txt is not valid UTF-16"),
+        ("a\n".encode("utf-16-le"), "in.txt is binary, or UTF-16 without a byte order mark"),
     ],
 )
 def test_what_is_no_text_is_named(content: bytes, said: str, tmp_path: Path) -> None:
@@ -46,9 +46,9 @@ def test_what_is_no_text_is_named(content: bytes, said: str, tmp_path: Path) -> 
     [
         (2**64, "18446744073709551616 has more than 64 bits"),
         (-(2**63) - 1, "more than 64 bits"),
-        ("Z\udcfcrich", "is not text in UTF-8"),
-        (float("nan"), "nan is no finite number"),
-        (None, "an input is text, bytes or a number, not None"),
+        ("Z\udcfcrich", "is not valid UTF-8"),
+        (float("nan"), "nan is not a finite number"),
+        (None, "an input must be a string, bytes or a number, not None"),
     ],
 )
 def test_an_input_that_nobody_can_hold_is_refused(value: object, said: str) -> None:

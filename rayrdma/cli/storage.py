@@ -98,8 +98,9 @@ def restore(
 def accept_replay(name: Name, storage_path: StoragePath) -> int:
     """Accept the state that replaying an actor's stored calls produces here, even if it has diverged.
 
-    Use this when the replayed state differs from the acknowledged one. The actor, or its pool, must not be running.
-    Back up that actor or pool first, to keep the original calls.
+    Use this when the replayed state differs from the acknowledged one.
+
+    The actor, or its pool, must not be running. Back up that actor or pool first, to keep the original calls.
     """
     from rayrdma.actors.objects.persistence import replay_acceptance
 

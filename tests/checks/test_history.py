@@ -98,7 +98,7 @@ def test_one_line_says_which_line_is_wrong(tmp_path: Path, lines: list[str], num
 @pytest.mark.parametrize("content", [b"\x00" * 100, HEADER.encode() + b"\n\xff\n"])
 def test_what_is_no_text(tmp_path: Path, content: bytes) -> None:
     (tmp_path / "bad").write_bytes(content)
-    with pytest.raises(UsageError, match=r"bad is (not|no) text"):
+    with pytest.raises(UsageError, match=r"bad is (binary|not valid UTF-8)"):
         read_history(tmp_path / "bad")
 
 
@@ -111,7 +111,7 @@ def test_a_mark_before_the_text_and_numbers_of_any_length(tmp_path: Path) -> Non
 
 
 def test_a_file_that_is_not_there(tmp_path: Path) -> None:
-    with pytest.raises(UsageError, match=r"can not read .*none: No such file or directory; give a history file"):
+    with pytest.raises(UsageError, match=r"cannot read .*none: No such file or directory; give a history file"):
         read_history(tmp_path / "none")
 
 

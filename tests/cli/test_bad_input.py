@@ -21,9 +21,9 @@ USAGE = [
     (["run", "paxos", "--processes", "many"], ["--processes", "integer"]),
     (["run", "paxos", "--processes", "0"], ["at least one process"]),
     (["run", "paxos", "--processes", "-2"], ["at least one process"]),
-    (["run", "paxos", "--processes", "9" * 20], ["too many; 100,000 are the most"]),
-    (["run", "disk-paxos", "--memories", "9" * 20], ["too many; 100,000 are the most"]),
-    (["run", "paxos", "--byzantine", "p²:equivocate"], ["'p²:equivocate' is no Byzantine process"]),
+    (["run", "paxos", "--processes", "9" * 20], ["too many; the limit is 100,000"]),
+    (["run", "disk-paxos", "--memories", "9" * 20], ["too many; the limit is 100,000"]),
+    (["run", "paxos", "--byzantine", "p²:equivocate"], ["'p²:equivocate' does not specify a Byzantine process"]),
     (["run", "paxos", "--engine", "spark"], ["'spark'", "sim, ray"]),
     (["run", "paxos", "--transport", "tcp"], ["'tcp'", "auto, verbs, shm, ray-channel"]),
     (["run", "paxos", "--schedule", "lazy"], ["'lazy'", "constant, jitter, adversary"]),
@@ -31,9 +31,9 @@ USAGE = [
     (["run", "paxos", "--memories", "-1"], ["-1 memories"]),
     (["run", "paxos", "--processes", "3", "--inputs", "a,b"], ["3 processes need 3 inputs", "2 were given"]),
     (["run", "paxos", "--inputs", "a,,c"], ["input 2 of 'a,,c' is empty"]),
-    (["run", "paxos", "--inputs", "@none.txt"], ["none.txt", "No such file", "one value a line"]),
+    (["run", "paxos", "--inputs", "@none.txt"], ["none.txt", "No such file", "one value per line"]),
     (["run", "paxos", "--inputs", "@."], [".", "Is a directory"]),
-    (["run", "paxos", "--inputs", "Z\udcfcrich,b,c"], ["'Z\\udcfcrich,b,c' is not text in UTF-8"]),
+    (["run", "paxos", "--inputs", "Z\udcfcrich,b,c"], ["'Z\\udcfcrich,b,c' is not valid UTF-8"]),
     (["run", "paxos", "--crash", "p0@noon"], ["'p0@noon'", "p0@write:2"]),
     (["run", "paxos", "--crash", "p0@jump:2"], ["'jump'", "read, write"]),
     (["run", "paxos", "--crash", "p0@write:0"], ["count from 1"]),
@@ -43,21 +43,21 @@ USAGE = [
     (["run", "paxos", "--pause", "p0@9-3"], ["must end after it starts"]),
     (["run", "paxos", "--pause", "p0"], ["'p0'", "p0@3-9"]),
     (["run", "paxos", "--rounds", "0"], ["0 rounds", "at least 1"]),
-    (["run", "paxos", "--timeout", "0"], ["time-out", "more than 0"]),
-    (["run", "paxos", "--timeout", "nan"], ["time-out", "more than 0"]),
+    (["run", "paxos", "--timeout", "0"], ["timeout", "more than 0"]),
+    (["run", "paxos", "--timeout", "nan"], ["timeout", "more than 0"]),
     (["run", "disk-paxos", "--register-bytes", "0"], ["0 bytes", "at least 1"]),
     (["run", "disk-paxos", "--register-bytes", "4"], ["holds 4", "--register-bytes"]),
     (["run", "paxos", "--processes-per-actor", "0"], ["--processes-per-actor 1"]),
     (["run", "none.py:Own"], ["there is no file", "none.py"]),
-    (["run", "own.py"], ["name the class", "own.py:MyProtocol"]),
+    (["run", "own.py"], ["add the class name", "own.py:MyProtocol"]),
     (["run", "own.py:Missing"], ["'Missing'", "Waiting, Raising"]),
-    (["run", "own.py:NUMBER"], ["is no protocol", "rayrdma.Protocol"]),
+    (["run", "own.py:NUMBER"], ["is not a protocol", "rayrdma.Protocol"]),
     (["run", "own.py:Empty"], ["Empty", "async def propose"]),
     (["run", "own.py:Nameless"], ["Nameless", "needs a name"]),
     (["run", "own.py:Lost"], ["no region 'nowhere'"]),
     (["run", "own.py:Beyond"], ["region 'few' has registers 0 to 1, there is no register 2"]),
-    (["run", "own.txt:Own"], ["own.txt", "no Python file"]),
-    (["run", "latin.py:Own"], ["latin.py is no Python source in UTF-8"]),
+    (["run", "own.txt:Own"], ["own.txt", "not a Python file"]),
+    (["run", "latin.py:Own"], ["latin.py is not valid UTF-8"]),
     (["table", "--engine", "both,ray"], ["'both,ray'", "sim, ray, both"]),
     (["explore", "raft"], ["'raft'", "fast-paxos"]),
     (["explore", "paxos", "--budget", "0"], ["'0' is not a valid budget", "60s", "10000"]),
@@ -72,7 +72,7 @@ USAGE = [
     (["mutants", "paxos", "--budget", "0s"], ["'0s' is not a valid budget"]),
     (["mutants", "paxos", "--jobs", "0"], ["0 jobs", "--jobs 2"]),
     (["explore", "paxos", "--engine", "spark"], ["'spark'", "sim, ray"]),
-    (["explore", "paxos", "--strategy", "exhaustive", "--engine", "ray"], ["one process looks", "--engine"]),
+    (["explore", "paxos", "--strategy", "exhaustive", "--engine", "ray"], ["one local process", "--engine"]),
     (["explore", "paxos", "--engine", "ray", "--budget", "0"], ["'0' is not a valid budget"]),
     (["explore", "paxos", "--engine", "ray", "--jobs", "0"], ["0 jobs", "--jobs 2"]),
     (["topology", "random-regular", "--processes", "5", "--degree", "3"], ["processes times degree must be even"]),
@@ -80,7 +80,7 @@ USAGE = [
     (["topology", "ring", "--processes", "0"], ["ring"]),
     (["topology", "möbius"], ["there is no topology 'möbius'"]),
     (["topology", "ring", "--processes", "8", "--degree", "3"], ["does not take degree"]),
-    (["topology", "torus", "--sizes", "4,x"], ["give whole numbers"]),
+    (["topology", "torus", "--sizes", "4,x"], ["comma-separated integers"]),
     (["topology", "file", "--file", "missing.gml"], ["missing.gml"]),
     (["topology", "complete", "--processes", "10000000"], ["would take about"]),
     (["topology", "petersen", "--seconds", "-1"], ["seconds"]),
@@ -91,8 +91,8 @@ USAGE = [
     (["impossibility", "raft"], ["'raft'"]),
     (["explore", "paxos", "--memories", "2"], ["--strategy exhaustive"]),
     (["explore", "paxos", "--no-reduction"], ["--strategy exhaustive"]),
-    (["explore", "paxos", "--strategy", "exhaustive", "--seed", "3"], ["leave out --seed"]),
-    (["explore", "paxos", "--strategy", "exhaustive", "--jobs", "2"], ["leave out --seed and --jobs"]),
+    (["explore", "paxos", "--strategy", "exhaustive", "--seed", "3"], ["omit --seed"]),
+    (["explore", "paxos", "--strategy", "exhaustive", "--jobs", "2"], ["omit --seed and --jobs"]),
     (["explore", "paxos", "--strategy", "exhaustive", "--elections", "0"], ["--elections 1"]),
     (["explore", "paxos", "--strategy", "exhaustive", "--processes", "0"], ["at least one process"]),
     (["explore", "paxos", "--strategy", "exhaustive", "--faults", "flood"], ["unknown kind of fault"]),
@@ -196,7 +196,7 @@ def test_wrong_usage_is_one_line_and_64(rayrdma: Command, arguments: list[str], 
     [
         ("own.py:Raising", ["p0's protocol raised KeyError: 'colour'", "own.py, line 16, in propose"]),
         ("own.py:Twice", ["p0 decided 'v0' and then 'v0'", "decides once"]),
-        ("broken.py:Own", ["broken.py can not be loaded: ZeroDivisionError"]),
+        ("broken.py:Own", ["broken.py cannot be loaded: ZeroDivisionError"]),
     ],
 )
 def test_a_protocol_that_misbehaves_is_one_line_and_65(rayrdma: Command, reference: str, names: list[str]) -> None:
@@ -254,12 +254,12 @@ def test_an_unreadable_file(rayrdma: Command, tmp_path: Path) -> None:
     if os.access(tmp_path / "secret.txt", os.R_OK):  # the superuser reads everything; take what nobody can read
         (tmp_path / "secret.txt").unlink()
         (tmp_path / "secret.txt").symlink_to("secret.txt")
-    rayrdma.fails(64, ["can not read secret.txt"], "run", "paxos", "--inputs", "@secret.txt")
+    rayrdma.fails(64, ["cannot read secret.txt"], "run", "paxos", "--inputs", "@secret.txt")
 
 
 def test_a_folder_that_can_not_be_written_is_the_environments_fault(rayrdma: Command, tmp_path: Path) -> None:
     (tmp_path / "taken").write_text("a file")
     finished = rayrdma("run", "paxos", "--out", "taken")
     assert finished.code == 74
-    assert "can not write taken/paxos" in finished.errors
+    assert "cannot write taken/paxos" in finished.errors
     assert "--out" in finished.said()

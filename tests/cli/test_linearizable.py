@@ -105,7 +105,7 @@ def test_a_hard_key_hides_no_wrong_one(rayrdma: Command) -> None:
         (b'{"format": "rayrdma-history", "version": 1, "object": "register"}\n', ["line 1", "is truncated"]),
         (
             b'{"format": "rayrdma-history", "version": 1, "object": "text"}\n{"\xe9"}',
-            ["line 2 of history.jsonl", "not text in UTF-8"],
+            ["line 2 of history.jsonl", "not valid UTF-8"],
         ),
     ],
 )
@@ -116,4 +116,4 @@ def test_wrong_usage_is_one_line_and_64(rayrdma: Command, content: bytes, names:
 
 def test_no_file(rayrdma: Command) -> None:
     assert "rayrdma linearizable --help" in rayrdma("linearizable").said()
-    rayrdma.fails(64, ["can not read none.jsonl: No such file or directory"], "linearizable", "none.jsonl")
+    rayrdma.fails(64, ["cannot read none.jsonl: No such file or directory"], "linearizable", "none.jsonl")

@@ -31,9 +31,9 @@ def shell(line: str, folder: Path, **more: str) -> Finished:
 @pytest.mark.parametrize(
     ("line", "said"),
     [
-        (f"{RUN} >/dev/full", "can not write to standard output: No space left on device\n"),
-        ("run --help >/dev/full", "can not write to standard output: No space left on device\n"),
-        (f"{RUN} >&-", "standard output is closed; send it to /dev/null if nobody wants to know\n"),
+        (f"{RUN} >/dev/full", "cannot write to standard output: No space left on device\n"),
+        ("run --help >/dev/full", "cannot write to standard output: No space left on device\n"),
+        (f"{RUN} >&-", "standard output is closed; redirect it to /dev/null to discard the output\n"),
     ],
 )
 def test_an_answer_that_can_not_be_written_is_one_line_and_74(tmp_path: Path, line: str, said: str) -> None:
@@ -44,7 +44,7 @@ def test_an_answer_that_can_not_be_written_is_one_line_and_74(tmp_path: Path, li
 def test_a_disk_that_fills_up_is_one_line_and_74(tmp_path: Path) -> None:
     finished = shell(f"ulimit -f 16; rayrdma {RUN} --rounds 1000", tmp_path)
     assert finished.code == 74
-    assert finished.said().startswith("can not write runs/paxos/")
+    assert finished.said().startswith("cannot write runs/paxos/")
 
 
 @pytest.mark.parametrize("line", [f"{RUN} --json | true", "run --help | head -1 >/dev/null", f"{RUN} 2>&- >/dev/null"])
@@ -89,8 +89,8 @@ def test_our_own_mistake_is_one_line_and_70(
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
     finished = rayrdma("run", "paxos")
     assert finished.code == 70
-    what, _, file = finished.said().rstrip().partition("; please report it with ")
-    assert what == f"a fault of rayrdma itself, not yours: {type(error).__name__}: {error}"
+    what, _, file = finished.said().rstrip().partition("; please report it and attach ")
+    assert what == f"internal error: {type(error).__name__}: {error}"
     assert f"line {run.__code__.co_firstlineno + 1}, in run" in Path(file).read_text()
     monkeypatch.setattr(tempfile, "tempdir", os.devnull)
     assert rayrdma("run", "paxos").said() == f"{what}\n"
@@ -113,4 +113,4 @@ def test_what_compare_needs_is_named(rayrdma: Command, monkeypatch: pytest.Monke
         monkeypatch.delitem(sys.modules, f"rayrdma.benchmarks.{module}", raising=False)
     monkeypatch.setitem(sys.modules, "pysyncobj", None)
     finished = rayrdma("compare")
-    assert (finished.code, finished.said()) == (69, "this needs pysyncobj: pip install 'rayrdma[compare]'\n")
+    assert (finished.code, finished.said()) == (69, "this command needs pysyncobj: pip install 'rayrdma[compare]'\n")

@@ -100,9 +100,9 @@ def test_a_parameter_has_another_value(rayrdma: Command) -> None:
 @pytest.mark.parametrize(
     ("asked", "why"),
     [
-        ("own.py:Flexible,less=1", "flexible has no parameter 'less'; it has: "),
-        ("own.py:Flexible,more=few", "'more=few' makes no sense; say it as in more=1"),
-        ("paxos,more=1", "paxos has no parameters; only a protocol in a file of your own may have some"),
+        ("own.py:Flexible,less=1", "flexible has no parameter 'less'; its parameters are: "),
+        ("own.py:Flexible,more=few", "'more=few' has an invalid value; use the form more=1"),
+        ("paxos,more=1", "paxos has no parameters; only a protocol in your own file can take parameters"),
     ],
 )
 def test_a_parameter_that_makes_no_sense(rayrdma: Command, asked: str, why: str) -> None:
@@ -114,7 +114,7 @@ def test_a_parameter_that_makes_no_sense(rayrdma: Command, asked: str, why: str)
 def test_no_run_has_fewer_processes_than_the_protocol_needs(rayrdma: Command) -> None:
     refused = rayrdma("run", "own.py:ForFour", "--processes", 3)
     assert refused.code == 64
-    assert "for-four needs 4 processes; there are 3 (--processes 4)" in refused.errors
+    assert "for-four needs 4 processes, but the run has 3 (--processes 4)" in refused.errors
     assert rayrdma("explore", "own.py:ForFour", "--budget", 50, "--jobs", 1).code == 0
 
 
@@ -122,10 +122,10 @@ def test_no_run_has_fewer_processes_than_the_protocol_needs(rayrdma: Command) ->
     ("instead", "why"),
     [
         ("checks = (lambda observation: False,)", "returned False; return a rayrdma.Violation, or None"),
-        ("checks = a1_one_value_a_ballot", "checks of ForFour is no tuple of functions; write: checks = (my_check,)"),
+        ("checks = a1_one_value_a_ballot", "ForFour.checks is not a tuple of functions; write: checks = (my_check,)"),
         ("checks = (lambda observation: observation.trace.clear(),)", "raised AttributeError: 'tuple' object has no"),
-        ("messages = (int,)", "int is no message; derive it from rayrdma.Record"),
-        ("messages = (Prepare)", "messages of ForFour is no tuple of classes; write: messages = (Ask,)"),
+        ("messages = (int,)", "int is not a message class; subclass rayrdma.Record"),
+        ("messages = (Prepare)", "ForFour.messages is not a tuple of classes; write: messages = (Ask,)"),
         (
             "async def propose(self, value):\n        self.process.note('all', {(1, 2): 3})",
             "; pass only strings, numbers and tuples of them to note()",

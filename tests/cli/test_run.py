@@ -57,13 +57,13 @@ def test_a_fault_that_never_struck_is_said_so(rayrdma: Command, faults: list[obj
     finished = rayrdma("run", "protected-memory-paxos", *faults, "--json")
     told = finished.json["never_struck"]
     assert finished.code == (0 if finished.json["verdict"] == "decided" else 2)
-    warning = f"rayrdma: warning: {' and '.join(told)} never struck" if told else ""
+    warning = f"rayrdma: warning: {' and '.join(told)} never triggered" if told else ""
     assert finished.errors.partition(", so ")[0] == warning
     assert told == [fault for fault in never.split(",") if fault]
     shown = rayrdma("run", "protected-memory-paxos", *faults).output
-    assert shown.count("(never struck)") == len(told)
-    assert all(f"{fault} (never struck)" in shown for fault in told)
-    assert shown.splitlines()[0].endswith("never struck") == bool(told)
+    assert shown.count("(never triggered)") == len(told)
+    assert all(f"{fault} (never triggered)" in shown for fault in told)
+    assert shown.splitlines()[0].endswith("never triggered") == bool(told)
 
 
 @pytest.mark.parametrize(
@@ -77,7 +77,7 @@ def test_a_fault_that_never_struck_is_said_so(rayrdma: Command, faults: list[obj
 )
 def test_an_address_that_the_simulator_ignores_is_said_so(rayrdma: Command, command: list[object]) -> None:
     finished = rayrdma(*command, "--address", "127.0.0.1:9", "--json")
-    warning = "rayrdma: warning: the simulator runs this, and ignores --address; did you mean --engine ray?\n"
+    warning = "rayrdma: warning: the simulator ignores --address; did you mean --engine ray?\n"
     assert (finished.code, finished.errors) == (0, warning)
 
 
@@ -126,8 +126,8 @@ def test_spaces_around_an_input_are_no_part_of_it(rayrdma: Command) -> None:
 @pytest.mark.parametrize(
     ("options", "warning"),
     [
-        (["--crash", "p1@0", "--crash=p2@0"], "only the last --crash counts; give it once"),
-        (["--inputs", "a;b;c"], "--inputs is read as ['a;b;c']; give a,b,c"),
+        (["--crash", "p1@0", "--crash=p2@0"], "only the last --crash is used; pass it once"),
+        (["--inputs", "a;b;c"], "--inputs is read as ['a;b;c']; pass a,b,c"),
         (["--inputs", '["{a}","b"]'], "without quotes"),
     ],
 )
@@ -193,7 +193,7 @@ def test_an_interrupted_run_leaves_what_it_had(tmp_path: Path) -> None:
         output, errors = running.communicate(timeout=100)
     finished = Finished(running.returncode, output, errors)
     assert finished.code == 130
-    assert finished.said().startswith("interrupted; what it had is in runs/paxos/")
+    assert finished.said().startswith("interrupted; partial results are in runs/paxos/")
     latest = folder / "latest"
     result = json.loads((latest / "result.json").read_text())
     assert result["verdict"] == "unknown"

@@ -20,7 +20,7 @@ def storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 def test_a_backup_brings_an_object_back(rayrdma: Command, storage: Path) -> None:
     rayrdma.fails(64, [f"there is no folder {storage}"], "ls")
     storage.mkdir()
-    assert rayrdma("ls").output == f"no object is stored in {storage}\n"
+    assert rayrdma("ls").output == f"no actor is stored in {storage}\n"
     sell(begin(spec_of(storage))[0], 3, 4)
     assert rayrdma("ls", "--json").json == [{"name": "shop", "kind": "Shop", "seen": 0.0, "host": "", "trouble": ""}]
     then = datetime.now() + timedelta(hours=1.5)
@@ -45,7 +45,7 @@ def test_what_can_not_be_had_is_named(rayrdma: Command, storage: Path, tmp_path:
     begin(spec_of(storage))
     (tmp_path / "empty").touch()
     rayrdma.fails(64, ["there is no object 'cart'", "there are shop"], "backup", "cart", "cart")
-    rayrdma.fails(64, ["--at noon is no time"], "backup", "shop", "shop", "--at", "noon")
+    rayrdma.fails(64, ["--at noon is not a valid time"], "backup", "shop", "shop", "--at", "noon")
     rayrdma.fails(64, ["'shop' was not there at that time"], "backup", "shop", "shop", "--at", "2020-01-01")
     rayrdma.fails(74, ["can not write empty/shop: there is no folder"], "backup", "shop", "empty/shop")
     rayrdma.fails(74, ["can not write objects: it is no file"], "backup", "shop", "objects", "--force")

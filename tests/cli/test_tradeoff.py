@@ -56,9 +56,9 @@ def test_as_json_it_is_one_object(rayrdma: Command) -> None:
     [
         (["--processes", "10", "--degrees", "12"], ["no graph of 10 processes has degree 12"]),
         (["--processes", "9", "--degrees", "3"], ["9 processes can not have 3 connections each"]),
-        (["--processes", ""], ["--processes", "makes no sense"]),
-        (["--degrees", ""], ["--degrees", "makes no sense"]),
-        (["--degrees", "4,many"], ["--degrees 4,many makes no sense"]),
+        (["--processes", ""], ["--processes", "is invalid"]),
+        (["--degrees", ""], ["--degrees", "is invalid"]),
+        (["--degrees", "4,many"], ["--degrees 4,many is invalid"]),
         (["--degrees", "0"], ["degrees are 1 or more, not 0"]),
         (["--processes", "-5", "--degrees", "2"], ["no graph of -5 processes"]),
         (["--nic-cache-entries", "-1"], ["entries of a NIC's cache must be 0 or more, not -1"]),

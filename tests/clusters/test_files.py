@@ -90,12 +90,12 @@ def test_a_file_that_is_no_graph(content: bytes, suffix: str, tmp_path: Path) ->
 
 
 def test_files_that_can_not_be_read(tmp_path: Path) -> None:
-    with pytest.raises(UsageError, match=r"can not read .*: No such file or directory"):
+    with pytest.raises(UsageError, match=r"cannot read .*: No such file or directory"):
         make_topology("file", file=tmp_path / "missing.gml")
     with pytest.raises(UsageError, match=r"has no suffix of a graph; .adjlist, .csv, .edgelist"):
         make_topology("file", file=tmp_path / "missing.png")
     (tmp_path / "folder.gml").mkdir()
-    with pytest.raises(UsageError, match=r"can not read .*: Is a directory"):
+    with pytest.raises(UsageError, match=r"cannot read .*: Is a directory"):
         make_topology("file", file=tmp_path / "folder.gml")
     (tmp_path / "two.g6").write_bytes(b">>graph6<<A_\n>>graph6<<A_\n")
     with pytest.raises(UsageError, match="holds 2 graphs; one is needed"):

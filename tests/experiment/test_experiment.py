@@ -145,10 +145,10 @@ def test_a_class_within_a_function_runs_but_can_not_be_found_again(tmp_path: Pat
 @pytest.mark.parametrize(
     ("experiment", "message"),
     [
-        (lambda: Experiment("paxos", [{"a": 1}]), "an input is text, bytes or a number"),
+        (lambda: Experiment("paxos", [{"a": 1}]), "an input must be a string, bytes or a number"),
         (lambda: Experiment("paxos", []), "at least one process"),
-        (lambda: Experiment(int), "int is no protocol"),  # type: ignore[arg-type]
-        (lambda: Experiment(Protocol), "lacks 'async def propose"),
+        (lambda: Experiment(int), "int is not a protocol"),  # type: ignore[arg-type]
+        (lambda: Experiment(Protocol), "define 'async def propose"),
         (lambda: Experiment("paxos", run=RunConfig(engine="dask")), "choose one of sim, ray"),
     ],
 )
@@ -188,6 +188,6 @@ def test_an_error_in_a_later_round_leaves_the_earlier_ones(tmp_path: Path) -> No
     with pytest.raises(ProtocolError, match="tired") as raised:
         Experiment(Tiring, ["same"], run=RunConfig(rounds=9, storage=tmp_path)).run()
     [note] = raised.value.__notes__
-    result = (Path(note.removeprefix("what it had is in ")) / "result.json").read_text()
+    result = (Path(note.removeprefix("partial results are in ")) / "result.json").read_text()
     assert '"verdict":"unknown"' in result
     assert "stopped by ProtocolError after 2 of 9 rounds" in result

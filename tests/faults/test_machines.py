@@ -91,7 +91,7 @@ def test_partitions_that_can_not_be(text: str, message: str) -> None:
         (3, MachineCrash(3), "fault node3@0 names node3, but the run has node0 to node2"),
         (1, Partition((("node0",), ("node1",)), 1, 2), "names node1, but the run has only node0"),
         (3, Partition((("p0",), ("m7",)), 1, 2), "names memory 7, but the run has m0 to m2"),
-        (0, Pause(0, 1, 2), "a run needs at least one machine, not 0"),
+        (0, Pause(0, 1, 2), "a run needs at least one node, not 0"),
     ],
 )
 def test_machines_that_are_not_there(machines: int | None, fault: Fault | MachineCrash, message: str) -> None:
@@ -115,7 +115,7 @@ def test_how_many_machines_a_placement_takes(placement: str, machines: int | Non
 
 def test_a_placement_that_takes_another_number_of_machines() -> None:
     scaling = ScalingConfig(processes=3, memories=5, machines=3, placement="STRICT_SPREAD")
-    with pytest.raises(UsageError, match="STRICT_SPREAD needs machines=5 here, not 3; leave machines out"):
+    with pytest.raises(UsageError, match="STRICT_SPREAD needs machines=5 here, not 3; omit machines"):
         Experiment("disk-paxos", scaling=scaling).scenario()
 
 

@@ -235,7 +235,7 @@ def test_of_a_long_trace_the_part_around_the_decisions_is_drawn() -> None:
     assert last - first == MOST_EVENTS
     assert first < 1500 < last < 1600
     text = page(observation)
-    assert f"The trace has 3,001 events; drawn are {MOST_EVENTS:,} of them, {first + 1:,} to {last:,}" in text
+    assert f"The trace has 3,001 events; the diagram shows {MOST_EVENTS:,} of them, {first + 1:,} to {last:,}" in text
     assert len(text) < 600_000
     assert window(events[:MOST_EVENTS]) == (0, MOST_EVENTS)
     assert window(events, focus=1200) == (1241 - MOST_EVENTS, 1241), "what is to be seen"
@@ -247,7 +247,7 @@ def test_of_many_parties_those_that_do_something_have_lanes() -> None:
     events: list[Event] = [Sent(0, 40, 41, "a"), Delivered(1, 41, 40, "a")]
     observation = Observation(ProtectedMemoryPaxos, 100, 3, [], ("a",) * 100, [], trace=events)
     assert [lane.party for lane in laid_out(observation).lanes] == ["p40", "p41"]
-    assert "101 parties" in page(observation)
+    assert "101 processes and memories" in page(observation)
 
 
 def test_who_does_nothing_takes_little_room() -> None:
@@ -260,7 +260,7 @@ def test_who_does_nothing_takes_little_room() -> None:
 def test_an_empty_trace_is_a_page_too() -> None:
     observation = Observation(ProtectedMemoryPaxos, 3, 3, ProtectedMemoryPaxos.regions(3), ("a",) * 3, [], trace=[])
     text = page(observation, "unknown", "stopped")
-    assert "Nobody decided." in text
+    assert "No process decided." in text
     assert len(list(svgs(text))) == 2
 
 
@@ -272,7 +272,7 @@ def test_of_a_live_run_no_effects_are_made_up() -> None:
     assert marks_of(layout, "unseen")
     assert len(marks_of(layout, "nak")) == 2
     assert not marks_of(layout, "write") + marks_of(layout, "permission")
-    assert "this is what the processes saw" in page(seen)
+    assert "shows what the processes observed" in page(seen)
     assert "p1 decided &#x27;v1&#x27; after m0 and m1 had answered its write of slots[1]." in page(seen)
 
 
@@ -322,6 +322,6 @@ def test_a_live_run_is_drawn_with_causes_before_effects(on_ray: str, tmp_path: P
     result = Experiment("protected-memory-paxos", run=config).run()
     assert result.diagram is not None
     text = Path(result.diagram).read_text(encoding="utf-8")
-    assert "this is what the processes saw" in text
+    assert "shows what the processes observed" in text
     assert "had answered its write of slots[0]" in text
-    assert "The clocks of its processes do not agree" not in text
+    assert "clocks disagree" not in text

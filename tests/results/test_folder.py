@@ -69,5 +69,5 @@ def test_a_strange_name_stays_within_the_storage(tmp_path: Path) -> None:
 def test_no_room_is_one_clear_line() -> None:
     folder = RunFolder.__new__(RunFolder)
     folder.path = Path("/dev")
-    with pytest.raises(EnvironmentProblem, match=r"can not write /dev/full: No space left on device; .*--out"):
+    with pytest.raises(EnvironmentProblem, match=r"cannot write /dev/full: No space left on device; .*--out"):
         folder.append("full", b"x" * 100_000)

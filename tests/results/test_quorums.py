@@ -25,9 +25,9 @@ def sentences(of: Run) -> list[str]:
 @pytest.mark.parametrize(
     ("protocol", "first", "second"),
     [
-        ("protected-memory-paxos", "m0 and m1 had answered its write of slots[0].", "told it."),
-        ("disk-paxos", "m0 and m1 had answered its read of blocks.", "told it."),
-        ("paxos", "p0 and p1 had sent it Accepted(1).", "told it."),
+        ("protected-memory-paxos", "m0 and m1 had answered its write of slots[0].", "notified it."),
+        ("disk-paxos", "m0 and m1 had answered its read of blocks.", "notified it."),
+        ("paxos", "p0 and p1 had sent it Accepted(1).", "notified it."),
         ("cheap-quorum", "m0 and m1 had answered its write of leaders-value[0].", "answered its read of everything."),
         ("pbft", "p0, p1 and p2 had sent it a Vote of the same phase.", "Vote of the same phase."),
     ],
@@ -102,8 +102,8 @@ def test_a_nak_that_was_counted_is_told() -> None:
 def test_what_a_trace_does_not_tell_is_not_guessed() -> None:
     alone: list[Event] = [Decided(0, 0, "a", 0)]
     (of_itself,) = Trace(alone, live=False).deciding()
-    assert of_itself.unknown == "it had got no answer and no message"
-    assert "the trace does not tell" in str(of_itself)
+    assert of_itself.unknown == "it had received no response and no message"
+    assert "the trace does not show its quorum" in str(of_itself)
     later: list[Event] = [Delivered(1, 0, 1, "hello"), Decided(3, 0, "a", 0)]
     assert Trace(later, live=False).deciding()[0].unknown
     deeper: list[Event] = [

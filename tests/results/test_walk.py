@@ -222,7 +222,7 @@ def test_events_are_offered_as_far_as_a_play_can_tell_the_run(tmp_path: Path) ->
     pause = [step.told[0] for step in walk.steps].index("p0 pauses")
     assert [step.lines is not None for step in walk.steps] == [step < pause for step in range(len(walk.steps))]
     assert walk.why == "No other events are offered here: a play cannot pause a process."
-    assert known(walk, pause, "p0")["stands still"] == "yes"
+    assert known(walk, pause, "p0")["paused"] == "yes"
 
 
 class Commented(Alike):
@@ -241,7 +241,7 @@ def local() -> type[Protocol]:
 @pytest.mark.parametrize(
     ("protocol", "config", "why"),
     [
-        ("paxos", {"rounds": 2}, "a play tells a first round"),
+        ("paxos", {"rounds": 2}, "a play can describe only the first round"),
         ("paxos", {"inputs": [b"a", 1.5, "c"]}, "the inputs of a play must be strings or integers"),
         ("paxos", {"scaling": ScalingConfig(41)}, "more than 40 processes and memories"),
         ("disk-paxos", {"register_bytes": 99}, "cannot change the register size"),
@@ -253,7 +253,7 @@ def test_what_no_play_tells_is_walked_and_says_why(protocol: Any, config: Any, w
     walk = walked(tmp_path, protocol, **config)
     assert why in walk.why
     assert (list(walk.offers), {step.lines for step in walk.steps}) == ([], {None})
-    assert any(known(walk, len(walk.steps), party, "last heard") for party in walk.parties)
+    assert any(known(walk, len(walk.steps), party, "last received") for party in walk.parties)
 
 
 def test_of_a_live_run_nothing_is_made_up() -> None:

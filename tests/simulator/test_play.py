@@ -145,7 +145,7 @@ class WaitsForP0(Protocol):
         ("protected-memory-paxos", "protected", "there is no protocol 'protected'; choose one of"),
         ('["a", "b"]', "a, b", r'line 3: inputs a, b is invalid; for example: inputs \["a", "b"\]'),
         ("memories 1", "memories one", "line 4: memories one is invalid; for example: memories 3"),
-        ("memories 1", "memories 0", "needs memories; give at least one"),
+        ("memories 1", "memories 0", "needs memories; use at least one"),
         ("memories 1", "memories 1000000000", "1,000,000,000 processes or memories are too many"),
         ("[0, 0]", "[0, 2]", r"leaders \[0, 2\] is invalid; for 2 processes give 2 numbers below 2"),
         ("m0 -> p0: write slots", "omega names p2 to p0", "line 8: there is no process p2, only p0 to p1"),

@@ -49,7 +49,7 @@ def test_ctrl_c_is_one_line_and_exit_code_130(
     os.killpg(run.pid, signal.SIGINT)
     output, errors = run.communicate()
     assert (run.returncode, output) == (130, ""), errors
-    assert re.fullmatch(r"rayrdma: interrupted(; what it had is in \S+)?\n", errors), errors
+    assert re.fullmatch(r"rayrdma: interrupted(; partial results are in \S+)?\n", errors), errors
     wait_until_gone(lambda: processes(mark))
 
 

@@ -164,4 +164,4 @@ def test_status_takes_only_the_ray_that_the_users_folder_names(on_ray: str, tmp_
     assert status().stderr.startswith("rayrdma: you have no Ray cluster running on this host; specify a cluster with")
     (tmp_path / "ray").mkdir()
     (tmp_path / "ray" / "ray_current_cluster").write_text(address)
-    assert status().stdout.startswith("no replicated object is here")
+    assert status().stdout.startswith("no replicated actors found")

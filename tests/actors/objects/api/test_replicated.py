@@ -306,9 +306,10 @@ def test_its_status_is_shown(tally: Handle, capsys: pytest.CaptureFixture[str]) 
         joined.add("a")
         wait_for(lambda: all(tally.status().replicas.values()), "all replicas to answer, else one passes for joined")
         assert main(["status", "tally"]) == 0
-        assert f"joined     pid {os.getpid()}\n" in (shown := capsys.readouterr().out)
+        shown = capsys.readouterr().out
+        assert ["joined", "pid", str(os.getpid())] in [line.split() for line in shown.splitlines()]
     assert shown.startswith(f"tally  {__name__}.Tally\n")
-    assert "leads" in shown
+    assert ", leader, " in shown
     os.kill(tally.status().leader.pid, signal.SIGKILL)
     assert main(["status", "--json", "--wait", "healthy"]) == 0
     (status,) = json.loads(capsys.readouterr().out)

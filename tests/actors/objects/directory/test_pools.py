@@ -60,7 +60,7 @@ def test_they_are_found_shown_and_stopped_by_their_names(on_ray, capfd):
     capfd.readouterr()
     assert main(["status"]) == main(["status", "a/b"]) == 0
     shown = " ".join(capfd.readouterr().out.split())
-    assert "4 of Counter(): 'a\\x00b', 'a\\nb', a/b, xxx" in shown
+    assert "4 of class Counter(): 'a\\x00b', 'a\\nb', a/b, xxx" in shown
     assert "a/b Counter() pool rayrdma.pool.default" in shown
     assert main(["status", "--json"]) == 0
     assert [each["name"] for each in json.loads(capfd.readouterr().out)] == ["rayrdma.pool.default", *odd]

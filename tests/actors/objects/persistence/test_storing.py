@@ -468,7 +468,7 @@ def test_the_next_cluster_finds_an_object_by_its_name(
     assert caplog.messages[1:] == ["'shop' has keep=0, and keep=60 from the next Ray on"]
     assert shop.status().storage == place_of(tmp_path, "shop")
     assert main(["status", "shop"]) == 0
-    assert f"{place_of(tmp_path, 'shop')}, 0 calls not there yet" in " ".join(capfd.readouterr().out.split())
+    assert f"{place_of(tmp_path, 'shop')}, 0 calls not yet stored" in " ".join(capfd.readouterr().out.split())
     for name in ("settings", "shop"):
         lose(name, find(name).status().leader.pid)
     with pytest.raises(ValueError, match=r"no replicated actor 'shpo'; .*; similar ones that are stored: shop$"):
