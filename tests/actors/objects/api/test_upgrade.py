@@ -21,6 +21,7 @@ from rayrdma.actors.objects.code.upgrade_dry_run import try_upgrade
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.version import VERSION
 from tests.actors.heads import head
 from tests.actors.tally_versions import Counts, Pairs
 
@@ -192,7 +193,7 @@ def processes(tally):
     return {replica and replica.pid for replica in tally.status().replicas.values()}
 
 
-if VERSION == "0.1.0":
+if VERSION != "99.0":
     tally = Tally.options(name="tally").remote()
     print(VERSION, tally.add(), tally.version(), flush=True)
     before = processes(tally)
@@ -224,9 +225,9 @@ def test_an_object_lives_on_when_rayrdma_itself_is_upgraded(
         ) as job,
     ):
         assert job.stdout
-        assert job.stdout.readline() == "0.1.0 1 0.1.0\n"
+        assert job.stdout.readline() == f"{VERSION} 1 {VERSION}\n"
         version = package / "version.py"
-        version.write_text(re.sub(r"0\.1\.0", "0.2.0", version.read_text()))
+        version.write_text(version.read_text().replace(f'VERSION = "{VERSION}"', 'VERSION = "99.0"'))
         told, _ = job.communicate("\n")
     ours = re.sub(r"(\x1b\[[\d;]*m)*\(raylet\).*\n", "", told).splitlines()  # Ray may speak in the midst of a line
-    assert ours == ["0.2.0 2 0.1.0", "0.2.0 3 0.2.0", "0.1.0 4 0.2.0 set()"]
+    assert ours == [f"99.0 2 {VERSION}", "99.0 3 99.0", f"{VERSION} 4 99.0 set()"]
