@@ -1,9 +1,10 @@
-"""A leader that equivocates through memory, caught: python examples/byzantine_leader.py
+"""Catch a leader that equivocates through memory: python examples/byzantine_leader.py
 
-Process 0 leads. It signs two values and writes one to half of the memories and the other to the rest. Over plain shared
-memory two followers could now decide differently. Under Cheap Quorum nobody does: a follower decides only once it has
-seen that all have copied the same value, and who loses patience aborts with what it holds. Under Fast & Robust it then
-goes on with the backup, where both values come with the leader's signature, and all correct processes decide on one.
+Process 0 is the leader. It signs two values, and writes one to half of the memories and the other to the rest. With
+plain shared memory, two followers could now decide differently. Cheap Quorum prevents that: a follower decides only
+after it has seen that all processes copied the same value, and aborts with the value it holds if it times out.
+Fast & Robust then continues with its backup protocol. Both values arrive there with the leader's signature, and all
+correct processes decide the same one.
 """
 
 from collections import Counter
@@ -28,7 +29,7 @@ for protocol in ("cheap-quorum", "fast-and-robust"):
         if result.verdict == "decided":
             outcomes[f"p1 and p2 decided {values.pop()}"] += 1
         else:
-            outcomes["somebody aborted, and nobody disagreed"] += 1
+            outcomes["a process aborted, and none disagreed"] += 1
     print(f"{protocol}:")
     for outcome, count in outcomes.most_common():
         print(f"  {outcome}: {count} of {SCHEDULES} schedules")

@@ -1,10 +1,12 @@
-"""Agreement in spite of any number of liars, where one memory is everybody's: python examples/closed_register.py
+"""Agreement despite any number of Byzantine processes, with one shared memory: python examples/closed_register.py
 
-On a star everybody reaches the memory of the centre. It has one register that all may write, and a permission that can
-only be closed. A process writes its value, closes the register, and decides what it then reads. Nothing changes after
-the first closing, so all read the same. If nobody lies, that is somebody's input, for who closed first had written.
+On a star graph, every process can access the centre's memory. That memory has one register, which all may write until
+a process closes it by revoking all write permissions. Each process writes its value, closes the register, and decides
+the value it then reads. The register cannot change after it is first closed, so all processes read the same value.
+Without Byzantine processes that value is one of the inputs, because the first process to close had already written.
 
-Here seven of nine lie. `mm-broadcast` stops at four: its bound is tight only where less than half of the processes lie.
+Here seven of nine processes are Byzantine. `mm-broadcast` tolerates only four: its bound is tight only if fewer than
+half of the processes are Byzantine.
 """
 
 from collections import Counter
@@ -14,16 +16,16 @@ from rayrdma import Byzantine, Experiment, Failures, Permission, Protocol, Regio
 
 CENTRE, CHOICE = 0, "choice"
 NOTHING = "nothing"
-"""Is decided where a liar has closed the register before it held a value."""
+"""The decision if a Byzantine process closed the register before it held a value."""
 
 
 def only_closes(process: int, region: str, old: Permission, new: Permission) -> bool:
-    """The one legal change: from then on everybody reads, and nobody writes."""
+    """Allow only the permission change that makes the register read-only for all its readers."""
     return new == Permission(read=old.readers)
 
 
 class ClosedRegister(Protocol):
-    """Write, close, read."""
+    """A protocol in which each process writes the register, closes it, and decides what it reads."""
 
     name = "closed-register"
     needs_graph = True
@@ -48,12 +50,12 @@ class ClosedRegister(Protocol):
 
 if __name__ == "__main__":
     star = ScalingConfig(topology=rayrdma.make_topology("star", processes=9))
-    lies = ["equivocate", "grab", "garbage", "mutate", "silent", "replay", "selective-silence"]
-    liars = [Byzantine(process, behaviour) for process, behaviour in enumerate(lies)]
+    behaviours = ["equivocate", "grab", "garbage", "mutate", "silent", "replay", "selective-silence"]
+    faults = [Byzantine(process, behaviour) for process, behaviour in enumerate(behaviours)]
     decided: Counter[str] = Counter()
     for seed in range(100):
         run = RunConfig(schedule="adversary", seed=seed)
-        result = Experiment(ClosedRegister, scaling=star, run=run, faults=liars).run()
+        result = Experiment(ClosedRegister, scaling=star, run=run, faults=faults).run()
         assert result.verdict == "decided", result.reason
         decided[repr(result.decisions["p7"])[:20]] += 1
-    print(f"7 of 9 lie; p7 and p8 agreed in all {decided.total()} schedules, on {len(decided)} different values")
+    print(f"7 of 9 are Byzantine; p7 and p8 agreed in all {decided.total()} schedules, on {len(decided)} values")

@@ -1,4 +1,4 @@
-"""Work that is counted once, though Ray does some of it again: python examples/exactly_once.py"""
+"""Count each piece of work once, even if Ray retries its task: python examples/exactly_once.py"""
 
 import os
 import signal
@@ -12,7 +12,7 @@ import rayrdma
 def work(part, done, tries):
     done.add(once=part)
     if tries.add() <= 3:
-        os.kill(os.getpid(), signal.SIGKILL)  # after it was counted, and Ray does not know that
+        os.kill(os.getpid(), signal.SIGKILL)  # the part is already counted, but Ray will retry the task
 
 
 ray.init(include_dashboard=False, log_to_driver=False, logging_level="error")

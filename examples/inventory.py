@@ -1,14 +1,9 @@
-"""Kill the process that leads, and go on: python examples/inventory.py"""
-
 import os
-import signal
-
-import ray
 
 import rayrdma
 
 
-@rayrdma.replicated(replicas=3)
+@rayrdma.replicated(replicas=3)  # instead of @ray.remote
 class Inventory:
     def __init__(self):
         self.stock = {}
@@ -17,16 +12,9 @@ class Inventory:
         self.stock[item] = self.stock.get(item, 0) + n
         return self.stock[item]
 
-    @rayrdma.read
-    def count(self, item):
-        return self.stock.get(item, 0)
 
-
-ray.init("auto", log_to_driver=False, logging_level="error")
-inventory = Inventory.options(name="inventory", get_if_exists=True).remote()
-print("apples:", inventory.add("apple", 3))
-
-leader = inventory.status().leader
-os.kill(leader.pid, signal.SIGKILL)
-print(f"process {leader.pid} led, and is dead")
-print("apples:", inventory.count("apple"))
+inventory = Inventory.remote()
+print(f"before the kill: {inventory.add('apple', 3)}")
+os.kill(inventory.status().leader.pid, 9)
+print(f"after the kill: {inventory.add('apple', 1)}")
+inventory.stop()

@@ -1,8 +1,9 @@
-"""A run as a Ray job: nothing in it says so. On a cluster that has not this package, from this folder's parent:
+"""Run an experiment as a Ray job. To submit it to a cluster that lacks rayrdma, run this in the project's root:
 
 ray job submit --runtime-env clusters/manifests/runtime_env.yaml --working-dir examples -- python job.py
 
-The job finds the Ray that it runs in, joins it, and leaves it as it was. Its output is the job's log.
+The script needs no job-specific code. It joins the cluster that it runs in and leaves it unchanged. Its output goes to
+the job's log.
 """
 
 from rayrdma import Experiment, RunConfig

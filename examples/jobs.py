@@ -1,4 +1,4 @@
-"""An object outlives the job that made it. Start a Ray that lasts, and run this again and again:
+"""An actor that outlives the job that created it. Start a long-running Ray, then run this script several times:
 
 export RAY_AUTH_MODE=token && ray get-auth-token --generate >/dev/null  # with Ray 2.52 or newer
 ray start --head

@@ -1,8 +1,8 @@
-"""Kill the leader's process in the middle of a round, and see the others decide: python examples/kill_the_leader.py
+"""Kill the leader in the middle of a round, and watch the others decide: python examples/kill_the_leader.py
 
-Process 0 leads. It is killed with SIGKILL right after its second write, so that its value may already stand on a
-majority of the memories, although nobody was told. Its heartbeats stop, another process is elected, takes the write
-permission away from the dead one, finds the value, and has to decide it.
+Process 0 is the leader. It is killed with SIGKILL right after its second write, so its value may already be on a
+majority of the memories although no other process knows. Its heartbeats stop and another process is elected. The new
+leader revokes the old one's write permission, reads the memories, and must decide the old value if it finds it.
 """
 
 from rayrdma import After, Crash, Experiment, RunConfig

@@ -1,7 +1,7 @@
-"""Order, charge, ship, remind: a workflow that survives `kill -9`, and a night without a cluster.
+"""Order, charge, ship, remind: a workflow that survives `kill -9` and a night without a cluster.
 
-python examples/orders.py ~/shop book lamp    # takes two orders, kills the leader, and ends when they are done
-python examples/orders.py ~/shop              # in another Ray, today or tomorrow: the reminders still come
+python examples/orders.py ~/shop book lamp    # places two orders, kills the leader, and exits when they are processed
+python examples/orders.py ~/shop              # later, on a new Ray: the reminders still arrive
 """
 
 import os
@@ -20,7 +20,7 @@ PRICE, REMIND_AFTER = 30, 3
 
 @ray.remote(num_cpus=0)
 def ship(item, number):
-    """This may use the network. It may run twice, so the carrier gets the number to tell a repetition by."""
+    """Ship an item. A Ray task may use the network, but may run twice: pass `number` on as an idempotency key."""
     return f"parcel {number}"
 
 
@@ -70,6 +70,6 @@ for item in items:
     orders.order(item)
 if items and (leader := orders.status().leader):
     os.kill(leader.pid, signal.SIGKILL)
-while (mail := orders.status().messages).due or (mail.timers and not items) or not news.empty():
+while (outbox := orders.status().messages).due or (outbox.timers and not items) or not news.empty():
     with suppress(Empty):
         print(news.get(timeout=0.2))

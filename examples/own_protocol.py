@@ -1,11 +1,11 @@
-"""A protocol of one's own, in one file: consensus by a single compare-and-swap (RDMA's atomic operation).
+"""A custom protocol in one file: consensus by a single compare-and-swap, RDMA's atomic operation.
 
     rayrdma run examples/own_protocol.py:CompareAndSwap --inputs red,green,blue
     python examples/own_protocol.py
 
-It decides in 2 delays with no leader and no message, and all but one process may crash. The price: it trusts
-one memory. A protocol of reads and writes can not be that fast without changing permissions (P19, section 6);
-a swap is stronger than both.
+The protocol decides in 2 delays, without a leader or messages, and tolerates the crash of all processes but one. In
+exchange, it depends on a single memory. A protocol that only reads and writes cannot be this fast unless it changes
+permissions (P19, section 6); compare-and-swap is stronger than both operations.
 """
 
 from rayrdma import (
@@ -27,7 +27,7 @@ WORD = "word"
 
 
 def first_swap_decides(observation: Observation) -> Violation | None:
-    """This protocol's own invariant, checked on every simulated run."""
+    """Check that every decision is the value of the first swap. The simulator calls this after every run."""
     swaps = [event for event in observation.trace or () if isinstance(event, TookEffect)]
     for decided in observation.decisions:
         _, first = swaps[0].argument
@@ -37,7 +37,7 @@ def first_swap_decides(observation: Observation) -> Violation | None:
 
 
 class CompareAndSwap(Protocol):
-    """One process: swap the value into an empty word; whatever stands there then is the decision."""
+    """A process that swaps its value into a register if that is empty, and decides the value that it then holds."""
 
     name = "compare-and-swap"
     checks = (first_swap_decides,)

@@ -1,7 +1,7 @@
-"""Parameters that survive the process that holds them: python examples/parameter_store.py
+"""A parameter server that survives the death of its process: python examples/parameter_store.py
 
-Three processes have a copy. The one that leads is killed with SIGKILL while a hundred steps are under way: each of them
-is taken, and none twice.
+Three replicas hold the parameters. The leader is killed with SIGKILL while a hundred steps are in flight. Each step is
+applied exactly once.
 """
 
 import os
@@ -35,6 +35,6 @@ steps = [store.push.remote(np.ones(1000)) for _ in range(100)]
 os.kill(store.status().leader.pid, signal.SIGKILL)
 print(f"the leader was killed; the last of 100 steps is number {ray.get(steps)[-1]}")
 
-same = rayrdma.get_actor("parameters")  # any job of the cluster finds it by its name
+same = rayrdma.get_actor("parameters")  # any job on the cluster can look the actor up by name
 print(f"each weight is {same.pull().mean():.2f}")
 store.stop()

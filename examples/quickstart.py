@@ -8,7 +8,7 @@ INPUTS = ["red", "green", "blue"]
 result = Experiment("protected-memory-paxos", INPUTS).run()
 print(f"simulator: {result.decisions} after {result.first_decision_delays} delays")
 
-# Two of three processes and one of three memories crash, and an adversary chooses when everything happens.
+# Two of three processes and one of three memories crash, and an adversary chooses the order of events.
 result = Experiment(
     "protected-memory-paxos",
     INPUTS,
@@ -17,8 +17,8 @@ result = Experiment(
 ).run()
 print(f"adversary: {result.verdict}, {result.decisions}")
 
-# On Ray: processes and memories are actors, memory operations travel over shared memory. A Ray that is already
-# initialised is used; otherwise one is started here and stopped again.
+# On Ray: processes and memories are actors, and memory operations use shared memory. If Ray is not initialised yet, the
+# experiment starts it and shuts it down afterwards.
 result = Experiment("protected-memory-paxos", INPUTS, run=RunConfig(engine="ray", rounds=20)).run()
 seconds = result.first_decision_seconds
 print(f"Ray: {result.decisions} after {result.first_decision_delays} delays, over {result.transports}")

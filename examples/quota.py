@@ -2,7 +2,7 @@
 
 pip install 'ray[serve]'
 python examples/quota.py          # 30,000 requests and many kills, in ten minutes; watch http://127.0.0.1:8000
-python examples/quota.py 500 8001 # so many requests, on this port
+python examples/quota.py 500 8001 # 500 requests, on port 8001
 """
 
 import os
@@ -28,14 +28,14 @@ PAGE = """<!doctype html><meta charset="utf-8"><meta http-equiv="refresh" conten
 div {{display: grid; grid-template-columns: repeat(125, 1fr)}} i {{aspect-ratio: 1}} {colours}</style>
 <h1>Quotas of {users:,} users</h1>
 <p>{granted:,} requests were granted to {seen:,} users, and {full:,} have used up their quota of {quota}.
-Each square is a user and an object of its own; the darker, the less is left, and red is nothing.</p>
+Each square is one user's actor. Darker squares have less quota left, and red ones have none.</p>
 <div role="img" aria-label="what each user has used">{squares}</div>"""
 COLOURS = "#eee", "#c6dbef", "#9ecae1", "#6baed6", "#2171b5", "#cb181d"
 
 
-@rayrdma.replicated(shares="quotas")
+@rayrdma.replicated(pool="quotas")
 class Board:
-    """What the page shows."""
+    """The number of granted requests per user, for the web page."""
 
     def __init__(self):
         self.used = bytearray(USERS)
@@ -48,13 +48,13 @@ class Board:
         return self.used
 
 
-@rayrdma.replicated(shares="quotas", ttl=24 * 3600)
+@rayrdma.replicated(pool="quotas", ttl=24 * 3600)
 class Quota:
     def __init__(self, user, board):
         self.user, self.board, self.requests = user, board, set()
 
     def use(self, request):
-        """Whether a request is granted. A client that has had no answer sends the same one again."""
+        """Return whether the request is granted. A client that retries with the same id is counted only once."""
         if request not in self.requests and len(self.requests) < QUOTA:
             self.requests.add(request)
             rayrdma.send(self.board.count, self.user)
@@ -71,7 +71,7 @@ class Service:
             return HTMLResponse(page(await self.board.show.call_async()))
         user = request.query_params.get("user", "")
         if request.url.path != "/use" or not user.isdecimal() or int(user) >= USERS or "id" not in request.query_params:
-            return PlainTextResponse(f"say /use?user=0&id=anything, with a user below {USERS}", 404)
+            return PlainTextResponse(f"request /use?user=0&id=anything, with a user below {USERS}", 404)
         quota = Quota.options(name=f"user {int(user)}", get_if_exists=True).remote(int(user), self.board)
         granted = await quota.use.call_async(request.query_params["id"])
         return PlainTextResponse(str(os.getpid()), 200 if granted else 429)
@@ -90,12 +90,12 @@ def page(used):
 
 
 def ask(number):
-    """Send a request until there is an answer, and return whether it was granted."""
+    """Retry a request until the service responds, and return whether it was granted."""
     user = number if number < USERS else int(random.triangular(0, USERS, 0))
     while True:
         try:
-            with urlopen(f"http://127.0.0.1:{port}/use?user={user}&id={number}", timeout=30) as answer:
-                servers.append(int(answer.read()))
+            with urlopen(f"http://127.0.0.1:{port}/use?user={user}&id={number}", timeout=30) as response:
+                servers.append(int(response.read()))
                 return True
         except OSError as error:
             if isinstance(error, HTTPError) and error.code == 429:
@@ -104,7 +104,7 @@ def ask(number):
 
 
 def kill():
-    """The process that leads all quotas, and a web server, by turns."""
+    """Kill the pool's leader and a web server in turn, until all requests are done."""
     while not over.wait(10 if killed else 0.1):
         leader = board.status().leader
         if pid := leader and leader.pid if len(killed) % 2 == 0 else servers[-1]:
@@ -128,6 +128,6 @@ while pool.status().messages.due:
     time.sleep(0.1)
 print(f"{granted:,} of {requests:,} requests were granted, {sum(board.show()):,} are counted; {len(killed)} kills")
 if sys.stdin.isatty():
-    input("the page is there until you press Enter")
+    input("press Enter to stop serving the page")
 serve.shutdown()
 pool.stop()

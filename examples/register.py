@@ -1,10 +1,10 @@
-"""What is not consensus: a register that all share, over messages (Attiya, Bar-Noy and Dolev, JACM'95).
+"""A protocol other than consensus: a shared register over messages (Attiya, Bar-Noy and Dolev, JACM'95).
 
     rayrdma explore examples/register.py:SharedRegister --budget 2000
     rayrdma explore examples/register.py:SharedRegister,writes_back=false
 
-A minority of the processes may crash. Who reads writes back what it found, before it returns that. Without this, the
-second command, a later read may return an older value.
+A minority of the processes may crash. A reader writes back the value it found before it returns that value. The second
+command turns the write-back off, and finds a schedule in which a later read returns an older value.
 """
 
 from rayrdma import Observation, Process, Protocol, Record, Value, Violation, majority
@@ -15,7 +15,10 @@ from rayrdma.model.trace import Noted
 
 
 class Ask(Record, frozen=True):
-    """What do you have? Take this, if it is newer. A later stamp is newer; its second part is the writer."""
+    """A request to adopt `value` if `stamp` is higher than the receiver's, and to reply with the newest value.
+
+    A stamp is a pair of a counter and the writer's id. `number` matches replies to the request.
+    """
 
     number: int
     stamp: tuple[int, int]
@@ -23,7 +26,7 @@ class Ask(Record, frozen=True):
 
 
 class Have(Record, frozen=True):
-    """This is the newest that I know."""
+    """The reply to an `Ask`: the newest value that the sender knows, with its stamp."""
 
     number: int
     stamp: tuple[int, int]
@@ -31,7 +34,7 @@ class Have(Record, frozen=True):
 
 
 def linearizable(observation: Observation) -> Violation | None:
-    """What the processes noted, held against one register."""
+    """Check that the operations that the processes noted are linearizable on a single register."""
     history = History(Register())
     for event in observation.trace or ():
         if isinstance(event, Noted) and event.what == "returns":
@@ -43,7 +46,7 @@ def linearizable(observation: Observation) -> Violation | None:
 
 
 class SharedRegister(Protocol):
-    """Each process writes, reads three times, and helps the others."""
+    """A process that writes once, reads three times, and keeps serving the requests of the others."""
 
     name = "shared-register"
     messages = (Ask, Have)
@@ -86,7 +89,7 @@ class SharedRegister(Protocol):
         self.process.note("returns", None)
 
     async def ask(self, stamp: tuple[int, int], value: Value) -> tuple[tuple[int, int], Value]:
-        """The newest that a majority knows."""
+        """Offer a value to all processes, and return the newest stamp and value among a majority's replies."""
         self.asked += 1
         self.process.broadcast(Ask(self.asked, stamp, value))
         answers: list[Have] = []

@@ -1,7 +1,7 @@
-"""Who may crash where nobody shares memory with more than three others: the Petersen graph, ten processes.
+"""Crash tolerance on the Petersen graph: python examples/sparse_graph.py
 
-Messages alone tolerate 4 crashes of 10. HBO tolerates 8, whichever they are. With the ninth it waits for ever; another
-protocol does not, and no graph on which memories outlive their owners could do better.
+Each of the ten processes shares memory with only three others. Messages alone tolerate 4 crashes, and Hybrid Ben-Or
+tolerates any 8. After a ninth crash it blocks, but `mixed-consensus` still decides.
 """
 
 from __future__ import annotations

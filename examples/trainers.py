@@ -1,6 +1,6 @@
-"""Trainers that agree on the best checkpoint, and on who uploads it: python examples/trainers.py
+"""Trainers that agree on the best checkpoint, and on which of them uploads it: python examples/trainers.py
 
-They are ordinary actors. One is killed, and comes back to what the others have agreed on meanwhile.
+The trainers are plain Ray actors. One is killed, restarts, and learns what the others agreed on in the meantime.
 """
 
 import ray
@@ -15,8 +15,8 @@ class Trainer:
         self.me = rayrdma.Group("trainers", processes=3).join(rank)
 
     def train(self, epoch):
-        checkpoint = f"epoch-{epoch}-of-trainer-{self.rank}"  # each has another one
-        best = self.me.agree(f"best/{epoch}", checkpoint)  # and all get the same
+        checkpoint = f"epoch-{epoch}-of-trainer-{self.rank}"  # each trainer proposes its own
+        best = self.me.agree(f"best/{epoch}", checkpoint)  # all trainers get the same result
         uploader = self.me.agree(f"uploader/{epoch}", self.rank)
         return best, uploader == self.rank
 

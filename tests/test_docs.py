@@ -58,10 +58,10 @@ def test_the_delays_are_those_of_the_simulator(name: str) -> None:
     assert delays_in_the_table()[name] == measured
 
 
-def test_the_programs_of_the_readme_are_examples() -> None:
-    """`tests/experiment/test_examples.py` runs them."""
+def test_the_readme_shows_its_example_file() -> None:
+    """`tests/experiment/test_examples.py` runs the example and compares its output with the README."""
     programs = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
-    assert programs == [(ROOT / "examples" / name).read_text() for name in ("inventory.py", "inventory_later.py")]
+    assert programs == [(ROOT / "examples" / "inventory.py").read_text()]
 
 
 @pytest.mark.live

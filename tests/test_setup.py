@@ -180,7 +180,7 @@ def test_without_a_compiler_that_of_a_package_builds_the_wheel(
 
 COMMANDS = {
     "setup": [],
-    "demo": ["bin/rayrdma table"],
+    "demo": ["bin/python examples/survive_restart.py", "bin/rayrdma table"],
     "test": [
         '-m pytest -m "not live and not verbs and not guests and not browser and not machines" -n 2',
         "-m pytest -m live",
@@ -346,7 +346,7 @@ def test_setup_says_when_there_is_no_python(tmp_path: Path):
     checkout = Checkout(tmp_path)
     checkout.python.unlink()
     (line,) = said(checkout.setup())
-    assert line.startswith(f"setup: no {checkout.python} here; install it")
+    assert line.startswith(f"setup: {checkout.python} was not found; install it")
 
 
 def test_clean_keeps_the_run_folders(tmp_path: Path):

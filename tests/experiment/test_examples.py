@@ -62,14 +62,14 @@ def test_a_register_is_linearizable_if_its_readers_write_back() -> None:
 
 def test_byzantine_leader(tmp_path: Path) -> None:
     cheap_quorum, fast_and_robust = run("byzantine_leader.py", tmp_path).split("fast-and-robust:\n")
-    assert cheap_quorum.startswith("cheap-quorum:\n  somebody aborted, and nobody disagreed: ")
+    assert cheap_quorum.startswith("cheap-quorum:\n  a process aborted, and none disagreed: ")
     assert "aborted" not in fast_and_robust
     for part in (cheap_quorum.removeprefix("cheap-quorum:\n"), fast_and_robust):
         assert sum(int(line.split(": ")[1].split()[0]) for line in part.splitlines()) == 50
 
 
 def test_closed_register(tmp_path: Path) -> None:
-    assert run("closed_register.py", tmp_path).startswith("7 of 9 lie; p7 and p8 agreed in all 100 schedules")
+    assert run("closed_register.py", tmp_path).startswith("7 of 9 are Byzantine; p7 and p8 agreed in all 100 schedules")
 
 
 def test_sparse_graph(tmp_path: Path) -> None:
@@ -106,13 +106,17 @@ def test_what_survives_its_processes(on_ray: str, name: str, says: list[str], tm
 
 
 @pytest.mark.live
-def test_an_object_outlives_its_leader_and_the_program_that_made_it(on_ray: str, tmp_path: Path) -> None:
-    first, later = (run(name, tmp_path) for name in ("inventory.py", "inventory_later.py"))
-    rayrdma.get_actor("inventory").stop()
-    # Ray tells of the death, sooner or later, and may do so in the midst of a line.
-    first = re.sub(r"(\x1b\[[\d;]*m)*\(raylet\).*\n", "", first)
-    assert re.fullmatch(r"apples: 3\nprocess \d+ led, and is dead\napples: 3\n", first)
-    assert later == "3\n6\n"
+def test_the_readme_shows_the_output_of_its_example(on_ray: str, tmp_path: Path) -> None:
+    # Ray's report of the killed worker can share a line with the example's output.
+    lines = re.findall(r"(?:before|after) the kill: \d+", run("inventory.py", tmp_path))
+    assert lines == ["before the kill: 3", "after the kill: 4"]
+    assert "\n".join(["$ python examples/inventory.py", *lines, "```"]) in (ROOT / "README.md").read_text("utf-8")
+
+
+@pytest.mark.live
+def test_an_actor_survives_a_kill_and_a_restart_of_ray(private: tuple[str, Path], tmp_path: Path) -> None:
+    """The `private` fixture fails the test if the example leaves a process or a file behind."""
+    assert re.findall(r"apples: (\d+)", run("survive_restart.py", tmp_path)) == ["3", "4", "4"]
 
 
 @pytest.mark.live
