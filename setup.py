@@ -1,4 +1,4 @@
-"""Builds the kernels, which are written in C; all else that setuptools has to know stands in pyproject.toml."""
+"""Build the C extensions (the kernels). The rest of the package's configuration is in pyproject.toml."""
 
 import os
 import runpy
@@ -10,25 +10,25 @@ from pathlib import Path
 from setuptools import Extension, setup
 from setuptools.command.build_ext import build_ext
 
-ZIG = [sys.executable, "-m", "ziglang", "cc", "-mcpu=baseline"]  # which else compiles for this very processor
-CHOSEN = (os.environ.get("CC") or sysconfig.get_config_var("CC")).split()[0]
-INSTEAD = None if shutil.which(CHOSEN) else ["cc"] if shutil.which("cc") else ZIG
+ZIG = [sys.executable, "-m", "ziglang", "cc", "-mcpu=baseline"]  # by default, zig targets the build host's CPU
+DEFAULT_CC = (os.environ.get("CC") or sysconfig.get_config_var("CC")).split()[0]
+FALLBACK_CC = None if shutil.which(DEFAULT_CC) else ["cc"] if shutil.which("cc") else ZIG
 SHM = Path("rayrdma/transports/shm")
 WORDS = {name: value for name, value in runpy.run_path(str(SHM / "words.py")).items() if name.isupper()}
 
 
 class BuildKernels(build_ext):
-    """With the compiler that Python was built with, or another one that is here, or that of the package ``ziglang``."""
+    """A build step that uses the configured compiler if it is installed, otherwise ``cc``, otherwise ``ziglang``."""
 
     def build_extensions(self) -> None:
-        """Called when setuptools has chosen a compiler."""
-        if INSTEAD:
-            self.compiler.set_executables(compiler_so=[*INSTEAD, "-fPIC"], linker_so=[*INSTEAD, "-shared"])
+        """Switch to the fallback compiler if one is needed, then build the extensions."""
+        if FALLBACK_CC:
+            self.compiler.set_executables(compiler_so=[*FALLBACK_CC, "-fPIC"], linker_so=[*FALLBACK_CC, "-shared"])
         super().build_extensions()
 
 
 def kernels(name: str, source: Path, **more: object) -> Extension:
-    """One file for every Python from 3.11 on: no more is used than the stable ABI."""
+    """Return an extension that uses only the stable ABI, so that one binary works on Python 3.11 and later."""
     return Extension(name, [str(source)], extra_compile_args=["-std=gnu11", "-O3"], py_limited_api=True, **more)
 
 
@@ -45,5 +45,5 @@ setup(
         kernels("rayrdma.clusters._attack_kernels", Path("clusters/attack_kernels.c"), libraries=["m"]),
     ],
     options={"bdist_wheel": {"py_limited_api": "cp311"}},
-    setup_requires=["ziglang"] if INSTEAD is ZIG else [],  # pip brings it for the build, and removes it then
+    setup_requires=["ziglang"] if FALLBACK_CC is ZIG else [],  # pip installs it for the build only
 )

@@ -1,7 +1,8 @@
-"""A Sphinx extension that runs the commands of a page while the site is made, and shows what came of them.
+"""A Sphinx extension that runs a page's console commands during the build, and inserts their output.
 
-It does so in the tutorial and in the reference. What stands behind a command as a comment has to be in its output, or
-the site is not made; without a comment the command has to end with exit code 0. Diagrams become a part of the page.
+Only the laboratory's tutorial and the reference pages are processed. If a command has a trailing comment, the comment's
+text must appear in the command's output. A command without a comment must exit with code 0. Otherwise the build fails.
+A diagram that a command writes is embedded in the page.
 """
 
 from __future__ import annotations
@@ -27,21 +28,23 @@ ROOT = Path(__file__).parent.parent
 PAGES = ("laboratory/tutorial/", "reference/")
 DIAGRAM = re.compile(r"^  diagram +(\S+)\n", re.MULTILINE)
 PATHS = re.compile(r"^  (?:folder|diagram) .*\n", re.MULTILINE)
-"""What says where something was written: elsewhere, when somebody reads this."""
-SECONDS = 300
+"""Output lines with paths in the build's temporary directory. They are removed, because readers have no such files."""
+COMMAND_TIMEOUT_S = 300
 HEIGHT = re.compile(r"<svg[^>]*height:(\d+)px")
-AROUND, LINE = 855, 29
-"""Pixels of a diagram's page above and below its drawing, and of each line there that tells of a decision."""
+MARGINS_PX = 855
+"""The height of everything above and below the drawing on a diagram's page."""
+DECISION_LINE_PX = 29
+"""The height of one line in the list of decisions on a diagram's page."""
 
 
 class Failed(SphinxError):
-    """A command of a page does not do what the page says."""
+    """A command on a page timed out, failed, or did not print what the page expects."""
 
-    category = "a command of the documentation"
+    category = "documentation command failed"
 
 
-class Workshop:
-    """Where commands run: a folder with the project's files in it, in which they may write."""
+class Workspace:
+    """The temporary working directory of the commands, with links to the project's docs and examples."""
 
     def __init__(self) -> None:
         self.folder = Path(tempfile.mkdtemp(prefix="rayrdma-docs-"))
@@ -52,29 +55,29 @@ class Workshop:
         self.commands = 0
 
     def run(self, line: str) -> str:
-        """What a command prints."""
+        """Run one command line and return its standard output. Raise `Failed` if the outcome is not as expected."""
         command, _, expected = (part.strip() for part in line.partition("# "))
         with tempfile.NamedTemporaryFile("r") as output, tempfile.NamedTemporaryFile("r") as errors:
-            process = PROCESSES.Process(target=carry_out, args=(command, self.folder, output.name, errors.name))
+            process = PROCESSES.Process(target=execute, args=(command, self.folder, output.name, errors.name))
             process.start()
-            process.join(SECONDS)
+            process.join(COMMAND_TIMEOUT_S)
             if process.exitcode is None:
                 process.kill()
-                raise Failed(f"{command!r} takes more than {SECONDS} seconds")
-            said, trouble = output.read(), errors.read()
+                raise Failed(f"{command!r} did not finish within {COMMAND_TIMEOUT_S} seconds")
+            stdout, stderr = output.read(), errors.read()
         self.commands += 1
-        if expected not in " ".join(said.split()) if expected else process.exitcode:
-            raise Failed(f"{command!r} ended with {process.exitcode}, and not as its page says: {said}{trouble}")
-        return said
+        if expected not in " ".join(stdout.split()) if expected else process.exitcode:
+            raise Failed(f"{command!r} differs from its page (exit code {process.exitcode}): {stdout}{stderr}")
+        return stdout
 
 
 PROCESSES = multiprocessing.get_context("forkserver")
 PROCESSES.set_forkserver_preload(["rayrdma.cli"])
-"""They have imported the library when they begin, which else takes ten times as long as what most commands do."""
+"""Commands fork from a server that has imported rayrdma, because importing takes ten times as long as most commands."""
 
 
-def carry_out(command: str, folder: Path, output: str, errors: str) -> None:
-    """Run a command in this process, which ends with it."""
+def execute(command: str, folder: Path, output: str, errors: str) -> None:
+    """Run a command in this process, redirect its output to the given files, and exit with its exit code."""
     for descriptor, file in ((1, output), (2, errors)):
         os.dup2(os.open(file, os.O_WRONLY), descriptor)
     os.chdir(folder)
@@ -87,48 +90,48 @@ def carry_out(command: str, folder: Path, output: str, errors: str) -> None:
 
 
 def run_all(app: Sphinx, tree: nodes.document) -> None:
-    """Put what each command prints below it."""
+    """Run the commands in a page's console blocks, and insert their output below each block."""
     page = app.env.docname
     if not page.startswith(PAGES):
         return
-    workshop: Workshop = app.workshop  # type: ignore[attr-defined]
+    workspace: Workspace = app.workspace  # type: ignore[attr-defined]
     for block in list(tree.findall(nodes.literal_block)):
         if block.get("language") != "console":
             continue
         below: list[nodes.Node] = []
         for line in block.astext().splitlines():
-            said = workshop.run(line.removeprefix("$ "))
-            diagram = DIAGRAM.search(said)
-            if said := PATHS.sub("", said).strip("\n"):
-                below.append(nodes.literal_block(said, said, language="text"))
+            stdout = workspace.run(line.removeprefix("$ "))
+            diagram = DIAGRAM.search(stdout)
+            if stdout := PATHS.sub("", stdout).strip("\n"):
+                below.append(nodes.literal_block(stdout, stdout, language="text"))
             if diagram is not None:
-                below.append(show(app, workshop, workshop.folder / diagram[1]))
+                below.append(show(app, workspace, workspace.folder / diagram[1]))
         text = "\n".join(re.sub(r"\s+# .*", "", line) for line in block.astext().splitlines())
         block.replace_self([nodes.literal_block(text, text, language="console"), *below])
 
 
-def show(app: Sphinx, workshop: Workshop, diagram: Path) -> nodes.raw:
-    """A diagram within the page, with a link to it alone."""
-    # Named after its page: where only some pages are made anew, the diagrams of the others stay as they are.
-    name = f"{Path(app.env.docname).name}-{workshop.commands}.html"
+def show(app: Sphinx, workspace: Workspace, diagram: Path) -> nodes.raw:
+    """Copy a diagram into the site, and return HTML that embeds it and links to it."""
+    # The name includes the page, so that an incremental build does not overwrite the diagrams of other pages.
+    name = f"{Path(app.env.docname).name}-{workspace.commands}.html"
     kept = Path(app.outdir) / "diagrams" / name
     kept.parent.mkdir(parents=True, exist_ok=True)
     shutil.copy(diagram, kept)
     up = "../" * app.env.docname.count("/")
     page = diagram.read_text()
-    height = AROUND + LINE * page.count("<li class") + max(map(int, HEIGHT.findall(page)))
+    height = MARGINS_PX + DECISION_LINE_PX * page.count("<li class") + max(map(int, HEIGHT.findall(page)))
     return nodes.raw(
         "",
         f'<div class="diagram" style="height:{0.75 * height:.0f}px"><iframe src="{up}diagrams/{name}" '
         f'style="height:{height}px" title="the run as a diagram" loading="lazy"></iframe></div>'
-        f'<p class="alone"><a href="{up}diagrams/{name}">the diagram alone</a></p>',
+        f'<p class="alone"><a href="{up}diagrams/{name}">open the diagram on its own page</a></p>',
         format="html",
     )
 
 
 def setup(app: Sphinx) -> dict[str, Any]:
-    """For Sphinx."""
-    app.workshop = Workshop()  # type: ignore[attr-defined]
+    """Register the extension with Sphinx."""
+    app.workspace = Workspace()  # type: ignore[attr-defined]
     app.connect("doctree-read", run_all)
-    app.connect("build-finished", lambda app, error: print(f"{app.workshop.commands} commands were run"))
+    app.connect("build-finished", lambda app, error: print(f"{app.workspace.commands} commands were run"))
     return {"parallel_read_safe": False}
