@@ -1,9 +1,12 @@
-"""Which version of this package runs. What is installed can not say it where a job brought the package."""
+"""The version of this package. It is defined here because a copy shipped with a Ray job has no installed metadata."""
 
 VERSION = "0.2.0"
 FORMAT = 4
-"""Versions with the same one can hold and call an object together, so each process of it can be replaced by a newer one
-while it lives. It rises with any change of what they send each other or keep in shared memory, and of what a log or a
-ready-made object does with a command."""
+"""The compatibility number of the wire and shared-memory formats.
+
+Releases with the same `FORMAT` can host and call one actor together, so its processes can be upgraded one at a time
+while it runs. Increase it with any change to what processes send each other, what they keep in shared memory, or how a
+log or a primitive executes a command.
+"""
 CONTENT = "d8754fc7cf10904f"
-"""A digest of all that, by which `tests/released/test_format.py` sees that it has changed."""
+"""A digest of everything that `FORMAT` covers. `tests/released/test_format.py` uses it to detect a change."""
