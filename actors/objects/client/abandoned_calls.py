@@ -1,7 +1,10 @@
-"""Calls whose caller stopped waiting: they timed out, were interrupted, or were cancelled.
+"""Tracks calls whose caller stopped waiting: they timed out, were interrupted, or were cancelled.
 
 Such a call may still be on its way to the log, and must not execute after a later call of the same thread or task. So
-it is recorded here, and the next call first settles it: afterwards it has either executed or never will.
+it is recorded here, and the next call first *settles* it: afterwards it has either executed or never will.
+
+Threads and locks: `AbandonedCommands` is shared by all threads and has no lock. Its updates are single dict or set
+operations, and settling a command twice is harmless. `AbandonedRayCalls` is thread-local.
 """
 
 from __future__ import annotations
@@ -29,19 +32,20 @@ class AbandonedCommands:
     All threads and event loops share them, because a task may change threads and a session may change owners.
 
     Attributes:
-        pending: what to send to settle each command, by session and number. That is either the command or a no-op.
+        pending: the request that settles each command, by session and sequence number. It is either the command itself
+            or a no-op with the same sequence number.
     """
 
     def __init__(self) -> None:
         self.pending: dict[tuple[int, int], Command] = {}
 
     def add(self, command: Command) -> None:
-        """Record a command that the log must have applied before it gets a later call."""
+        """Record a command that must be settled before this process sends the log another call."""
         self.pending[command.session, command.number] = command
         _with_pending.add(self)
 
     def discard(self, command: Command) -> None:
-        """Record that a command's number is used."""
+        """Mark a command as settled, because the log has consumed its sequence number."""
         self.pending.pop((command.session, command.number), None)
         if not self.pending:
             _with_pending.discard(self)
@@ -52,7 +56,7 @@ class AbandonedCommands:
         _with_pending.discard(self)
 
     def settle(self, client: LogClient, timeout: float | None) -> float | None:
-        """Settle all pending commands and return what is left of the timeout.
+        """Settle all pending commands, and return the remaining timeout in seconds, or None if there is no timeout.
 
         Raises:
             GetTimeoutError: the log did not respond in time. The commands stay pending.
@@ -60,31 +64,34 @@ class AbandonedCommands:
         deadline = None if timeout is None else time.monotonic() + timeout
         try:
             for _, command in sorted(self.pending.copy().items()):
-                with contextlib.suppress(AskAgain):  # it follows a number that the log refused, so it cannot execute
+                # An earlier sequence number was rejected, so this command can never execute.
+                with contextlib.suppress(AskAgain):
                     if isinstance(client.ask(command, seconds_until(deadline)), RequestRefused):
                         client.ask(nothing(command), seconds_until(deadline))
                 self.discard(command)
         except GetTimeoutError:
-            raise GetTimeoutError(f"there was no answer within {timeout} seconds") from None
+            raise GetTimeoutError(f"the actor did not respond within {timeout} seconds") from None
         return seconds_until(deadline)
 
 
 _by_log: WeakValueDictionary[str, AbandonedCommands] = WeakValueDictionary()
 _with_pending: set[AbandonedCommands] = set()
-"""Keeps pending commands alive when the handle that made them is dropped."""
+"""Strong references that keep pending commands alive after the handle that issued them is garbage-collected."""
 
 
-def abandoned_commands(birth: str) -> AbandonedCommands:
-    """Return the record for the log with this `ObjectSpec.birth`, or a private record if ``birth`` is empty."""
-    return _by_log.setdefault(birth, AbandonedCommands()) if birth else AbandonedCommands()
+def abandoned_commands(instance_id: str) -> AbandonedCommands:
+    """Return the shared record for the log with this instance id, or a private record if the id is empty."""
+    return _by_log.setdefault(instance_id, AbandonedCommands()) if instance_id else AbandonedCommands()
 
 
 class RayCall(NamedTuple):
     """An abandoned call that went through Ray.
 
     Attributes:
-        sender: orders its own later calls behind this one.
-        connection: the connection to Ray that the result belongs to.
+        result: the reference to the call's result.
+        sender: the Python object that sent the call. It orders its own later calls, so those need not wait for this
+            one.
+        connection: identifies the connection to Ray that ``result`` belongs to.
     """
 
     result: ray.ObjectRef
@@ -93,7 +100,7 @@ class RayCall(NamedTuple):
 
 
 class AbandonedRayCalls(threading.local):
-    """The last abandoned call through Ray of this thread, by actor id.
+    """The last call through Ray that this thread has abandoned, for each actor id.
 
     Such a call may be waiting for an argument, so it cannot be settled early, and other threads must not wait for it.
     """
@@ -102,23 +109,25 @@ class AbandonedRayCalls(threading.local):
         self.pending: dict[str, RayCall] = {}
 
     def add(self, actor_id: str, result: ray.ObjectRef, sender: object) -> None:
-        """Record a call."""
+        """Record an abandoned call to an actor, replacing any earlier one."""
         self.pending[actor_id] = RayCall(result, sender, connection())
 
     def wait(self, actor_id: str, timeout: float | None = None, sender: object = None) -> float | None:
-        """Wait for an actor's call, unless ``sender`` made it. Return what is left of the timeout.
+        """Wait until the abandoned call to an actor finishes, unless ``sender`` sent it. Return the remaining timeout.
 
         Raises:
-            GetTimeoutError: the call is still in flight.
+            GetTimeoutError: the call is still in flight after ``timeout`` seconds.
         """
         deadline = None if timeout is None else time.monotonic() + timeout
         result = self._in_flight(actor_id, sender)
         if result is not None and not ray.wait([result], timeout=timeout, fetch_local=False)[0]:
-            raise GetTimeoutError(f"there was no answer within {timeout} seconds")
+            raise GetTimeoutError(f"the actor did not respond within {timeout} seconds")
         return seconds_until(deadline)
 
     async def wait_in_loop(self, actor_id: str, sender: object) -> None:
-        """Do what `wait` does without blocking the event loop."""
+        """Wait until the abandoned call to an actor finishes, unless ``sender`` sent it, without blocking the event
+        loop.
+        """
         if (result := self._in_flight(actor_id, sender)) is not None:
             await asyncio.gather(result.as_future(), return_exceptions=True)
 
@@ -135,7 +144,7 @@ ray_calls = AbandonedRayCalls()
 
 
 def seconds_until(deadline: float | None) -> float | None:
-    """Return the timeout that ends at a deadline on the monotonic clock."""
+    """Return the seconds until a deadline on the monotonic clock: 0 if it has passed, and None if there is none."""
     return None if deadline is None else max(0.0, deadline - time.monotonic())
 
 
@@ -147,5 +156,6 @@ def _reset_in_child() -> None:
 
 
 _inherited: list[RayCall] = []
-"""A forked child must not free its parent's ObjectRefs, because Ray does not work there."""
+"""The parent's calls, kept alive in a forked child. Freeing their ObjectRefs would call Ray, which does not work there.
+"""
 os.register_at_fork(after_in_child=_reset_in_child)

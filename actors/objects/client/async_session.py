@@ -1,10 +1,14 @@
-"""Calls from an event loop, which they never block.
+"""Pipelined calls to an actor from an event loop, without ever blocking the loop.
 
-All that are under way share one connection and one session, so they are carried out in the order in which they were
-made, and many take hardly longer than one. If the leader dies, all of them are sent to the next one, in their order;
-the log knows which it has carried out.
+All calls in flight share one connection and one session. They execute in the order in which they were made, and many
+calls take little longer than one. If the leader dies, they are all resent to the next leader in the same order, and the
+log's session table discards those that were already applied.
 
-Calls are held back, in their order, while a session is being opened and while abandoned commands are pending.
+Calls are held back, in order, while a session is being opened and while abandoned commands are pending. An *abandoned*
+command is one whose caller stopped waiting. It must be *settled*, that is, applied or ruled out, before any later call.
+
+Threads and locks: all code here runs on the event loop's thread, so there are no locks. Only the two blocking
+callbacks, which settle abandoned commands and check that a replica is left, run on other threads.
 """
 
 from __future__ import annotations
@@ -19,7 +23,7 @@ from itertools import count
 from typing import Any, NamedTuple
 
 from rayrdma.actors.objects.client.abandoned_calls import AbandonedCommands
-from rayrdma.actors.objects.client.blocking import PATIENCE, TICK, more_patience, nothing, read_reply
+from rayrdma.actors.objects.client.blocking import PATIENCE, RETRY_DELAY_S, more_patience, nothing, read_reply
 from rayrdma.actors.objects.common.threads import in_new_thread
 from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.actors.process.omega import is_ending
@@ -31,17 +35,22 @@ from rayrdma.transports.local_socket import LocalSocketClient
 from rayrdma.transports.tcp import TcpCaller
 
 LOOK = 0.005
-"""Seconds between two looks at whether answers come."""
+"""The interval at which a session with requests in flight checks for progress, timeouts and a dead replica."""
 KEEP_SLOW_CONNECTION_S = 4.0
-"""Minimum time for which a TCP connection that owes a response is kept. A new one would repeat the key exchange."""
+"""The minimum time for which a TCP connection with an outstanding response is kept open. A new connection would repeat
+the key exchange.
+"""
 
 
 class Call(NamedTuple):
-    """A call that may change the object, or comes after one.
+    """A call that the session has accepted from its event loop.
 
     Attributes:
-        place: among the calls of this loop.
-        read: what it asks for if it changes nothing.
+        place: the call's position in the order in which this loop made its calls.
+        method: the name of the actor's method.
+        arguments: the serialized arguments.
+        answer: the future that receives the response.
+        read: the request to send if the call is a read; None if it is a command.
     """
 
     place: int
@@ -52,33 +61,37 @@ class Call(NamedTuple):
 
 
 class Asked:
-    """A request that has no answer yet.
+    """A request that has not received its response yet.
 
     Attributes:
-        tell: is called with the answer.
-        sent: how often it may have been sent.
+        request: the request, with the number that its response will carry.
+        tell: called with the response, or with an exception if the request fails.
+        sent: how many times the request may have been sent. A command that was sent twice may have been applied before.
+        since: the monotonic time at which the request was created.
     """
 
-    def __init__(self, request: ClientRequest, tell: Callable[[Any], None]) -> None:
-        self.request, self.tell, self.sent, self.since = request, tell, 0, time.monotonic()
+    def __init__(self, request: ClientRequest, on_response: Callable[[Any], None]) -> None:
+        self.request, self.tell, self.sent, self.since = request, on_response, 0, time.monotonic()
 
 
 class AsyncCaller:
-    """The calls of one event loop, for one object.
+    """The session through which one event loop calls one actor.
 
     Args:
-        expect_replica: raises an error if there will never be a replica that answers. It may take a while.
+        dialer: chooses replicas and connects to them.
+        check_replicas: raises an error if no replica will ever respond. It may block.
+        abandoned: this process's abandoned commands for the actor's log.
         settle: makes one blocking attempt to settle the abandoned commands.
     """
 
     def __init__(
         self,
         dialer: Dialer,
-        expect_replica: Callable[[], None],
+        check_replicas: Callable[[], None],
         abandoned: AbandonedCommands,
         settle: Callable[[], None],
     ) -> None:
-        self._dialer, self._expect_replica = dialer, expect_replica
+        self._dialer, self._expect_replica = dialer, check_replicas
         self._abandoned, self._settle_abandoned = abandoned, settle
         self._leader = dialer.next_candidate(-1)
         self._connection: LocalSocketClient | TcpCaller | None = None
@@ -86,45 +99,54 @@ class AsyncCaller:
         self._session = self._last = self._asked = self._answered = 0
         self._held: list[Call] = []
         self._preparing = False  # whether a session is being opened, or abandoned commands are being settled
-        self._request_of: dict[asyncio.Future[Any], int] = {}  # the numbers of the requests of commands in flight
-        self._abandoned_up_to = 0  # the last abandoned request that is still in flight
-        self._slow: dict[int, tuple[TcpCaller, float]] = {}  # connections that owe a response, and until when
-        self._keep_until = 0.0  # the same for the present connection
-        self._under_way: dict[int, Asked] = {}  # in their order
+        # The request number of each command in flight, by its future.
+        self._request_of: dict[asyncio.Future[Any], int] = {}
+        # The number of the last abandoned request that is still in flight; 0 if there is none.
+        self._abandoned_up_to = 0
+        # By replica: a timed-out connection that may still respond, and until when to keep it.
+        self._slow: dict[int, tuple[TcpCaller, float]] = {}
+        self._keep_until = 0.0  # until when to keep the current connection if it times out
+        self._under_way: dict[int, Asked] = {}  # the requests in flight, by request number in ascending order
         self._unsent: deque[Asked] = deque()
-        self._leads = self._full = False  # who is connected, and its socket
-        self._pid: int | None = None  # of who is connected
+        # Whether the connected replica has responded as the leader, and whether the socket's send buffer is full.
+        self._leads = self._full = False
+        self._pid: int | None = None  # the pid of the connected replica; None if it is remote
         self._patience, self._until, self._seen = PATIENCE, 0.0, 0
         self._looks = False
 
     def call(self, method: str, arguments: bytes, reads: bool, stale: bool) -> asyncio.Future[Any]:
-        """Return the future response to a call. The call is made even if nobody awaits it."""
-        answer: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
+        """Start a call, and return a future for its response. The call is sent even if the future is never awaited."""
+        future: asyncio.Future[Any] = asyncio.get_running_loop().create_future()
         read = ReadCall(method, arguments, stale) if reads else None
-        self._submit(Call(next(self._places), method, arguments, answer, read))
-        return answer
+        self._submit(Call(next(self._places), method, arguments, future, read))
+        return future
 
-    def abandon(self, answer: asyncio.Future[Any]) -> None:
-        """Record that nobody awaits a call any more, so that no later call overtakes it.
+    def abandon(self, future: asyncio.Future[Any]) -> None:
+        """Cancel a call's future and record its command as abandoned, so that no later call overtakes it.
 
-        The commands before it are recorded too. Whoever settles it must send them, because this loop may be blocked.
+        The earlier commands in flight are recorded too. The thread that settles this command must be able to send them
+        first, because this event loop may be blocked.
         """
-        answer.cancel()
-        last = self._request_of.get(answer, 0)
+        future.cancel()
+        last = self._request_of.get(future, 0)
         for number in range(max(self._abandoned_up_to + 1, next(iter(self._under_way), last + 1)), last + 1):
-            asked = self._under_way.get(number)
-            if asked and type(command := asked.request.request) is Command and command.session == self._session:
-                asked.sent += 1
+            pending = self._under_way.get(number)
+            if pending and type(command := pending.request.request) is Command and command.session == self._session:
+                pending.sent += 1
                 self._abandoned.add(command)
                 self._abandoned_up_to = number
 
     def _commands(self) -> list[tuple[Asked, Command]]:
-        """Return the commands of the present session that are in flight."""
-        requests = ((asked, asked.request.request) for asked in self._under_way.values())
-        return [(asked, each) for asked, each in requests if type(each) is Command and each.session == self._session]
+        """Return the commands of the current session that are in flight, each with its pending request."""
+        requests = ((pending, pending.request.request) for pending in self._under_way.values())
+        return [
+            (pending, each) for pending, each in requests if type(each) is Command and each.session == self._session
+        ]
 
     def _submit(self, call: Call) -> None:
-        if self._abandoned.pending and call.read is not None and call.read.stale:  # it must work without a leader
+        """Send a call now, or hold it back until the session is open and the abandoned commands are settled."""
+        # A stale read must work without a leader, so it cannot wait for settling.
+        if self._abandoned.pending and call.read is not None and call.read.stale:
             self._number(call)
         elif self._held or self._abandoned.pending or not (self._session or call.read):
             self._held.append(call)
@@ -133,7 +155,7 @@ class AsyncCaller:
             self._number(call)
 
     def _prepare(self) -> None:
-        """Take the next step that the held calls wait for, or release them."""
+        """Start the next step that the held calls need (settle, or open a session), or release them if none is left."""
         if self._preparing or self._abandoned_up_to:
             return
         self._held = sorted(call for call in self._held if not call.answer.cancelled())
@@ -150,6 +172,7 @@ class AsyncCaller:
                 self._submit(call)
 
     def _prepared(self, outcome: Opened | BaseException | RequestRefused | None) -> None:
+        """Handle the outcome of opening a session or of settling. After a failure, fail all held calls."""
         self._preparing = False
         if isinstance(outcome, Opened):
             self._session, self._last = outcome.session, 0
@@ -160,61 +183,68 @@ class AsyncCaller:
         self._prepare()
 
     def _number(self, call: Call) -> None:
-        """Send a call. One that may change the actor gets the next number of the session."""
+        """Send a call. A command gets the session's next sequence number, whereas a read needs none."""
         if call.read is not None:
             self._ask(call.read, partial(_settle, call.answer))
             return
         self._last += 1
-        requests = (asked.request.request for asked in self._under_way.values())
+        requests = (pending.request.request for pending in self._under_way.values())
         numbers = (each.number for each in requests if isinstance(each, Command) and each.session == self._session)
         command = Command(self._session, self._last, next(numbers, self._last), call.method, call.arguments)
         self._asked += 1
-        asked = Asked(ClientRequest(self._asked, command), lambda answer: self._tell(call, asked, answer))
+        pending = Asked(ClientRequest(self._asked, command), lambda response: self._tell(call, pending, response))
         self._request_of[call.answer] = self._asked
-        self._enqueue(asked)
+        self._enqueue(pending)
 
-    def _tell(self, call: Call, asked: Asked, answer: Any) -> None:
-        command = asked.request.request
+    def _tell(self, call: Call, pending: Asked, response: Any) -> None:
+        """Handle the response to a command, or the error that has failed it."""
+        command = pending.request.request
         assert isinstance(command, Command)
         number = self._request_of.pop(call.answer)
-        if isinstance(answer, RequestRefused):  # the next ones wait for its number
+        if isinstance(
+            response, RequestRefused
+        ):  # later commands wait for this sequence number, so fill it with a no-op
             self._enqueue(Asked(ClientRequest(number, nothing(command)), partial(self._filled, command, number)))
-        elif isinstance(answer, UnknownSession):
+        elif isinstance(response, UnknownSession):
             if command.session == self._session:
                 self._session = self._abandoned_up_to = 0
-            if asked.sent == 1:  # it was not carried out
+            # The session had expired and the command was sent only once, so it did not execute and can be resubmitted.
+            if pending.sent == 1:
                 return self._submit(call)
             self._prepare()
-        elif not isinstance(answer, BaseException):
+        elif not isinstance(response, BaseException):
             self._completed(command, number)
-        _settle(call.answer, answer)
+        _settle(call.answer, response)
 
-    def _filled(self, command: Command, number: int, answer: Any) -> None:
-        """Handle the response to the no-op that takes the number of a refused command."""
-        if isinstance(answer, RequestRefused) and command.session == self._session:
-            self._end_session(UsageError(answer.why))  # the gap stays, so later commands would wait for ever
+    def _filled(self, command: Command, number: int, response: Any) -> None:
+        """Handle the response to the no-op that takes the sequence number of a rejected command."""
+        if isinstance(response, RequestRefused) and command.session == self._session:
+            # The gap in the sequence numbers remains, so later commands would wait forever.
+            self._end_session(UsageError(response.why))
             self._prepare()
-        elif not isinstance(answer, BaseException):
+        elif not isinstance(response, BaseException):
             self._completed(command, number)
 
     def _completed(self, command: Command, number: int) -> None:
+        """Mark a command as settled if it was abandoned, and release the held calls after the last such command."""
         if self._abandoned_up_to and command.session == self._session:
             self._abandoned.discard(command)
             if number >= self._abandoned_up_to:
                 self._abandoned_up_to = 0
                 self._prepare()
 
-    def _ask(self, request: Open | ReadCall, tell: Callable[[Any], None]) -> None:
+    def _ask(self, request: Open | ReadCall, on_response: Callable[[Any], None]) -> None:
         self._asked += 1
-        self._enqueue(Asked(ClientRequest(self._asked, request), tell))
+        self._enqueue(Asked(ClientRequest(self._asked, request), on_response))
 
-    def _enqueue(self, asked: Asked) -> None:
+    def _enqueue(self, pending: Asked) -> None:
         if not self._under_way:
-            self._keep_until = asked.since + KEEP_SLOW_CONNECTION_S
-        self._under_way[asked.request.number] = asked
-        if asked.request.number < self._asked:  # it replaces a refused command, and a new leader gets all in order
+            self._keep_until = pending.since + KEEP_SLOW_CONNECTION_S
+        self._under_way[pending.request.number] = pending
+        # This no-op replaces a rejected command; sort, so that a new leader receives all requests in order.
+        if pending.request.number < self._asked:
             self._under_way = dict(sorted(self._under_way.items()))
-        self._unsent.append(asked)
+        self._unsent.append(pending)
         if not self._looks:
             self._until = time.monotonic() + self._patience
             self._look_later()
@@ -224,7 +254,10 @@ class AsyncCaller:
             self._send(self._connection)
 
     def _connect(self) -> None:
-        """Connect to who leads, and send what has no answer: first one request, to see whether it does."""
+        """Connect to the presumed leader, and resend the requests in flight.
+
+        Only the first request is sent until a response confirms that the replica is the leader.
+        """
         if self._connection is not None or not self._under_way:
             return None
         connection: LocalSocketClient | TcpCaller
@@ -243,7 +276,7 @@ class AsyncCaller:
         self._send(connection)
 
     def _send(self, connection: LocalSocketClient | TcpCaller) -> None:
-        """Send what there is room for."""
+        """Send queued requests until the socket's buffer is full. Send only the oldest until a response arrives."""
         loop = asyncio.get_running_loop()
         while self._unsent and (self._leads or self._unsent[0].request.number == next(iter(self._under_way))):
             if not connection.offer(self._unsent[0].request):
@@ -255,28 +288,32 @@ class AsyncCaller:
             loop.remove_writer(connection.fileno())
 
     def _receive(self, connection: LocalSocketClient | TcpCaller) -> None:
-        while reply := connection.receive(0):
-            told = read_reply(reply)
-            if isinstance(told, Response):
+        """Handle all replies that have arrived. Switch replicas after a redirect or if the connection has closed."""
+        while data := connection.receive(0):
+            reply = read_reply(data)
+            if isinstance(reply, Response):
                 self._leads = True
                 self._answered += 1
-                if (asked := self._under_way.pop(told.number, None)) is not None:  # else it was sent twice
-                    if self._unsent and self._unsent[0] is asked:  # a slow connection has responded after all
+                # If the number is unknown, this is a duplicate response.
+                if (pending := self._under_way.pop(reply.number, None)) is not None:
+                    # A connection that had timed out has responded after all, so do not resend.
+                    if self._unsent and self._unsent[0] is pending:
                         self._unsent.popleft()
-                    asked.tell(told.answer)
+                    pending.tell(reply.answer)
                 while self._slow:
                     self._slow.popitem()[1][0].close()
-            elif told.number in self._under_way:
-                return self._lose(told.leader)
-        if reply is not None:
+            elif reply.number in self._under_way:
+                return self._lose(reply.leader)
+        if data is not None:
             return self._lose()
         self._send(connection)
 
     def _lose(self, leader: int | None = None, slow: bool = False) -> None:
-        """Continue with another replica: the leader if one was named, or else the next one.
+        """Drop the current connection, and schedule a connection to another replica.
 
         Args:
-            slow: whether the present replica may still respond.
+            leader: the leader that a redirect has named, or None to try the next candidate.
+            slow: whether the current replica may still respond. If so, a TCP connection to it is kept for reuse.
         """
         loop = asyncio.get_running_loop()
         if (connection := self._connection) is not None:
@@ -294,14 +331,16 @@ class AsyncCaller:
             self._leader = self._dialer.next_candidate(self._leader) if leader is None else leader
         except Exception as error:
             return self._fail(error)
-        loop.call_later(TICK, self._connect)
+        loop.call_later(RETRY_DELAY_S, self._connect)
 
     def _look_later(self) -> None:
         self._looks = True
         asyncio.get_running_loop().call_later(LOOK, self._look)
 
     def _look(self) -> None:
-        """As long as there is anything to wait for, see whether answers come, or else whether they still can."""
+        """Check for progress, and switch replicas after a crash or a timeout. This repeats while requests are in
+        flight.
+        """
         self._looks = bool(self._under_way)
         if not self._looks:
             return
@@ -310,54 +349,59 @@ class AsyncCaller:
             self._seen, self._patience, self._until = self._answered, PATIENCE, now + PATIENCE
             self._keep_until = now + KEEP_SLOW_CONNECTION_S
         elif self._connection is not None and self._pid is not None and is_ending(self._pid):
-            self._lose()  # its sockets are closed some time later
+            self._lose()  # the replica's process has died, but the kernel closes its sockets only later
         elif now > self._until:
-            if self._patience > PATIENCE:  # perhaps there will never be one
-                asking = asyncio.get_running_loop().run_in_executor(None, self._expect_replica)
-                asking.add_done_callback(lambda asked: self._fail(asked.exception()))
-            starting_over = (
-                asked.since
-                for asked in self._under_way.values()
-                if self._pid is not None or type(asked.request.request) is ReadCall
+            if self._patience > PATIENCE:  # after repeated timeouts, check whether any replica is left at all
+                check = asyncio.get_running_loop().run_in_executor(None, self._expect_replica)
+                check.add_done_callback(lambda done: self._fail(done.exception()))
+            restarted_since = (
+                pending.since
+                for pending in self._under_way.values()
+                if self._pid is not None or type(pending.request.request) is ReadCall
             )
-            self._patience = more_patience(self._patience, now - next(starting_over, now))
+            self._patience = more_patience(self._patience, now - next(restarted_since, now))
             self._until = now + self._patience
             self._lose(slow=now < self._keep_until)
         elif isinstance(self._connection, TcpCaller):
             if self._connection.unreachable:
                 self._lose()
             else:
-                self._receive(self._connection)  # which tries to connect again when it is time to
+                # Receiving also makes a TCP connection retry connecting when that is due.
+                self._receive(self._connection)
         self._look_later()
 
     def _fail(self, error: BaseException | None) -> None:
-        """Fail every call in flight, if there is an error."""
+        """Fail every call in flight with ``error``. Do nothing if ``error`` is None."""
         if error is None:
             return
-        for _, command in self._commands():  # the log may still get them
+        # These commands may still reach the log, so they must be settled before any later call.
+        for _, command in self._commands():
             self._abandoned.add(nothing(command))
         self._end_session(error)
-        under_way, self._under_way = self._under_way, {}
+        in_flight, self._under_way = self._under_way, {}
         self._unsent.clear()
-        for asked in under_way.values():
-            asked.tell(error)
+        for pending in in_flight.values():
+            pending.tell(error)
         self._prepare()
 
     def _end_session(self, error: BaseException) -> None:
-        """Fail the commands in flight. They leave a gap in the session, so the next command opens a new one."""
+        """Fail the commands in flight, and drop the session.
+
+        The failed commands leave a gap in the sequence numbers, so the next command opens a new session.
+        """
         commands = self._commands()
         self._session = self._abandoned_up_to = 0
-        for asked, _ in commands:
-            del self._under_way[asked.request.number]
-            asked.tell(error)
-        self._unsent = deque(asked for asked in self._unsent if asked.request.number in self._under_way)
+        for pending, _ in commands:
+            del self._under_way[pending.request.number]
+            pending.tell(error)
+        self._unsent = deque(pending for pending in self._unsent if pending.request.number in self._under_way)
 
 
-def _settle(answer: asyncio.Future[Any], value: Any) -> None:
-    """Give it to who waits, if anybody still does."""
-    if answer.done():
+def _settle(future: asyncio.Future[Any], value: Any) -> None:
+    """Complete a future with a response or an exception, unless it is already done or cancelled."""
+    if future.done():
         return
     if isinstance(value, BaseException):
-        answer.set_exception(value)
+        future.set_exception(value)
     else:
-        answer.set_result(value)
+        future.set_result(value)

@@ -1,4 +1,9 @@
-"""How an event loop waits for an object: it asks the replica that leads, which answers once there is something."""
+"""Lets an event loop wait for a change in an actor, by long polling: the leader responds once the change occurs.
+
+Each attempt uses its own connection, so that a wait does not delay the loop's other calls and can be cancelled by
+closing the connection. All code runs on the event loop's thread and takes no locks. Only the settling of abandoned
+commands (those whose caller stopped waiting) runs on another thread.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +17,7 @@ from typing import Any
 import msgspec
 
 from rayrdma.actors.objects.client.abandoned_calls import AbandonedCommands
-from rayrdma.actors.objects.client.blocking import MOST_PATIENCE, TICK, more_patience, nothing, read_reply
+from rayrdma.actors.objects.client.blocking import MOST_PATIENCE, RETRY_DELAY_S, more_patience, nothing, read_reply
 from rayrdma.actors.objects.common.threads import in_new_thread
 from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.replication.consensus.entries import Command, Open
@@ -23,10 +28,10 @@ from rayrdma.transports.tcp import TcpCaller
 
 
 class LoopClient:
-    """Asks for one thing at a time. Who cancels that leaves nothing behind.
+    """An async client that sends one request at a time to the leader. Cancelling a request closes its connection.
 
     Attributes:
-        repeated: whether the last request may have been carried out before the one that was answered.
+        repeated: whether the last request was resent, so that an earlier attempt may already have executed it.
     """
 
     def __init__(self, dialer: Dialer) -> None:
@@ -35,26 +40,31 @@ class LoopClient:
         self.repeated = False
 
     async def ask(self, request: Open | Command | WaitCall) -> Any:
-        """The answer to a request; to a read that waits, as soon as it is not the one that was seen."""
+        """Send a request to the leader, retrying across failovers, and return the response.
+
+        A `WaitCall` gets its response as soon as the result of its read differs from the one that the caller has seen.
+        """
         self.repeated = False
-        began, patience = time.monotonic(), MOST_PATIENCE
+        started_at, timeout_s = time.monotonic(), MOST_PATIENCE
         while True:
-            told = await self._try(request, patience)
-            if isinstance(told, Response):
-                if told.answer is not None:  # else it is to be asked again, for this took long
-                    return told.answer
-                self.repeated, began = False, time.monotonic()
+            reply = await self._try(request, timeout_s)
+            if isinstance(reply, Response):
+                if reply.answer is not None:  # None means that the long poll has expired and must be sent again
+                    return reply.answer
+                self.repeated, started_at = False, time.monotonic()
                 continue
             self.repeated = True
-            patience = more_patience(patience, time.monotonic() - began) if self._slow else patience
+            timeout_s = more_patience(timeout_s, time.monotonic() - started_at) if self._slow else timeout_s
             self._dialer.check_available()
             if self._dialer.moved:
                 self._dialer = self._dialer.reload()
-            self._leader = self._dialer.next_candidate(self._leader) if told is None else told.leader
-            await asyncio.sleep(TICK)
+            self._leader = self._dialer.next_candidate(self._leader) if reply is None else reply.leader
+            await asyncio.sleep(RETRY_DELAY_S)
 
-    async def _try(self, request: Open | Command | WaitCall, patience: float) -> Response | Redirect | None:
-        """What the leader says, on a connection of its own; None: nothing."""
+    async def _try(self, request: Open | Command | WaitCall, timeout_s: float) -> Response | Redirect | None:
+        """Send a request to the presumed leader on a new connection. Return its reply, or None if there is none in
+        time.
+        """
         self._slow = False
         try:
             connection = self._dialer.connect(self._leader)
@@ -65,11 +75,11 @@ class LoopClient:
         loop.add_reader(descriptor, readable.set)
         try:
             connection.send(ClientRequest(1, request))
-            async with asyncio.timeout(patience):
-                while (answer := connection.receive(0)) is None:
+            async with asyncio.timeout(timeout_s):
+                while (data := connection.receive(0)) is None:
                     readable.clear()
                     await readable.wait()
-            return read_reply(answer) if answer else None
+            return read_reply(data) if data else None
         except TimeoutError:
             self._slow = not isinstance(connection, TcpCaller) or connection.delivered
             return None
@@ -79,9 +89,13 @@ class LoopClient:
 
 
 class LoopWaiter:
-    """Has a session for commands that wait until they can succeed. One coroutine at a time may use it.
+    """A session for commands that wait until they can succeed, such as a get from an empty queue.
+
+    Only one coroutine at a time may use it.
 
     Args:
+        dialer: chooses replicas and connects to them.
+        abandoned: this process's abandoned commands for the actor's log.
         settle: makes one blocking attempt to settle the abandoned commands.
     """
 
@@ -98,10 +112,16 @@ class LoopWaiter:
         until: float,
         issued: list[Command],
     ) -> Any:
-        """Return the response to a call that is delayed until the result of ``event`` changes, or until a time.
+        """Wait until the result of the read ``event`` changes or ``until`` passes, then execute a command.
 
         Args:
+            method: the name of the actor's method.
+            arguments: the serialized arguments.
+            event: the read to watch, with a digest of the result that the caller has seen.
+            until: the monotonic time at which the command is sent even without a change.
             issued: receives each command before it is sent, so that a cancelled caller can look up its outcome.
+        Returns:
+            The response to the command.
         """
         while self._abandoned.pending:
             await in_new_thread(self._settle)
@@ -114,26 +134,32 @@ class LoopWaiter:
             command = self._next(method, arguments)
             issued.append(command)
             try:
-                answer = await self._hold(command, event, until)
+                response = await self._hold(command, event, until)
             except BaseException:
-                self._abandoned.add(nothing(command))  # which also closes the gap in the session
+                # Settling this no-op also fills the gap in the session's sequence numbers.
+                self._abandoned.add(nothing(command))
                 raise
-            if isinstance(answer, RequestRefused | UnknownSession):  # its number may still have to be used
+            # The sequence number may be unused, which would block later commands, so start a new session.
+            if isinstance(response, RequestRefused | UnknownSession):
                 self._session = 0
-            if not isinstance(answer, UnknownSession) or self._client.repeated:
-                return answer
+            if not isinstance(response, UnknownSession) or self._client.repeated:
+                return response
 
     def _next(self, method: str, arguments: bytes) -> Command:
         self._last += 1
         return Command(self._session, self._last, self._last, method, arguments)
 
     async def _hold(self, command: Command, event: WaitCall, until: float) -> Any:
-        """Wait for an event. A leader on this machine then carries the command out."""
+        """Wait for an event or until the deadline, then execute the command and return its response.
+
+        On a single-node log, the command is attached to the wait, and the leader executes it as soon as the event
+        occurs.
+        """
         if self._dialer.single_node:
             event = msgspec.structs.replace(event, command=command)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(None if until == float("inf") else until - time.monotonic()):
-                answer = await self._client.ask(event)
+                response = await self._client.ask(event)
                 if self._dialer.single_node:
-                    return answer
+                    return response
         return await self._client.ask(command)

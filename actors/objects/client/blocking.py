@@ -1,4 +1,11 @@
-"""Whoever wants something of a replicated object: it asks the replica that leads, whoever that is by then."""
+"""The blocking client of a replicated actor's log: it sends a request to the leader and retries across failovers.
+
+The client follows redirects, and tries the next replica when one dies or does not respond in time. Resending a command
+is safe, because the log executes each (session, sequence number) at most once.
+
+Threads and locks: this module starts no threads. A `LogClient` has no lock, and must be used by one thread at a time. A
+`Teller` has a lock and may be shared.
+"""
 
 from __future__ import annotations
 
@@ -25,39 +32,57 @@ from rayrdma.replication.serde.calls import unpack
 from rayrdma.transports.local_socket import LocalSocketClient
 from rayrdma.transports.tcp import TcpCaller
 
-TICK, LONG_TICK = 0.0005, 0.016
-"""Seconds before who waits looks whether the replica that was asked still lives and leads; then twice as many, up to
-the second number. If several threads wait, each looks less often, for a look takes time from the others."""
-PATIENCE, MOST_PATIENCE = 0.2, 2.0
-"""Seconds without an answer after which another replica is asked. Each time they are three times as many, up to the
-second number, for a replica may only be slow: an answer is not kept for ever, and may be forgotten by the next time."""
+TICK = 0.0005
+"""The initial interval at which a waiting client checks that the replica is still alive and still the leader.
+
+The interval doubles after each check. It is also multiplied by the number of waiting threads, because each check takes
+CPU time from the others.
+"""
+LONG_TICK = 0.016
+"""The limit up to which the interval between a waiting client's checks doubles."""
+RETRY_DELAY_S = 0.0005
+"""The pause after a redirect or a failed attempt, before the client sends its request to the next replica."""
+PATIENCE = 0.2
+"""How long the first attempt waits for a response before the client tries another replica.
+
+The timeout triples after each attempt, because the replica may only be slow. The log keeps a response for a limited
+time, so a client that always gave up early might find it discarded.
+"""
+MOST_PATIENCE = 2.0
+"""The usual upper limit of an attempt's timeout (see `more_patience`), and the initial timeout of a long poll."""
 A_SECOND = 5_000_000
-"""Bytes of arguments for which a replica has a second more: if it were asked again before, it would never get done."""
+"""An attempt's timeout grows by one second per this many bytes of arguments. Otherwise a large request would be resent
+before any replica could finish it.
+"""
 read_reply: Callable[[bytes], Response | Redirect] = msgspec.msgpack.Decoder(Response | Redirect).decode
 
 
 AWAKE = 0.0005
-"""Seconds for which a thread that waits alone looks for its answer before it sleeps. A quick disk has it by then."""
+"""How long a thread spins for its response before it sleeps, if no other thread is waiting. This is long enough to
+cover a write to a fast disk.
+"""
 _waiting: set[LogClient] = set()
-"""Those of this process that wait for an answer."""
+"""The clients in this process that are currently waiting for a response."""
 os.register_at_fork(after_in_child=_waiting.clear)
 
 
 class SessionExpired(RayrdmaError, RuntimeError):
-    """So many others have called the object meanwhile that it has forgotten this caller. Exit code 69.
+    """The actor has discarded this caller's session, because too many other callers have used it since. Exit code 69.
 
-    What became of its last calls is unknown. Get the handle anew, and look.
+    The outcome of the session's last calls is unknown. Get a new handle, and read the actor's state to find out.
     """
 
     exit_code = 69
 
 
 class LogClient:
-    """Asks for one thing after the other, on one thread.
+    """A client that sends one request at a time to the leader, and blocks until the response arrives.
 
     Args:
-        elected: who leads, as far as a replica in this process knows; None: there is no replica here.
-        expect_replica: raises an error if there will never be a replica that answers.
+        dialer: chooses replicas and connects to them.
+        known_leader: returns the leader's process id as known to a replica in this process, or None if there is no such
+            replica.
+        check_replicas: raises an error if no replica will ever respond. It is called when a request takes long.
     Attributes:
         repeated: whether the last request was sent more than once.
     """
@@ -65,17 +90,18 @@ class LogClient:
     def __init__(
         self,
         dialer: Dialer,
-        elected: Callable[[], int | None] | None = None,
-        expect_replica: Callable[[], None] = lambda: None,
+        known_leader: Callable[[], int | None] | None = None,
+        check_replicas: Callable[[], None] = lambda: None,
     ) -> None:
         self._dialer = dialer
-        self._elected, self._expect_replica = elected or (lambda: None), expect_replica
+        self._elected, self._expect_replica = known_leader or (lambda: None), check_replicas
         self._followed = self._elected()
-        # The least of those that live leads.
+        # Without a known leader, start with the lowest live process id, because that replica is normally the leader.
         self._leader = dialer.next_candidate(-1) if self._followed is None else self._followed
         self._callers: dict[int, tuple[int | None, LocalSocketClient | TcpCaller]] = {}
         self._asked = 0
-        self._owed: dict[int, int] = {}  # by replica, the request that a connection which was kept may still answer
+        # By replica: the number of a timed-out request whose response may still arrive on the open connection.
+        self._owed: dict[int, int] = {}
         self._awake = BusyWait(AWAKE)
         self.repeated = False
 
@@ -85,136 +111,159 @@ class LogClient:
         timeout: float | None = None,
         turn: float = 0,
     ) -> Any:
-        """The answer to a request.
+        """Send a request to the leader, retrying across failovers, and return the response.
 
         Args:
-            turn: so many seconds a command may wait for those that it follows.
+            request: the request to send.
+            timeout: the total seconds to wait, or None to wait indefinitely.
+            turn: the seconds for which to retry a command that has arrived before an earlier command of its session.
         Raises:
-            AskAgain: some of those have not come by then.
-            EnvironmentProblem: the object was stopped, or no replica is left that could answer.
-            GetTimeoutError: there is no answer after so many seconds.
+            AskAgain: an earlier command of the session is still missing after ``turn`` seconds.
+            EnvironmentProblem: the actor was stopped, or no replica is left that could respond.
+            GetTimeoutError: there was no response within ``timeout`` seconds.
         """
         self._asked += 1
-        ask = ClientRequest(self._asked, request)
-        began = time.monotonic()
-        look = began + MOST_PATIENCE  # to ask Ray why nobody answers may take a second, which no take-over is to cost
-        patience = MOST_PATIENCE if isinstance(request, WaitCall) else PATIENCE
-        longer = len(request.arguments) / A_SECOND if isinstance(request, (Command, ReadCall)) else 0.0
+        numbered = ClientRequest(self._asked, request)
+        started_at = time.monotonic()
+        # Delay the first check for live replicas: it goes through Ray and may take a second, which would slow down a
+        # normal failover.
+        next_check = started_at + MOST_PATIENCE
+        timeout_s = MOST_PATIENCE if isinstance(request, WaitCall) else PATIENCE
+        transfer_s = len(request.arguments) / A_SECOND if isinstance(request, (Command, ReadCall)) else 0.0
         self.repeated = False
         while True:
-            if (elected := self._elected()) != self._followed:  # None: the replica here has left
-                self._leader, self._followed = self._leader if elected is None else elected, elected
-            tried = time.monotonic()
-            left = math.inf if timeout is None else began + timeout - tried
-            told = self._try(ask, min(patience + longer, left))
-            if isinstance(told, Response):
-                return told.answer
+            # The local replica has seen a leader change; None means that it has stopped.
+            if (leader := self._elected()) != self._followed:
+                self._leader, self._followed = self._leader if leader is None else leader, leader
+            attempt_at = time.monotonic()
+            remaining_s = math.inf if timeout is None else started_at + timeout - attempt_at
+            reply = self._try(numbered, min(timeout_s + transfer_s, remaining_s))
+            if isinstance(reply, Response):
+                return reply.answer
             self.repeated = True
-            if timeout is not None and time.monotonic() > began + timeout:
-                raise GetTimeoutError(f"there was no answer within {timeout} seconds")
-            if told is None:
-                if (now := time.monotonic()) >= tried + patience:  # else that replica is gone, and not slow
+            if timeout is not None and time.monotonic() > started_at + timeout:
+                raise GetTimeoutError(f"the actor did not respond within {timeout} seconds")
+            if reply is None:
+                # Raise the timeout only if it expired; an attempt that failed sooner means a dead replica, not a slow
+                # one.
+                if (now := time.monotonic()) >= attempt_at + timeout_s:
                     starts_over = type(request) in (ReadCall, WaitCall) or self._dialer.pid(self._leader) is not None
-                    patience = more_patience(patience, now - began if starts_over else 0.0)
+                    timeout_s = more_patience(timeout_s, now - started_at if starts_over else 0.0)
                 self._dialer.check_available()
-                if time.monotonic() > look:
+                if time.monotonic() > next_check:
                     self._expect_replica()
-                    look = time.monotonic() + 3 * PATIENCE
+                    next_check = time.monotonic() + 3 * PATIENCE
                 if self._dialer.moved:
                     self._dialer = self._dialer.reload()
                 self._leader = self._dialer.next_candidate(self._leader)
             else:
-                if told.early and time.monotonic() > began + turn:
+                if reply.early and time.monotonic() > started_at + turn:
                     raise AskAgain(early=True)
-                self._leader = told.leader
-            time.sleep(TICK)
+                self._leader = reply.leader
+            time.sleep(RETRY_DELAY_S)
 
     def fill(self, command: Command) -> Any:
-        """Use all numbers of a session up to this command's, and return its response. Missing commands become no-ops.
+        """Consume every sequence number of a session up to this command's, and return the response for that number.
 
-        This also counts as use of the session, even with the number 0.
+        Commands that have not reached the log, including this one, are replaced by no-ops. The call also counts as
+        activity that keeps the session from expiring, even if the command's number is 0.
         """
-        missing, answer = [nothing(command)], None
+        missing, response = [nothing(command)], None
         while missing:
             try:
-                answer = self.ask(missing[-1])
+                response = self.ask(missing[-1])
                 missing.pop()
             except AskAgain:
                 missing.append(msgspec.structs.replace(missing[-1], number=missing[-1].number - 1))
-        return answer
+        return response
 
     def open(self, nonce: str, timeout: float | None = None) -> int:
-        """The session of this nonce, which is a new one if nobody used that before.
+        """Open a session and return its id. Repeating a nonce returns the same session, so the request is safe to
+        retry.
 
         Raises:
-            UsageError: the object has no room for anything any more.
+            UsageError: the actor is full and cannot accept another session.
         """
         opened = self.ask(Open(nonce), timeout)
         if isinstance(opened, RequestRefused):
             raise UsageError(opened.why)
         return opened.session  # type: ignore[no-any-return]
 
-    def _try(self, ask: ClientRequest, patience: float) -> Response | Redirect | None:
-        """What the leader says; None: nothing."""
-        pid, caller = self._callers.get(self._leader) or self._call(self._leader)
-        if caller is None:
+    def _try(self, numbered: ClientRequest, timeout_s: float) -> Response | Redirect | None:
+        """Send a request to the presumed leader once. Return its reply, or None if it is unreachable or times out."""
+        pid, connection = self._callers.get(self._leader) or self._call(self._leader)
+        if connection is None:
             return None
         try:
-            return self._exchange(ask, patience, pid, caller)
-        except BaseException:  # Ctrl-C, perhaps in the midst of an answer: the next one could not be read
+            return self._exchange(numbered, timeout_s, pid, connection)
+        except BaseException:  # Ctrl-C may have interrupted a partly read reply, which would corrupt the next one
             self._callers.pop(self._leader, None)
-            caller.close()
+            connection.close()
             raise
 
     def _exchange(
-        self, ask: ClientRequest, patience: float, pid: int | None, caller: LocalSocketClient | TcpCaller
+        self, numbered: ClientRequest, timeout_s: float, pid: int | None, connection: LocalSocketClient | TcpCaller
     ) -> Response | Redirect | None:
-        owed = self._owed and self._owed.pop(self._leader, 0) == ask.number
-        if owed and (late := self._wait(ask, caller, pid, 0.0, 0.0)) is not None:
-            return late
-        caller.send(ask)
-        wakes = isinstance(ask.request, WaitCall)  # so whoever waits need not look
-        until = time.monotonic() + patience
+        """Send a request on an open connection and wait for the reply. Return None if there is none in time."""
+        is_outstanding = self._owed and self._owed.pop(self._leader, 0) == numbered.number
+        if is_outstanding and (late_reply := self._wait(numbered, connection, pid, 0.0, 0.0)) is not None:
+            return late_reply
+        connection.send(numbered)
+        # The leader's reply ends a long poll, so frequent checks are not needed.
+        is_long_poll = isinstance(numbered.request, WaitCall)
+        deadline = time.monotonic() + timeout_s
         _waiting.add(self)
         try:
-            told = self._wait(ask, caller, pid, until, patience if wakes else LONG_TICK)
+            reply = self._wait(numbered, connection, pid, deadline, timeout_s if is_long_poll else LONG_TICK)
         finally:
             _waiting.discard(self)
-        if told is not None:
-            return told
-        # A new TCP connection would repeat the key exchange and lose the response, which makes a slow node slower.
-        # A wait must hang up, though: otherwise the leader would execute its command for a caller that has left.
-        if not wakes and time.monotonic() > until and isinstance(caller, TcpCaller) and caller.delivered:
-            self._owed[self._leader] = ask.number
+        if reply is not None:
+            return reply
+        # Keep a TCP connection that has only timed out. A new one would repeat the key exchange and lose the response,
+        # which makes a slow node slower. A long poll must disconnect, though: otherwise the leader would execute its
+        # attached command for a caller that has left.
+        if (
+            not is_long_poll
+            and time.monotonic() > deadline
+            and isinstance(connection, TcpCaller)
+            and connection.delivered
+        ):
+            self._owed[self._leader] = numbered.number
         else:
-            caller.close()
+            connection.close()
             del self._callers[self._leader]
         return None
 
     def _wait(
-        self, ask: ClientRequest, caller: LocalSocketClient | TcpCaller, pid: int | None, until: float, longest: float
+        self,
+        numbered: ClientRequest,
+        connection: LocalSocketClient | TcpCaller,
+        pid: int | None,
+        deadline: float,
+        max_interval_s: float,
     ) -> Response | Redirect | None:
-        seconds, answer = TICK, None
-        if len(_waiting) == 1 and pid is not None and type(ask.request) is not WaitCall:
-            answer = self._awake.until(caller.receive)
+        """Wait for the reply to a request. Return None at the deadline, or if the replica dies or is replaced."""
+        interval_s, data = TICK, None
+        if len(_waiting) == 1 and pid is not None and type(numbered.request) is not WaitCall:
+            data = self._awake.until(connection.receive)
         while True:
-            if answer is None:
-                answer = caller.receive(min(seconds * len(_waiting), max(0.0, until - time.monotonic())))
-            if answer:
-                told = read_reply(answer)
-                if told.number == ask.number:
-                    return told
-                answer = None  # it is late, and was asked for again
+            if data is None:
+                data = connection.receive(min(interval_s * len(_waiting), max(0.0, deadline - time.monotonic())))
+            if data:
+                reply = read_reply(data)
+                if reply.number == numbered.number:
+                    return reply
+                data = None  # a late reply to an earlier request; ignore it
             elif (
-                answer is not None
-                or time.monotonic() > until
-                or caller.unreachable  # patience is for a replica that is slow, and this one is cut off or lost
+                data is not None
+                or time.monotonic() > deadline
+                or connection.unreachable  # the timeout is for slow replicas; this one is partitioned or lost
                 or (pid is not None and is_ending(pid))
                 or self._elected() != self._followed
             ):
                 return None
             else:
-                seconds = min(2 * seconds, longest)
+                interval_s = min(2 * interval_s, max_interval_s)
 
     def close(self) -> None:
         """Close all connections."""
@@ -222,6 +271,7 @@ class LogClient:
             self._callers.popitem()[1][1].close()
 
     def _call(self, process: int) -> tuple[int | None, LocalSocketClient | TcpCaller | None]:
+        """Connect to a replica. Return its pid and the connection, which is None if the replica is unreachable."""
         pid = self._dialer.pid(process)
         with contextlib.suppress(OSError):
             self._callers[process] = pid, self._dialer.connect(process)
@@ -230,7 +280,10 @@ class LogClient:
 
 
 class Teller:
-    """Hands commands to who leads on this machine, and waits for nobody. Some may be lost. Threads may share it."""
+    """A best-effort sender of commands to a leader on this node. It waits for no response, so commands may be lost.
+
+    Threads may share it.
+    """
 
     def __init__(self, dialer: Dialer) -> None:
         self._dialer = dialer
@@ -239,58 +292,69 @@ class Teller:
         self._socket: LocalSocketClient | None = None
 
     def tell(self, commands: Iterable[Command]) -> None:
-        """Hand over commands, if there is somebody who takes them."""
+        """Send commands to the presumed leader. Drop them if it is not reachable on this node or its socket is full."""
         if within(self._turn):
             return
         with self._turn:
-            if self._socket is not None and (answer := self._socket.receive(0)) is not None:
-                told = read_reply(answer) if answer else None  # who does not lead says who does
-                self._leader = told.leader if isinstance(told, Redirect) else self._dialer.next_candidate(self._leader)
+            if self._socket is not None and (data := self._socket.receive(0)) is not None:
+                reply = read_reply(data) if data else None  # only a follower replies, to name the leader
+                self._leader = (
+                    reply.leader if isinstance(reply, Redirect) else self._dialer.next_candidate(self._leader)
+                )
                 self._socket.close()
                 self._socket = None
             if self._socket is None:
                 try:
                     connection = self._dialer.connect(self._leader)
                     self._socket = connection if isinstance(connection, LocalSocketClient) else None
-                except OSError:  # it has died since somebody named it
+                except OSError:  # the presumed leader has died
                     self._leader = self._dialer.next_candidate(self._leader)
             if self._socket is not None:
                 for command in commands:
                     self._socket.offer(ClientRequest(0, command))
 
 
-def more_patience(patience: float, waited_s: float) -> float:
+def more_patience(timeout_s: float, waited_s: float) -> float:
     """Return the timeout of the next attempt, in seconds.
 
     Args:
+        timeout_s: the timeout of the attempt that has just expired.
         waited_s: how long the request has taken, if each attempt starts over; otherwise 0. A read starts over, and so
             does any request whose connection is closed between attempts, as a local one is. With a fixed limit, such a
             request would never complete while the replica or its storage is slower than that limit.
     """
-    return min(3 * patience, max(MOST_PATIENCE, waited_s / 2))
+    return min(3 * timeout_s, max(MOST_PATIENCE, waited_s / 2))
 
 
-def within(turn: threading.RLock) -> bool:
-    """Whether this thread has the turn already: a signal handler or a ``__del__`` calls in the midst of a call."""
-    return turn._is_owned()  # type: ignore[attr-defined, no-any-return]
+def within(lock: threading.RLock) -> bool:
+    """Return whether the calling thread already holds a lock.
+
+    This detects reentry by a signal handler or a ``__del__`` method that runs in the middle of a call.
+    """
+    return lock._is_owned()  # type: ignore[attr-defined, no-any-return]
 
 
 def nothing(command: Command) -> Command:
-    """In place of a command that did not come into the log, for the caller's next ones wait for it."""
-    return msgspec.structs.replace(command, method="nothing", arguments=b"")  # no method is public that has no object
+    """Return a no-op with the session and sequence number of ``command``.
+
+    Later commands of a session wait for every earlier number, so a no-op must replace a command that never reached the
+    log.
+    """
+    # A command without arguments executes nothing, whatever the actor's methods are called.
+    return msgspec.structs.replace(command, method="nothing", arguments=b"")
 
 
-def result(answer: Any) -> Any:
-    """What the method returned. What it raised is raised here.
+def result(response: Any) -> Any:
+    """Return the result that a response contains, or raise the exception that the actor's method raised.
 
     Raises:
-        SessionExpired: the object does not know the caller any more.
-        UsageError: the request was too large.
+        SessionExpired: the actor has discarded the caller's session, or the response to this call.
+        UsageError: the log rejected the request, for example because it was too large.
     """
-    if isinstance(answer, bytes):
-        return unpack(answer)
-    if isinstance(answer, RequestRefused):
-        raise UsageError(answer.why)
-    if isinstance(answer, UnknownSession):
-        raise SessionExpired("this caller's session has expired; get the handle anew")
-    raise SessionExpired("this call was answered before, and its answer is not kept any more")
+    if isinstance(response, bytes):
+        return unpack(response)
+    if isinstance(response, RequestRefused):
+        raise UsageError(response.why)
+    if isinstance(response, UnknownSession):
+        raise SessionExpired("this caller's session has expired; get a new handle to the actor")
+    raise SessionExpired("this call has already executed, but the actor no longer keeps its result")

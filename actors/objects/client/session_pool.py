@@ -1,10 +1,16 @@
-"""Those who call an object from one process: each has a session of the log, so its commands are carried out once.
+"""The sessions through which one process calls one actor. A session makes each command execute exactly once.
 
-What happens in a call `inventory.add("apple", 3)`:
-1. `Callers` gives the thread a `Caller` that nobody else uses now.
-2. That makes a `Command` of it, with the next number of its session.
-3. If a replica in this process leads, it decides the command at once (`InProcessReplica.ask`).
-4. Else `LogClient` asks the leader through its socket, and whoever comes after it, until there is an answer.
+The path of a call such as ``inventory.add("apple", 3)``:
+1. `Callers`, the pool, lends the thread a `Caller` that no other thread is using.
+2. That session turns the call into a `Command` with its next sequence number.
+3. If a replica in this process is the leader, it commits the command at once (`InProcessReplica.ask`).
+4. Otherwise `LogClient` sends the command to the leader, and resends it after a failover, until a response arrives.
+
+A command whose caller stops waiting is *abandoned*. The next call first *settles* it: afterwards it has either executed
+or never will.
+
+Threads and locks: this module starts no threads and has no locks. Threads share the pool through atomic list
+operations, and each session is used by one thread at a time. Each event loop has its own `AsyncCaller`.
 """
 
 from __future__ import annotations
@@ -37,9 +43,11 @@ from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, Unk
 from rayrdma.replication.consensus.waits import WaitCall
 
 PATIENCE = 1.0
-"""Seconds that Ray's actor has to say why nobody answers."""
+"""How long to wait for the actor's manager to report why no replica responds."""
 SETTLE_ATTEMPT_S = 0.5
-"""Timeout of one attempt to settle abandoned commands for an event loop. The process's exit waits for that thread."""
+"""The timeout of one attempt to settle abandoned commands for an event loop. It is short, because the process cannot
+exit until the thread that makes the attempt has finished.
+"""
 FOLLOWER_READ_TIMEOUT_S = 0.02
 """How long a read waits for a replica on this node to catch up, before the read is sent to the leader instead."""
 
@@ -61,23 +69,26 @@ class InProcessReplica(Protocol):
 
 
 class Caller:
-    """Makes one call after the other. One thread at a time may use it.
+    """A session that makes one blocking call at a time. Only one thread at a time may use it.
 
     Args:
-        replica: in this process, if there is one.
+        dialer: chooses replicas and connects to them.
+        replica: the actor's replica in this process, or None if there is none.
+        check_replicas: raises an error if no replica will ever respond.
+        abandoned: this process's abandoned commands for the actor's log.
     Attributes:
-        client: asks other processes.
+        client: sends requests to replicas in other processes.
     """
 
     def __init__(
         self,
         dialer: Dialer,
         replica: InProcessReplica | None,
-        expect_replica: Callable[[], None],
+        check_replicas: Callable[[], None],
         abandoned: AbandonedCommands,
     ) -> None:
         self._replica, self._dialer, self._abandoned = replica, dialer, abandoned
-        self.client = LogClient(dialer, None if replica is None else lambda: replica.leader, expect_replica)
+        self.client = LogClient(dialer, None if replica is None else lambda: replica.leader, check_replicas)
         self._session = self._last = 0
         self._unsettled: Command | None = None
 
@@ -90,10 +101,14 @@ class Caller:
         until: float = 0.0,
         issued: list[Command] | None = None,
     ) -> Any:
-        """Return the response to a call that may change the actor.
+        """Execute a call that may change the actor, and return its response.
 
         Args:
-            event: delays the call until the result of this read changes, or until the time ``until``.
+            method: the name of the actor's method.
+            arguments: the serialized arguments.
+            timeout: seconds to wait for a response, or None to wait indefinitely.
+            event: if given, the command is delayed until the result of this read changes.
+            until: the monotonic time at which a delayed command is sent even without a change.
             issued: receives each command before it is sent, so that an interrupted caller can look up its outcome.
         Raises:
             GetTimeoutError: there was no response in time. The call may still execute, but not after a later call.
@@ -101,21 +116,26 @@ class Caller:
         if self._abandoned.pending:
             timeout = self._abandoned.settle(self.client, timeout)
         try:
-            # Its number is still to be used before the next one.
+            # The previous command's sequence number must be consumed before the next command can execute.
             if self._unsettled is not None and isinstance(settled := self.settle(timeout), RequestRefused):
                 return settled
-            answer, repeated = self._number(method, arguments, timeout, event, until, issued)
-            if isinstance(answer, UnknownSession) and not repeated:  # it was not carried out
+            response, repeated = self._number(method, arguments, timeout, event, until, issued)
+            # The session had expired and the command was sent only once, so it is safe to retry.
+            if isinstance(response, UnknownSession) and not repeated:
                 self._session = 0
-                answer, _ = self._number(method, arguments, timeout, event, until, issued)
+                response, _ = self._number(method, arguments, timeout, event, until, issued)
         except BaseException:
             if self._unsettled is not None:
                 self._abandoned.add(nothing(self._unsettled))
             raise
-        return answer
+        return response
 
     def settle(self, timeout: float | None = None) -> Any:
-        """Return the response to the last command if it was interrupted. If it has not executed yet, it never will."""
+        """Settle the last command if it was interrupted, and return its response; return None if there is no such
+        command.
+
+        If the command has not executed yet, a no-op takes its sequence number, so it never will.
+        """
         if (command := self._unsettled) is None:
             return None
         settled, _ = self._ask(nothing(command), timeout)
@@ -134,7 +154,9 @@ class Caller:
         until: float,
         issued: list[Command] | None,
     ) -> tuple[Any, bool]:
-        # Ctrl-C may come between any two lines: no number may be left out then, nor used twice.
+        """Send a command with the next sequence number. Return its response, and whether it was resent."""
+        # Ctrl-C may arrive between any two lines below. They are ordered so that no sequence number is skipped or
+        # reused.
         if not self._session:
             session = self.client.open(uuid.uuid4().hex, timeout)
             self._last = 0
@@ -143,65 +165,80 @@ class Caller:
         self._unsettled = command = Command(self._session, number, number, method, arguments)
         if issued is not None:
             issued.append(command)
-        answer = None if event is None else self._hold(command, event, until)
-        answer = answer or self._ask(command, timeout)
-        if not isinstance(answer[0], RequestRefused):  # else its number may not have been used
+        response = None if event is None else self._hold(command, event, until)
+        response = response or self._ask(command, timeout)
+        if not isinstance(response[0], RequestRefused):  # a rejected command may not have consumed its sequence number
             self._last = number
             self._unsettled = None
-        return answer
+        return response
 
     def _hold(self, command: Command, event: WaitCall, until: float) -> tuple[Any, bool] | None:
-        """Wait for an event. A leader on this machine then carries the command out: what came of that."""
+        """Wait for an event or until the deadline. On a single-node log, the leader executes the command at the event.
+
+        Returns:
+            The command's response and whether it was resent, or None if the caller must still send the command.
+        """
         if self._dialer.single_node:
             event = msgspec.structs.replace(event, command=command)
         with contextlib.suppress(GetTimeoutError):
-            while (answer := self.client.ask(event, until - time.monotonic())) is None:
-                pass  # it has taken long, so this is to be asked again
-            return (answer, self.client.repeated) if self._dialer.single_node else None
+            while (response := self.client.ask(event, until - time.monotonic())) is None:
+                pass  # the long poll has expired; send it again
+            return (response, self.client.repeated) if self._dialer.single_node else None
         return None
 
     def read(self, method: str, arguments: bytes, timeout: float | None = None, stale: bool = False) -> Any:
-        """The answer to a call that changes nothing.
+        """Execute a read-only call, and return its response.
 
         Args:
-            stale: let a replica of this machine answer by what it has applied by now, also while nobody leads.
+            method: the name of the actor's method.
+            arguments: the serialized arguments.
+            timeout: seconds to wait for a response, or None to wait indefinitely.
+            stale: if True, the nearest replica responds from the state that it has applied so far, even if there is no
+                leader.
         """
         if stale:
-            return self._near.ask(ReadCall(method, arguments, stale), timeout)
+            return self._nearest_client.ask(ReadCall(method, arguments, stale), timeout)
         if self._abandoned.pending:
             timeout = self._abandoned.settle(self.client, timeout)
         if self._dialer.prefers_local_reads and self._replica is None:
-            with contextlib.suppress(GetTimeoutError):  # it may wait for a slot that is never decided
-                return self._near.ask(ReadCall(method, arguments), FOLLOWER_READ_TIMEOUT_S)
+            # A follower may wait for a slot that is never decided, so fall back to the leader.
+            with contextlib.suppress(GetTimeoutError):
+                return self._nearest_client.ask(ReadCall(method, arguments), FOLLOWER_READ_TIMEOUT_S)
         return self._ask(ReadCall(method, arguments), timeout)[0]
 
     @cached_property
-    def _near(self) -> LogClient:
+    def _nearest_client(self) -> LogClient:
+        """A client for the nearest replica, which need not be the leader."""
         nearest = self._dialer.nearest()
         return LogClient(self._dialer, lambda: nearest)
 
     def _ask(self, request: Command | ReadCall, timeout: float | None) -> tuple[Any, bool]:
-        """The answer, and whether the request may have been carried out before the one that was answered."""
-        answer = None if self._replica is None else self._replica.ask(request)
-        if answer is not None and not isinstance(answer, AskAgain):
-            return answer, False
-        told = self.client.ask(request, timeout)
-        return told, answer is not None or self.client.repeated
+        """Execute a request on the replica in this process if possible, or else on the leader.
+
+        Returns:
+            The response, and whether an earlier attempt may already have executed the request.
+        """
+        local_response = None if self._replica is None else self._replica.ask(request)
+        if local_response is not None and not isinstance(local_response, AskAgain):
+            return local_response, False
+        response = self.client.ask(request, timeout)
+        return response, local_response is not None or self.client.repeated
 
     def close(self) -> None:
-        """Close the connections."""
+        """Close this session's connections."""
         self.client.close()
-        if "_near" in vars(self):
-            self._near.close()
+        if "_nearest_client" in vars(self):
+            self._nearest_client.close()
 
 
 class Callers:
-    """All of this process, for one object. Threads may share them; a process that forks has others than its child.
+    """The pool of this process's sessions with one actor. Threads may share it. A forked child gets new sessions.
 
     Args:
-        name: of the object.
-        replica: in this process, if there is one.
-        birth: identifies the log. All `Callers` of one log settle each other's abandoned commands.
+        name: the actor's full name, under which its manager is registered in Ray.
+        dialer: chooses replicas and connects to them.
+        replica: the actor's replica in this process, or None if there is none.
+        birth: the instance id of the actor's log. All pools with the same id settle each other's abandoned commands.
     """
 
     def __init__(self, name: str, dialer: Dialer, replica: InProcessReplica | None = None, birth: str = "") -> None:
@@ -218,27 +255,27 @@ class Callers:
         self._in_loops: WeakKeyDictionary[asyncio.AbstractEventLoop, AsyncCaller] = WeakKeyDictionary()
 
     def forked(self) -> None:
-        """Call with sessions of one's own, and ask the leader: the replica stays with the parent."""
+        """In a forked child, drop the sessions and the in-process replica, which belong to the parent."""
         self._begin(None)
 
     @contextlib.contextmanager
     def one(self) -> Iterator[Caller]:
-        """One that nobody else uses now."""
-        caller = self.take()
+        """Lend a session for exclusive use during a ``with`` block."""
+        session = self.take()
         try:
-            yield caller
+            yield session
         finally:
-            self._free.append(caller)
+            self._free.append(session)
 
-    def release(self, caller: Caller | LoopWaiter) -> None:
-        """Let other calls use a caller again."""
-        if isinstance(caller, Caller):
-            self._free.append(caller)
+    def release(self, session: Caller | LoopWaiter) -> None:
+        """Return a session from `take` or `take_in_loop` to the pool."""
+        if isinstance(session, Caller):
+            self._free.append(session)
         else:
-            self._waiters.append(caller)
+            self._waiters.append(session)
 
     def take(self) -> Caller:
-        """Reserve a caller until `release`."""
+        """Take a blocking session for exclusive use, creating one if none is free. Return it with `release`."""
         try:
             return self._free.pop()
         except IndexError:
@@ -248,44 +285,44 @@ class Callers:
     def call(
         self, method: str, arguments: bytes, reads: bool, timeout: float | None = None, stale: bool = False
     ) -> Any:
-        """The answer to a call."""
-        caller = self.take()
+        """Execute a read (if ``reads``) or a command on a free session, and return the response."""
+        session = self.take()
         try:
             if reads:
-                return caller.read(method, arguments, timeout, stale)
-            return caller.command(method, arguments, timeout)
+                return session.read(method, arguments, timeout, stale)
+            return session.command(method, arguments, timeout)
         finally:
-            self._free.append(caller)
+            self._free.append(session)
 
     def settle(self, timeout: float | None = None) -> float | None:
-        """Settle abandoned commands before a call that takes another path. Return what is left of the timeout."""
+        """Settle abandoned commands before a call that bypasses this pool. Return the remaining timeout."""
         if not self._abandoned.pending:
             return timeout
-        with self.one() as caller:
-            return self._abandoned.settle(caller.client, timeout)
+        with self.one() as session:
+            return self._abandoned.settle(session.client, timeout)
 
     def _try_to_settle(self) -> None:
         with contextlib.suppress(GetTimeoutError):  # the event loop tries again while commands are pending
             self.settle(SETTLE_ATTEMPT_S)
 
     def wait(self, call: WaitCall, timeout: float) -> Any:
-        """The answer to a read, as soon as it is not the one that was seen.
+        """Block until the result of a read differs from the one that the caller has seen, and return the new response.
 
         Raises:
-            GetTimeoutError: there is none after so many seconds.
+            GetTimeoutError: the result did not change within ``timeout`` seconds.
         """
         until = time.monotonic() + timeout
-        with self.one() as caller:
-            while (answer := caller.client.ask(call, until - time.monotonic())) is None:
-                pass  # it has taken long, so this is to be asked again
-        return answer
+        with self.one() as session:
+            while (response := session.client.ask(call, until - time.monotonic())) is None:
+                pass  # the long poll has expired; send it again
+        return response
 
     async def wait_in_loop(self, call: WaitCall) -> Any:
-        """The same for an event loop, which goes on meanwhile."""
+        """Return a read's response once it differs from the one that the caller has seen, without blocking the loop."""
         return await LoopClient(self._dialer).ask(call)
 
     def take_in_loop(self) -> LoopWaiter:
-        """Reserve a caller for a coroutine until `release`."""
+        """Take or create a session for one coroutine's waiting commands. Return it with `release`."""
         try:
             return self._waiters.pop()
         except IndexError:
@@ -293,14 +330,15 @@ class Callers:
             return LoopWaiter(self._dialer, self._abandoned, self._try_to_settle)
 
     def _expect_replica(self) -> None:
-        """Ask Ray's actor why nobody answers.
+        """Check with the actor's manager, through Ray, whether any replica can still respond.
 
         Raises:
-            OtherCode: all machines lack something that the object's class needs.
-            HeadLost: Ray is ending.
+            OtherCode: no node can load the actor's class.
+            HeadLost: Ray's head node is lost, so the cluster is shutting down.
         """
         if not forks.ray_stayed and head().check() and self.replica is None and ray.is_initialized():
-            with contextlib.suppress(ValueError, RayActorError, GetTimeoutError):  # it may be starting again, too
+            # The manager may be restarting too, in which case the caller keeps retrying.
+            with contextlib.suppress(ValueError, RayActorError, GetTimeoutError):
                 manager = ray.get_actor(self._name, namespace=NAMESPACE)
                 try:
                     ray.get(manager.expect_replica.remote(), timeout=PATIENCE)
@@ -308,7 +346,7 @@ class Callers:
                     raise error.cause from None
 
     def in_loop(self) -> AsyncCaller:
-        """The one that calls from the event loop that runs on this thread."""
+        """Return the session of the event loop that is running on this thread, creating it on first use."""
         loop = asyncio.get_running_loop()
         if loop not in self._in_loops:
             self._dialer.check_available()
@@ -316,20 +354,20 @@ class Callers:
         return self._in_loops[loop]
 
     def tell(self, commands: Iterable[Command]) -> None:
-        """Hand commands to who leads, without waiting for their answers. Some may be lost."""
+        """Send commands to a leader on this node without waiting for responses. The commands may be lost."""
         if self._teller is None:
             self._teller = Teller(self._dialer)
         self._teller.tell(commands)
 
     def close(self) -> None:
-        """Close the connections that no call is using. An event loop closes its own when the replica hangs up."""
+        """Close the connections of the free sessions. An event loop closes its own when the replica disconnects."""
         with contextlib.suppress(IndexError):
             while True:
                 self._free.pop().close()
         self._teller = None
 
     def close_if_gone(self) -> bool:
-        """Release everything if the log was stopped or lost, and return whether it was."""
+        """Release all connections and abandoned commands if the actor was stopped or lost. Return whether it was."""
         try:
             self._dialer.check_available()
         except EnvironmentProblem:

@@ -1,8 +1,10 @@
-"""Failures of background jobs, which have no caller to raise them to.
+"""Records the failures of background jobs, which have no caller to raise them to.
 
-A job is named by a short phrase, such as ``"lease renewal"``, and belongs to one replicated actor, which is named by
-its `ObjectSpec.origin`. A failure is logged when its cause first appears. It is listed by `failures`, and so by the
-actor's status, until the job succeeds again.
+A job is named by a short phrase, such as ``"lease renewal"``, and belongs to one replicated actor, which is identified
+by its actor id (`ObjectSpec.origin`). A failure is logged when its cause first appears. It is listed by `failures`, and
+therefore by the actor's status, until the job succeeds again.
+
+Any thread may call these functions. They take no lock.
 """
 
 from __future__ import annotations
@@ -15,7 +17,8 @@ from rayrdma.model.errors import RayrdmaError
 
 MAX_CAUSE_CHARS = 300
 MAX_CAUSES_PER_JOB = 16
-"""Causes that are remembered as logged while a job keeps failing. Causes that alternate are logged once each."""
+"""How many distinct causes are remembered while a job keeps failing, so that alternating causes are logged once each.
+"""
 
 logger = logging.getLogger(__name__)
 
@@ -34,12 +37,15 @@ def report(actor_id: str, job: str, error: BaseException) -> None:
 
 
 def resolve(actor_id: str, job: str) -> None:
-    """Record that a job works."""
+    """Record that a job has succeeded, which removes it from `failures`."""
     _failing.pop((actor_id, job), None)
 
 
 def update(actor_id: str, job: str, error: BaseException | None) -> None:
-    """Report an error, or resolve the job if there is none. This is the callback for code that cannot import actors."""
+    """Report an error, or resolve the job if ``error`` is None.
+
+    Lower layers, which cannot import this package, receive this function as a callback.
+    """
     if error is None:
         resolve(actor_id, job)
     else:
@@ -69,7 +75,7 @@ def forget(actor_id: str) -> None:
 
 
 def describe(error: BaseException) -> str:
-    """Return an error as one line."""
+    """Return an error's message as one line, with the exception type in front unless it is a `RayrdmaError`."""
     text = " ".join(str(error).split())[:MAX_CAUSE_CHARS]
     if isinstance(error, RayrdmaError) and text:
         return text

@@ -1,7 +1,9 @@
-"""What a forked process must not share with its parent: sessions, sockets, locks and threads.
+"""Resets the state that a forked child must not share with its parent: sessions, sockets, locks and threads.
 
-With the parent's session, a call of the child would have the number of one of the parent's, and one would get the
-other's answer.
+For example, if the child kept the parent's session, both would use the same sequence number for different calls, and
+one of them would receive the other's response.
+
+The hooks run in the child right after the fork, while it has only one thread.
 """
 
 from __future__ import annotations
@@ -16,17 +18,21 @@ from rayrdma.model.errors import UsageError
 
 
 class Forkable(Protocol):
-    """What belongs to one process."""
+    """A Python object that holds per-process state."""
 
     def forked(self) -> None:
-        """Begin anew, or end, in the child. The parent's threads are not there, and their locks stay locked."""
+        """Reset or close per-process state in a forked child.
+
+        The parent's other threads do not exist in the child, and any locks that they held stay locked.
+        """
 
 
 class Forks:
-    """Tells what belongs to a process that this is a fork of it.
+    """The registry of Python objects to notify in the child after a fork.
 
     Attributes:
-        ray_stayed: whether Ray is at work in the parent. It does not work in the child, whose calls would hang.
+        ray_stayed: whether this process was forked from one that was connected to Ray. Ray does not work in such a
+            child, and calls to it would hang.
     """
 
     def __init__(self) -> None:
@@ -35,18 +41,19 @@ class Forks:
         os.register_at_fork(after_in_child=self._tell)
 
     def tell(self, forkable: Forkable) -> None:
-        """Tell this, too, for as long as it lives."""
+        """Call ``forkable.forked()`` in the child after every fork. The registry holds only a weak reference."""
         self._told.add(forkable)
 
     def expect_ray(self) -> None:
-        """See that Ray works in this process. Where it does not, whoever asks it for something waits for ever.
+        """Check that Ray is usable in this process. Call this before a Ray call, which would otherwise hang forever.
 
         Raises:
-            UsageError: it was forked from one that has Ray.
+            UsageError: this process was forked from one that was connected to Ray.
         """
         if self.ray_stayed:
             raise UsageError(
-                "Ray does not work in a forked process; call the method without .remote, or start it by spawn"
+                "Ray does not work in a forked process; call the method without .remote, "
+                "or start the process with the 'spawn' method"
             )
 
     def _tell(self) -> None:

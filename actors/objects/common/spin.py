@@ -1,4 +1,4 @@
-"""Callers and leaders look for the next message before they sleep, because waking up takes longer than a call."""
+"""Busy-waiting. Clients and leaders poll briefly before they sleep, because waking up takes longer than a call."""
 
 from __future__ import annotations
 
@@ -9,28 +9,38 @@ from typing import TypeVar
 
 T = TypeVar("T")
 SLICE = 0.001
-"""If a look takes more seconds than this, the processor has run another program meanwhile."""
-IN_A_ROW, REST = 3, 1.0
-"""After so many waits in a row with such a look the machine is busy, and a thread sleeps at once for so many seconds:
-the kernel prefers a thread that wakes up to one that has given way."""
+"""If one round of polling takes longer than this, the thread was preempted by another program."""
+IN_A_ROW = 3
+"""After this many consecutive waits that ended in a preemption, the host is considered busy."""
+REST = 1.0
+"""How long a thread stops spinning on a busy host. Sleeping is faster there, because the kernel schedules a thread that
+wakes up ahead of one that has yielded the CPU.
+"""
 
 
 class BusyWait:
-    """The busy waiting of one thread, for so many seconds at a time."""
+    """The spin loop of one thread. It is not thread-safe.
+
+    Args:
+        seconds: the maximum duration of one wait.
+    """
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
         self._slices = 0
         self._rests_until = 0.0
 
-    def until(self, look: Callable[[float], T]) -> T:
-        """What ``look(0)`` returns, as soon as that is true or the time is over."""
-        began = before = now = monotonic()
-        while not (found := look(0)) and self._rests_until < now < began + self._seconds:
+    def until(self, poll: Callable[[float], T]) -> T:
+        """Call ``poll(0)`` until its result is truthy or the time is up, and return the last result.
+
+        On a busy host, poll only once.
+        """
+        started_at = previous = now = monotonic()
+        while not (result := poll(0)) and self._rests_until < now < started_at + self._seconds:
             os.sched_yield()
-            before, now = now, monotonic()
-        if now > before:
-            self._slices = self._slices + 1 if now > before + SLICE else 0
+            previous, now = now, monotonic()
+        if now > previous:
+            self._slices = self._slices + 1 if now > previous + SLICE else 0
             if self._slices >= IN_A_ROW:
                 self._rests_until = now + REST
-        return found
+        return result

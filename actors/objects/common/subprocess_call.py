@@ -1,4 +1,4 @@
-"""Runs a function in a process of its own, so that user code in it cannot harm the caller's process."""
+"""Runs a function in a child process, so that user code in it cannot crash or corrupt the caller's process."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ MAX_STEP_BYTES = 512
 _PROGRAM = "import sys; from rayrdma.actors.objects.common.subprocess_call import _serve; _serve(int(sys.argv[1]))"
 
 logger = logging.getLogger(__name__)
-_step_file: int | None = None  # in the child
+_step_file: int | None = None  # the descriptor of the file that names the current step; set only in the child
 
 
 class StepAborted(str):
@@ -38,14 +38,16 @@ class StepAborted(str):
 
 
 def elsewhere(function: Callable[[], T], timeout: float | None = None) -> T | str:
-    """Return what a function returns in another process of this node, or a line that says why it has failed.
+    """Run a function in a child process on this node, and block until it returns.
 
-    What the function logs is logged in this process, too.
+    Messages that the function logs under ``rayrdma`` are logged in this process, too.
 
+    Returns:
+        The function's return value, or a one-line string that says why the function or the child process failed.
     Raises:
-        TimeoutError: it has not returned after ``timeout`` seconds.
+        TimeoutError: the function did not return within ``timeout`` seconds.
     """
-    # Through pipes, a large state would go in pieces of 4 KB.
+    # Use temporary files instead of pipes, which would transfer a large state in 4 KB pieces.
     with (
         TemporaryFile(dir=SHARED_MEMORY) as request,
         TemporaryFile(dir=SHARED_MEMORY) as response,
@@ -79,7 +81,7 @@ def _failure(child: subprocess.CompletedProcess[bytes], step: str) -> str:
     if child.returncode == -signal.SIGALRM:
         return _aborted(step, "does not end")
     last_line = child.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-    if last_line and (child.returncode == 1 or not step):  # an exception
+    if last_line and (child.returncode == 1 or not step):  # the last line of a traceback describes the exception
         return last_line
     exit_code = f"exit code {child.returncode}"
     return _aborted(step, f"ends the process with {exit_code}") if step else exit_code
@@ -92,23 +94,28 @@ def _aborted(step: str, outcome: str) -> StepAborted:
 
 
 def begin_step(what: str, timeout_s: float) -> None:
-    """In a function that runs `elsewhere`, name the next step. If it hangs or ends the process, the failure says so."""
+    """Name the next step of a function that runs under `elsewhere`, and limit the step to ``timeout_s`` seconds.
+
+    If the step hangs or crashes the child process, the failure message names the step. Outside such a child, do
+    nothing.
+    """
     if _step_file is not None:
         os.pwrite(_step_file, what.encode(errors="replace")[:MAX_STEP_BYTES].ljust(MAX_STEP_BYTES), 0)
-        signal.alarm(math.ceil(timeout_s))  # its default action also ends a process that holds the GIL
+        signal.alarm(math.ceil(timeout_s))  # SIGALRM's default action kills the process even if the step holds the GIL
 
 
 def _serve(step_file: int) -> None:
-    """Run the function on standard input, and write its value to standard output."""
+    """Run the pickled function from standard input, and write its pickled result and log records to standard output."""
     global _step_file
     _step_file = step_file
-    with suppress(PermissionError):  # Ray's workers run at nice 15, and callers are waiting for this process
+    # Undo the nice value of 15 that Ray's workers have, because callers are waiting for this process.
+    with suppress(PermissionError):
         os.setpriority(os.PRIO_PROCESS, 0, min(0, os.getpriority(os.PRIO_PROCESS, 0)))
     signal.signal(signal.SIGALRM, signal.SIG_DFL)
     response = os.dup(1)
-    os.dup2(2, 1)  # what user code prints is not the response
+    os.dup2(2, 1)  # send the output of user code to stderr, so that it cannot corrupt the response
     logging.getLogger("rayrdma").addHandler(records := BufferingHandler(sys.maxsize))
     value = pickle.load(sys.stdin.buffer)()
     with open(response, "wb") as file:
         pickle.dump((value, [(record.levelno, record.getMessage()) for record in records.buffer]), file)
-    os._exit(0)  # threads that user code has started must not keep the caller waiting
+    os._exit(0)  # exit without joining threads that user code has started, which would keep the caller waiting

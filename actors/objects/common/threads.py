@@ -11,9 +11,10 @@ T = TypeVar("T")
 
 
 def in_new_thread(function: Callable[..., T], *args: Any) -> asyncio.Future[T]:
-    """Call a function on a thread of its own.
+    """Call a function on a new thread, and return a future for its result.
 
-    The loop's default executor will not do: all of its threads may be waiting for the call that needs this step.
+    The loop's default executor could deadlock, because all of its threads may be waiting for the call that needs this
+    step.
     """
     executor = ThreadPoolExecutor(1, "rayrdma")
     try:

@@ -1,6 +1,7 @@
-"""How a client chooses a replica of a log and connects to it.
+"""Chooses a replica of a log for a client, and connects to it.
 
-Replicas are identified by their process id in the log. The live replica with the lowest id is the leader.
+Replicas are identified by their process id in the log. The live replica with the lowest id is the leader. A *share* is
+the part of a log that one node hosts. Dialers have no threads or locks, and threads may share them.
 """
 
 from __future__ import annotations
@@ -105,7 +106,7 @@ class LocalDialer:
         """
         if process in self._membership.ids:
             if not goes_on(self._membership.pid(process) or 0):
-                raise ProcessLookupError(f"process {process} has ended, or stands still")
+                raise ProcessLookupError(f"process {process} has exited or is paused")
             return LocalSocketClient(self._membership.socket_path(process))
         return connect_over_tcp(self._segments.shares, process)
 
@@ -123,4 +124,4 @@ def connect_over_tcp(shares: MachineShares, process: int) -> TcpCaller:
     for share in shares:
         if process in range(*share.ids):
             return TcpCaller(share.address, process)
-    raise ProcessLookupError(f"process {process} was on a machine that is lost")
+    raise ProcessLookupError(f"process {process} was on a node that has been lost")

@@ -24,9 +24,9 @@ class MajorityLost(EnvironmentProblem):
 class ObjectStopped(EnvironmentProblem, ActorDiedError):  # type: ignore[misc]
     """The actor was stopped, or Ray has shut down on this node. Code that catches Ray's `ActorDiedError` catches it."""
 
-    def __init__(self, why: str = "the object was stopped, or Ray has ended on this machine") -> None:
+    def __init__(self, why: str = "the actor was stopped, or Ray has shut down on this node") -> None:
         ActorDiedError.__init__(self)
-        self.error_msg = f"{why}; if there is another one by now, get that by its name"
+        self.error_msg = f"{why}; if the actor has been recreated, get a new handle by its name"
 
 
 class SharedMemoryFull(EnvironmentProblem):

@@ -1,9 +1,12 @@
 """The shared-memory directory through which the processes of one node share a replicated actor's log.
 
 `LogDirectory` owns the directory's lifecycle. Its contents are managed by `segments` (the memories, which are the
-copies of the log) and `membership` (the replicas' processes). Clients connect to those processes through `dialing`.
+copies of the log) and `membership` (the replicas' processes). Clients connect to those processes through `dialing`. A
+*share* is the part of the log that one node hosts.
 
 A sweeper process removes the directory soon after Ray exits on the node, no matter which processes were killed.
+
+This module has no threads or locks. Processes coordinate through marker files and atomic renames.
 """
 
 from __future__ import annotations
@@ -95,13 +98,13 @@ class LogDirectory:
         """Return the share of the node that hosts a memory.
 
         Raises:
-            EnvironmentProblem: the log has moved on without this node, so replicas here must not reach the memory.
+            EnvironmentProblem: the log has moved off this node, so replicas here must not connect to the memory.
         """
         shares = self.segments.read_shares(memory - memory % len(self.segments.active_set.memories)) or ()
         for share in () if self.vacated else shares:
             if memory in share.memories:
                 return share
-        raise EnvironmentProblem("the object has gone on without this machine, which was drained or taken for lost")
+        raise EnvironmentProblem("the actor has moved off this node, which was drained or considered lost")
 
     @property
     def moved(self) -> bool:
@@ -160,7 +163,7 @@ class LogDirectory:
         if self.taken_over:
             raise Moved
         if (self.path / "lost").exists():
-            raise MajorityLost("a majority of the object's memories is lost, with the machines that they were on")
+            raise MajorityLost("a majority of the actor's log copies was lost with the nodes that hosted them")
         if not self.path.exists():
             raise ObjectStopped
 

@@ -3,6 +3,9 @@
 A *process id* identifies a replica within the log and is unrelated to the operating system's pid. Each node owns a
 range of ids. A replica claims one by locking the file ``<id>.lock``, so the kernel frees the id when the replica dies.
 The live process with the lowest id is the leader.
+
+Locks: there are only file locks. A claim first locks the file ``lives``, which counts incarnations, and then tries the
+ids' locks without blocking.
 """
 
 from __future__ import annotations
@@ -95,10 +98,15 @@ class Membership:
                     free[candidate] = lock
             wanted = self._choose_id(list(free), leads) if process is None else process
             if wanted is None:
-                raise EnvironmentProblem(f"{len(self.ids)} processes hold this object already, which are the most")
+                raise EnvironmentProblem(
+                    f"{len(self.ids)} processes on this node already hold a replica of this actor, which is the "
+                    "maximum; have one of them leave first"
+                )
             if wanted not in free:
                 pid = self.pid(wanted)
-                raise EnvironmentProblem(f"process {pid} is number {wanted} here, and lives; take another one")
+                raise EnvironmentProblem(
+                    f"process {pid} already has number {wanted} and is still alive; choose another number"
+                )
             return ReplicaId(wanted, incarnation, free.pop(wanted))
         finally:
             for descriptor in (*free.values(), counter):
@@ -112,7 +120,10 @@ class Membership:
         """
         middle = self.ids[len(self.ids) // 2]
         lowest = next((process for process in self.ids if process not in free), middle)
-        below, above = [one for one in free if one < lowest], [one for one in free if one > lowest]
+        below, above = (
+            [candidate for candidate in free if candidate < lowest],
+            [candidate for candidate in free if candidate > lowest],
+        )
         return next(iter([*reversed(below), *above] if leads else [*above, *below]), None)
 
     def _try_lock(self, process: int) -> int | None:
@@ -168,7 +179,7 @@ class Membership:
         return (process for process in self.registered() if not is_ending(self.pid(process) or 0))
 
     def highest_alive(self) -> int:
-        """Return the highest live id on this node, or 0 if there is none. It is a follower's if two are alive."""
+        """Return the highest live id on this node, or 0 if there is none. With two or more alive, it is a follower."""
         return max(self.alive(), default=0)
 
     def socket_path(self, process: int) -> str:

@@ -1,4 +1,4 @@
-"""Whether the other machines' shares of an object can be reached from this one."""
+"""Checks that this node can reach the TCP ports of the other nodes that host a part (a *share*) of an actor."""
 
 from __future__ import annotations
 
@@ -10,26 +10,26 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports.endpoints import host_and_port
 
 OPENING = 3.0
-"""Seconds within which a port answers, also if the first packet is lost."""
+"""The timeout for connecting to a port. It is long enough for TCP to retransmit a lost first packet."""
 
 
 def expect_open(shares: MachineShares) -> None:
-    """See that what other machines have of an object can be reached from this one.
+    """Check that this node can connect to every other node that hosts a share of an actor.
 
     Raises:
-        EnvironmentProblem: something between the machines keeps connections away.
+        EnvironmentProblem: a port is unreachable, for example because a firewall blocks it.
     """
     for share in shares:
         if error := closed(share, OPENING):
             host, port = host_and_port(share.address)
             raise EnvironmentProblem(
-                f"port {port} of {host} can not be reached from this machine ({error}); an object on several takes "
-                "any free port, so open all between them, or keep it on one with machines=1"
+                f"port {port} of {host} cannot be reached from this node ({error}); a multi-node actor uses any free "
+                "port, so open all TCP ports between the nodes, or keep the actor on one node with machines=1"
             ) from error
 
 
 def closed(share: MachineShare, seconds: float) -> OSError | None:
-    """Why another machine's part of an object can not be reached from this one; None if it can."""
+    """Try to connect to a share's port. Return the error, or None if the port is open or the share is local."""
     if share.machine == this_machine():
         return None
     try:

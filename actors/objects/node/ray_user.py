@@ -10,7 +10,7 @@ from rayrdma.actors.ray_support.ray_private import raylet_socket
 from rayrdma.transports.ownership import trust_user
 
 OVERFLOW_UID = Path("/proc/sys/kernel/overflowuid")
-"""Holds the uid under which a user namespace shows every user that it does not map."""
+"""The file that holds the uid under which a user namespace shows every user that it does not map."""
 
 
 def trust_ray_user() -> None:
@@ -21,7 +21,7 @@ def trust_ray_user() -> None:
     """
     if os.geteuid() != 0 or (path := raylet_socket()) is None:
         return
-    with contextlib.suppress(FileNotFoundError):  # Ray has ended on this node
+    with contextlib.suppress(FileNotFoundError):  # the socket is gone if Ray has shut down on this node
         uid = os.lstat(path).st_uid
         if uid != 0 and uid != int(OVERFLOW_UID.read_text()):
             trust_user(uid)

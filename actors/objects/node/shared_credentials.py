@@ -20,11 +20,11 @@ from rayrdma.storage.credentials import Credentials, keyring, merge, split_crede
 
 _decode = msgspec.msgpack.Decoder(tuple[Credentials, ...]).decode
 _shared: dict[str, tuple[tuple[str, str] | None, frozenset[Credentials]]] = {}
-"""What this process has last shared for each storage, and through which connection to Ray."""
+"""By storage key: the connection to Ray through which this process last shared credentials, and those credentials."""
 
 
 def share_credentials(storage_path: str | Path | None) -> None:
-    """Give the cluster's other processes the credentials of a URI, and those that this process has for it."""
+    """Publish a storage URI's credentials, and any that this process knows for it, to the cluster's other processes."""
     if not isinstance(storage_path, str) or "://" not in storage_path:
         return
     storage_path = take_credentials(storage_path)
@@ -32,9 +32,11 @@ def share_credentials(storage_path: str | Path | None) -> None:
         return
     key, sharing = storage_key(storage_path), (connection(), frozenset(known))
     if _shared.get(key) != sharing:
-        there = _get(key)
-        if new := [each for each in known if each not in there]:
-            _internal_kv_put(f"credentials of {key}", msgspec.msgpack.encode(merge(new, there)), namespace=NAMESPACE)
+        published = _get(key)
+        if new := [each for each in known if each not in published]:
+            _internal_kv_put(
+                f"credentials of {key}", msgspec.msgpack.encode(merge(new, published)), namespace=NAMESPACE
+            )
         _shared[key] = sharing
 
 
@@ -48,7 +50,8 @@ def _get(key: str) -> tuple[Credentials, ...]:
 
 
 def _fetch(key: str) -> tuple[Credentials, ...]:
-    return _get(key) if _has_ray() and head().answers() else ()  # a request to a dead head would block
+    # Check the head node first, because a request to a dead one would block.
+    return _get(key) if _has_ray() and head().answers() else ()
 
 
 keyring.fetch = _fetch
@@ -65,7 +68,10 @@ class _PublicPath(str):
 
 
 def hide_credentials(storage_path: str | Path | None) -> str | Path | None:
-    """Return a storage path that is safe to keep in an object that may be pickled into a snapshot."""
+    """Return the storage path without credentials, so that it is safe to pickle into an actor's snapshot.
+
+    The credentials move to this process's keyring.
+    """
     if isinstance(storage_path, str) and split_credentials(storage_path)[0] != storage_path and "://" in storage_path:
         return _PublicPath(take_credentials(storage_path))
     return storage_path

@@ -1,11 +1,15 @@
-"""When a replica stores a snapshot, and deletes the files that snapshots cover.
+"""Decides when a replica stores a snapshot, and when it deletes the stored files that snapshots have made obsolete.
 
-A snapshot bounds the calls that a restore has to replay. One is stored:
+A snapshot limits how many calls a restore has to replay. A snapshot is stored:
 
-* when as many bytes of batches have accumulated as the state is large, by the replica that is least in the way;
-* when the actor has gone idle or its Ray is about to end, by the leader, so that most restores replay nothing.
+* when the batches since the last snapshot are as large as the state. A follower does this if possible, so that calls do
+  not wait;
+* when the actor has gone idle or its Ray cluster is about to shut down. The leader does this, so that most restores
+  replay nothing.
 
-The work runs on a short-lived thread, so neither calls nor heartbeats wait for it, and a failure stops neither.
+Threads and locks: the storage thread calls `Checkpoints.poll`, which starts the work on a short-lived "checkpoint"
+thread. Neither calls nor heartbeats wait for that thread's writes, and its failures stop neither. At most one such
+thread runs at a time. This module has no lock, but the ``snapshot`` callback takes the replica's lock.
 """
 
 from __future__ import annotations
@@ -23,26 +27,32 @@ from rayrdma.storage.operations import Steps
 from rayrdma.storage.paths import is_bucket
 
 MIN_BYTES_BETWEEN = 1 << 20
-"""Bytes of batches between two snapshots of a busy actor, at least, and between two garbage collections."""
+"""The minimum bytes of batches between two snapshots of a busy actor, and between two routine garbage collections."""
 BUCKET_WRITE_BYTES = 2 << 10
-"""What one write to a bucket counts as. Each is an object of its own, which must be listed and read."""
+"""The size that each write to a bucket counts as, because it creates a file that a restore must list and read."""
 IDLE_AFTER_S = 1.0
+"""The minimum time without a new batch after which an actor counts as idle."""
 MIN_IDLE_INTERVAL_S = 5.0
+"""The minimum time between a snapshot and the next idle snapshot."""
 IDLE_BYTES_PER_S = 1 << 20
-"""Idle snapshots write no more than this on average, so a large actor that is called now and then stays cheap."""
+"""The maximum average write rate of idle snapshots. It keeps a large actor that is rarely called cheap."""
 PAUSE_BYTES_PER_S = 10 << 20
-"""A state must have been idle for a second per this many bytes, because a call that arrives waits for the pickling."""
+"""An idle snapshot requires one second without commands per this many bytes of state, because a call that arrives
+during the snapshot must wait until the state is pickled.
+"""
 RETRY_AFTER_S = 2.0
+"""The minimum delay before a failed snapshot or garbage collection is retried."""
 SNAPSHOT_JOB, COLLECTION_JOB = "storing a snapshot", "deleting old files from the storage"
 
 
 class Checkpoints:
-    """The snapshots and garbage collection of one replica.
+    """The scheduler of one replica's stored snapshots and garbage collection.
 
     Args:
-        actor_id: under which failures are reported.
-        snapshot: returns the last applied slot and the state after it as it is stored; None if the replica has ended.
-        is_preferred: returns whether this is the replica that stores the snapshots of a busy actor.
+        storage: where the actor is stored, and for how long old files are kept.
+        actor_id: the id under which background failures are reported.
+        snapshot: returns the last applied slot and the serialized state after it, or None if the replica has stopped.
+        is_preferred: returns whether this replica is the one that stores snapshots while the actor is busy.
     """
 
     def __init__(
@@ -56,16 +66,16 @@ class Checkpoints:
         self._files = files_in(storage.place)
         self._write_bytes = BUCKET_WRITE_BYTES if is_bucket(storage.place) else 0
         self._thread: threading.Thread | None = None
-        self._applied = self._covered = 0  # the last slot that was applied, and that a snapshot of this replica has
+        self._applied = self._covered = 0  # the last applied slot, and the last slot in this replica's stored snapshot
         self._applied_at = 0.0
-        self._applied_bytes = self._writes = 0  # since the last snapshot
-        self._written_bytes = 0  # since the last garbage collection
-        self._size = 0  # of the last snapshot
+        self._applied_bytes = self._writes = 0  # both are counted since the last snapshot
+        self._written_bytes = 0  # bytes of batches stored since the last garbage collection
+        self._size = 0  # the size of the last snapshot, in bytes
         self._stored_at = -math.inf
         self._store_after, self._collect_after = 0.0, math.inf
 
     def applied(self, slot: int, size: int, now: float) -> None:
-        """Record that this replica has applied a batch of ``size`` bytes."""
+        """Record that this replica applied the batch in ``slot``, of ``size`` bytes, at the monotonic time ``now``."""
         self._applied, self._applied_at = slot, now
         self._applied_bytes += size
 
@@ -75,11 +85,17 @@ class Checkpoints:
         self._writes += 1
 
     def poll(self, journal: Journal | None, state_bytes: int) -> None:
-        """Start the work that is due. The caller must have exclusive use of ``journal``, which only a leader has."""
+        """Start a snapshot or a garbage collection if one is due and neither is running.
+
+        Args:
+            journal: the leader's journal, of which the caller must have exclusive use; None if this replica is a
+                follower.
+            state_bytes: the current size of the actor's state.
+        """
         now = time.monotonic()
         if self._thread is not None and self._thread.is_alive():
             return
-        if journal is None:  # the leader has taken this job over
+        if journal is None:  # only the leader collects garbage, so a follower clears its earlier failure
             background_failures.resolve(self._actor_id, COLLECTION_JOB)
         if journal is not None and (now >= self._collect_after or self._written_bytes > MIN_BYTES_BETWEEN):
             self._written_bytes = 0
@@ -107,20 +123,20 @@ class Checkpoints:
         self._thread.start()
 
     def store_last(self) -> None:
-        """Store a snapshot in this thread, unless the last one is up to date."""
+        """Store a snapshot on the calling thread, unless the last snapshot already covers every applied slot."""
         if self._applied > self._covered:
             self._store()
 
     def _store(self) -> None:
-        began = time.monotonic()
+        started_at = time.monotonic()
         try:
-            if (taken := self._snapshot()) is None:
+            if (snapshot := self._snapshot()) is None:
                 return
-            slot, state = taken
+            slot, state = snapshot
             run(self._files, keep(self._storage.epoch, slot, state))
         except Exception as error:
             background_failures.report(self._actor_id, SNAPSHOT_JOB, error)
-            self._store_after = time.monotonic() + RETRY_AFTER_S + 10 * (time.monotonic() - began)
+            self._store_after = time.monotonic() + RETRY_AFTER_S + 10 * (time.monotonic() - started_at)
         else:
             background_failures.resolve(self._actor_id, SNAPSHOT_JOB)
             self._covered, self._size, self._stored_at = slot, len(state), time.monotonic()

@@ -1,4 +1,9 @@
-"""The `LogClock` of a live replica."""
+"""Creates a live replica's `LogClock`, which supplies the timestamps of log entries ("log time").
+
+Log time must continue smoothly across failovers, even if a node's wall clock is changed or differs from that of other
+nodes. Replicas on one node share their offset of log time through a file. On a multi-node log, each new replica also
+requests the log time from the leader, on a short-lived "clock sync" thread. This module takes no locks.
+"""
 
 from __future__ import annotations
 
@@ -23,14 +28,15 @@ SYNC_TIMEOUT_SECONDS = 30.0
 SYNC_RETRY_SECONDS = 1.0
 
 elapsed_ns = partial(time.clock_gettime_ns, time.CLOCK_BOOTTIME)
-"""Unlike `time.monotonic_ns`, this keeps counting while the node is suspended."""
+"""Return nanoseconds since boot. Unlike `time.monotonic_ns`, this clock keeps counting while the node is suspended."""
 
 
 def log_clock(directory: Path, actor_id: str) -> LogClock:
-    """Return a clock that continues the log's time, even if this node's wall clock has been set or differs from others.
+    """Return a clock that continues the log's time, even if this node's wall clock was changed or differs from others.
 
     Args:
-        directory: the log's shared-memory directory, in which replicas leave the offset of log time.
+        directory: the log's shared-memory directory, where replicas save the offset between log time and `elapsed_ns`.
+        actor_id: the id under which background failures are reported.
     """
     path = directory / f"clock-{_time_namespace()}"
     try:
@@ -38,46 +44,49 @@ def log_clock(directory: Path, actor_id: str) -> LogClock:
     except FileNotFoundError:
         offset_ns = None
     clock = LogClock(time.time_ns, elapsed_ns, offset_ns, partial(_save_offset, path, actor_id))
-    if not (folder := LogDirectory(directory.name)).segments.single_node:
-        arguments = weakref.ref(clock), folder, actor_id
+    if not (log_dir := LogDirectory(directory.name)).segments.single_node:
+        arguments = weakref.ref(clock), log_dir, actor_id
         threading.Thread(target=synchronize, args=arguments, name="clock sync", daemon=True).start()
     return clock
 
 
-def synchronize(clock: weakref.ref[LogClock], folder: LogDirectory, actor_id: str) -> None:
-    """Ask the leader for the log time, until it responds or the replica has ended.
+def synchronize(clock: weakref.ref[LogClock], log_dir: LogDirectory, actor_id: str) -> None:
+    """Set the clock from the leader's log time. Retry until that succeeds, or until the replica or the actor is gone.
 
-    Old batches cannot show that time: an idle log looks like a clock that is ahead.
+    The timestamps of old batches are not enough, because a log that has been idle looks the same as a local clock that
+    runs ahead.
     """
-    request, pending = ReadCall(LOG_TIME, NO_ARGUMENTS), 2  # the second result is more precise: the leader is known
-    with contextlib.closing(LogClient(LocalDialer(folder))) as client:
-        while pending and clock() is not None and not (folder.removed or folder.vacated):
-            asked_at = elapsed_ns()
+    # The second request is faster, and so more precise, because the leader is then known.
+    request, pending = ReadCall(LOG_TIME, NO_ARGUMENTS), 2
+    with contextlib.closing(LogClient(LocalDialer(log_dir))) as client:
+        while pending and clock() is not None and not (log_dir.removed or log_dir.vacated):
+            sent_at = elapsed_ns()
             try:
                 log_time = unpack(client.ask(request, SYNC_TIMEOUT_SECONDS))
             except Exception as error:
-                if not folder.removed:
+                if not log_dir.removed:
                     report(actor_id, SYNC_JOB, error)
                     time.sleep(SYNC_RETRY_SECONDS)
             else:
                 pending -= 1
                 if (live := clock()) is not None:
-                    live.synchronize(log_time, asked_at)
+                    live.synchronize(log_time, sent_at)
     resolve(actor_id, SYNC_JOB)
 
 
 def _save_offset(path: Path, actor_id: str, offset_ns: int) -> None:
-    draft = path.with_name(f"{path.name}.{os.urandom(4).hex()}")
-    with attempt(actor_id, "saving the log time"), contextlib.suppress(FileNotFoundError):  # the actor was stopped
+    temporary = path.with_name(f"{path.name}.{os.urandom(4).hex()}")
+    # The directory is gone if the actor was stopped.
+    with attempt(actor_id, "saving the log time"), contextlib.suppress(FileNotFoundError):
         try:
-            draft.write_bytes(b"%d" % offset_ns)
-            draft.replace(path)
+            temporary.write_bytes(b"%d" % offset_ns)
+            temporary.replace(path)
         finally:
-            draft.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
 
 
 def _time_namespace() -> int:
-    """Return a number that is equal for processes whose `elapsed_ns` agree."""
+    """Return the id of this process's Linux time namespace. Processes with the same id agree on `elapsed_ns`."""
     try:
         return os.stat("/proc/self/ns/time").st_ino
     except FileNotFoundError:  # the kernel has no time namespaces

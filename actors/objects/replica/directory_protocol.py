@@ -26,21 +26,21 @@ class Dispatcher(Protocol):
         """Make the dispatcher check the outboxes now."""
 
     def trouble(self, route: tuple[str, Receiver]) -> str:
-        """Return why the messages from a sender to a receiver are delayed, or an empty string if nothing has failed."""
+        """Return the last error that delayed a (sender, receiver) route, or an empty string if nothing has failed."""
 
 
 class Directory(Protocol):
     """The services that need to find or create actors by name. An implementation must be picklable for Ray."""
 
     def start_dispatcher(
-        self, outboxes: OutboxView, calls: LocalCalls, folder: LogDirectory, spec: ObjectSpec
+        self, outboxes: OutboxView, calls: LocalCalls, log_dir: LogDirectory, spec: ObjectSpec
     ) -> Dispatcher:
         """Start the outbox dispatcher of a replica.
 
         Args:
             outboxes: the replica's pending messages and timers.
             calls: executes the dispatcher's commands on that replica.
-            folder: the actor's shared-memory directory on this node.
+            log_dir: the actor's shared-memory directory on this node.
             spec: the spec of the actor or pool that the replica belongs to.
         """
 
@@ -66,8 +66,13 @@ class Directory(Protocol):
         storage: Storage | None,
         namespace: str | None,
     ) -> ObjectSpec:
-        """Choose nodes for a new actor and return its spec. The other arguments become fields of `ObjectSpec`.
+        """Choose nodes for a new actor and return its spec.
 
         Args:
+            kind: the name of the actor's class.
+            first: the actor's serialized initial state.
+            code: the code of the actor's class.
             settings: the options that determine the actor's size and placement.
+            storage: where the actor is stored, or None if it is not stored.
+            namespace: the Ray namespace to record in the spec.
         """

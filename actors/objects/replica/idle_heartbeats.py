@@ -1,10 +1,16 @@
-"""Omega for the replicas of an object: while nobody calls that, heartbeats are slow, and cost next to nothing.
+"""The leader-electing failure detector (Omega) of an actor's replicas, with slow heartbeats while the actor is idle.
 
-1. A process is *alert* for some seconds after a request has come, or the log has changed. Then it beats quickly.
-2. After that it is *calm*, and beats once a second. Its count says so by being odd, so that others give it more time.
-3. Who sends a caller on to a calm leader knows that the caller wakes it, and expects quick heartbeats from then on.
-So a leader that was lost while it was calm costs the first caller about a second. If nobody calls, it is replaced
-after five, and timers may be late by that much.
+1. A process is *active* for some seconds after a request arrives or the log changes. It then sends fast heartbeats.
+2. After that it is *idle*, and sends one heartbeat per second. An idle process publishes odd heartbeat counts, which
+   signals the other processes to use a longer timeout for it.
+3. A replica that redirects a client to an idle leader knows that the client's request will wake that leader. The
+   replica therefore expects fast heartbeats from the leader again.
+
+As a result, losing an idle leader delays the first call by about a second. If there are no calls, the leader is
+replaced after five seconds, and the actor's timers may fire that much later.
+
+Threads and locks: the detector runs on its own thread. Other threads call `wake` and `expect`, which only set
+attributes and an event. There is no lock.
 """
 
 from __future__ import annotations
@@ -17,52 +23,59 @@ from typing import Any
 from rayrdma.actors.process.omega import HANGS, LiveOmega
 
 CALM_PERIOD = 1.0
-"""Seconds between two heartbeats of a calm process."""
+"""The interval between two heartbeats of an idle process."""
 ALERT = HANGS
-"""Seconds for which a process is alert. A method may take that long, and its process must not seem calm meanwhile."""
+"""How long a process stays active after a request. A method may run this long, and must not seem idle meanwhile."""
 ANNOUNCED = 1.0
-"""Seconds for which a process that has become calm still beats quickly. If the first odd counts were lost, others
-would take it for dead."""
-EXPECTED, WAKES = 2.0, 0.3
-"""Seconds for which quick heartbeats are expected of a leader that a caller was sent to, and until the first."""
+"""How long a process keeps sending fast heartbeats, with odd counts, after its active period has ended. If it slowed
+down at once and its first odd counts were lost, the other processes would suspect it.
+"""
+EXPECTED = 2.0
+"""How long a replica expects fast heartbeats from an idle leader after it has redirected a client to that leader."""
+WAKES = 0.3
+"""How long an idle leader has to send its first fast heartbeat after a client was redirected to it."""
 
 
 class CalmOmega(LiveOmega):
-    """Takes what `LiveOmega` takes.
+    """A `LiveOmega` with slow heartbeats while the actor is idle. All other arguments are passed to `LiveOmega`.
 
     Args:
-        calms: whether it is ever calm. The members of a group are to hear of a death at once, whether they call or not.
+        can_idle: if False, heartbeats never slow down. A process group needs this, because its members must learn of a
+            crash at once even if they make no calls.
     Attributes:
-        calm: whether this process beats slowly now.
+        calm: whether this process is idle and sends slow heartbeats.
     """
 
-    def __init__(self, *args: Any, calms: bool = True, **kwargs: Any) -> None:
+    def __init__(self, *args: Any, can_idle: bool = True, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
         self.calm, self._woken = False, True
         self._quick, self._alert_until = self._period, 0.0
-        self._expected: tuple[int, float] = -1, -math.inf  # the leader that a caller was sent to, and until when
-        self._alert = ALERT if calms else math.inf
+        # The leader that a client was last redirected to, and until when it must send fast heartbeats.
+        self._expected: tuple[int, float] = -1, -math.inf
+        self._alert = ALERT if can_idle else math.inf
         self._bell = threading.Event()
 
     def wake(self) -> None:
-        """Be alert. Every request comes this way, so it takes no more than it must."""
+        """Mark this process as active. Every request calls this method, so it does as little as possible."""
         self._woken = True
         if self.calm:
             self.calm = False
             self._bell.set()
 
     def expect(self, leader: int) -> None:
-        """A caller was sent to this process, which is alert as soon as that has come."""
+        """Expect fast heartbeats from ``leader``, because a client was just redirected to it and will wake it."""
         self._expected = leader, time.monotonic() + EXPECTED
 
     def _next_count(self) -> int:
+        """Return the next heartbeat count: even while this process is active, and odd afterwards."""
         return self._count + 2 - self._count % 2 + (not self._woken and time.monotonic() > self._alert_until)
 
     def _missed(self, process: int) -> float:
+        """Return how many missed heartbeats one silent step of a process counts as: less than one if it is idle."""
         if self._last[process] < 0 or self._last[process] % 2 == 0:
             return 1
-        expected, until = self._expected
-        if process == expected and time.monotonic() < until:
+        expected, deadline = self._expected
+        if process == expected and time.monotonic() < deadline:
             return min(1, self._first_patience * self._quick / WAKES)
         return self._period / CALM_PERIOD
 
@@ -70,12 +83,12 @@ class CalmOmega(LiveOmega):
         self._bell.clear()
         now = time.monotonic()
         announced = self._count % 2 == 1 and now > self._alert_until + ANNOUNCED
-        self.calm = announced  # before the look at _woken, so that no `wake` is missed
+        self.calm = announced  # set this before reading the wake flag, so that a concurrent `wake` is not missed
         if self._woken:
             self.calm, self._woken, self._alert_until = False, False, now + self._alert
         self._period = CALM_PERIOD if self.calm else self._quick
         super()._rest()
-        if not self.calm:  # a step that was cut short counts as a quick one
+        if not self.calm:  # if `wake` interrupted the sleep, count this step as a short one
             self._period = self._quick
 
     def _sleep(self) -> None:

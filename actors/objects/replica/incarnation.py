@@ -1,6 +1,12 @@
-"""One life of a replica: a process of the object's log, from its first step to its end.
+"""One incarnation of a replica: a process of the actor's replicated log, from its start until it fails or stops.
 
-It attaches the memories, opens its socket, and runs `ObjectProtocol`, whose `Replica` reads the log.
+An `Incarnation` attaches the memories (the copies of the log), opens a Unix socket for clients, and runs
+`ObjectProtocol`. That protocol consists of a `Replica`, which follows or leads the log, and a `Server`, which handles
+client requests.
+
+Threads and locks: an incarnation starts a heartbeat thread (`CalmOmega`) and, if the actor is stored, a storage thread
+(`StoredLog`). The protocol has no thread of its own. It runs on whichever thread holds the replica's lock,
+`ReplicaSupervisor.lock`: the supervisor's thread, or a caller's thread in this process.
 """
 
 from __future__ import annotations
@@ -48,27 +54,41 @@ from rayrdma.replication.state_machine.divergence import blame, retrace
 from rayrdma.transports.local_socket import LocalSocket
 from rayrdma.transports.shm import ShmConnection, ShmFan
 
-NAP, LONG_NAP, LONGEST_NAP = 0.01, 0.08, 1.0
-"""Pauses, in seconds, of a follower between two looks at what the leader has decided: the shortest one; the longest one
-while the leader writes; and while it does not. Nobody waits for that, and many slots cost little more than one. A
-request and a new leader wake it at once."""
+NAP = 0.01
+"""The shortest interval at which a follower polls the log for decided slots.
+
+No caller waits for this polling, and applying many slots at once costs little more than applying one. A request or a
+leader change wakes the follower at once.
+"""
+LONG_NAP = 0.08
+"""The interval at which an active follower of a multi-node log polls the memories."""
+LONGEST_NAP = 1.0
+"""The longest interval at which an active follower of a single-node log polls. It also caps the supervisor's sleep."""
 CALM_NAP = 5.0
-"""The same while the process is calm, for memories on other machines, too. A write to one here ends it."""
+"""The interval at which an idle follower polls the memories, local or remote. A write to a local one ends the wait."""
 GLANCE = 0.2
-"""Seconds after which it sees at the latest that the leader writes again."""
-PERIOD, FAR_PERIOD = 0.2, 0.02
-"""Seconds between two heartbeats. The second number is for objects on several machines: on one the kernel tells of a
-death, and heartbeats only show who hangs."""
-PATIENCE, FAR_PATIENCE = 3, 5
-"""Missed heartbeats after which a process counts as dead, at first. More means slower take-overs, fewer means false
-ones."""
+"""The interval at which a sleeping replica checks whether the log's local memories have been written to."""
+PERIOD = 0.2
+"""The heartbeat interval of a single-node actor. It can be long, because the kernel reports a local process's death, so
+heartbeats only have to detect a hang.
+"""
+FAR_PERIOD = 0.02
+"""The heartbeat interval of a multi-node actor, where only missing heartbeats reveal a remote process's death."""
+PATIENCE = 3
+"""The initial number of missed heartbeats after which a replica of a single-node actor is suspected. A higher number
+makes failovers slower, and a lower one causes needless failovers.
+"""
+FAR_PATIENCE = 5
+"""The initial number of missed heartbeats after which a replica of a multi-node actor is suspected."""
 LONGEST_WAIT = 1_500.0
-"""Milliseconds after which who waits for a change has to ask again: before it takes a replica for dead."""
+"""How long the server holds a request that waits for a change before it makes the client send the request again. This
+is shorter than the client's timeout, so that the client does not take the replica for dead.
+"""
 _read_request = msgspec.msgpack.Decoder(ClientRequest).decode
 
 
 class Diverged(RayrdmaError):
-    """The state of this replica is not that of the leader, so a method is not deterministic."""
+    """This replica's state differs from the leader's, which means that a method of the actor is not deterministic."""
 
 
 class Interrupted(RayrdmaError):
@@ -76,7 +96,7 @@ class Interrupted(RayrdmaError):
 
 
 class ObjectProcess(LiveProcess):
-    """A process that does little while it gets no requests."""
+    """The runtime of a replica's protocol. It polls the memories only rarely while the actor is idle."""
 
     stored: StoredLog | None = None
     _omega: CalmOmega
@@ -100,17 +120,19 @@ class ObjectProcess(LiveProcess):
 
 
 class ObjectProtocol(Protocol):
-    """The protocol that each replica of an object runs: the replicated log, and a server for whoever asks it.
+    """The protocol that each replica of an actor runs: the replicated log, and a server for client requests.
+
+    Each incarnation creates a subclass that sets the following class attributes.
 
     Attributes:
-        spec: what the object is made of.
-        modules: what this process imports.
-        shape: how large the log is.
-        memories: those that the log is on.
-        life: the number of this incarnation.
-        clock: gives the log its timestamps.
-        socket: at which it is asked.
-        notes: of this process, if the object is a pool.
+        spec: the actor's spec.
+        modules: where this process imports the actor's class from.
+        shape: the dimensions of the log.
+        memories: the memory set that the log lives on.
+        life: the incarnation number.
+        clock: supplies the timestamps of log entries.
+        socket: the Unix socket on which clients send requests.
+        notes: where this process records which pooled actor is running; None if the actor is not a pool.
     """
 
     name = "replicated object"
@@ -149,128 +171,165 @@ class ObjectProtocol(Protocol):
             self.replica.state.sessions.time = self.spec.storage.began
         stored = cast(ObjectProcess, process).stored
         if stored is not None:
-            stored.attach(self.replica)  # before it runs: the first leader applies what the log holds at once
+            # Attach before the replica runs, because a first leader applies the existing log at once.
+            stored.attach(self.replica)
         self.server = Server(process, self.replica, LONGEST_WAIT, self.listens)
         await self.server.run()
 
     def listens(self, client: int) -> bool:
-        """Whether a client would take an answer now. Who was killed is connected for some more milliseconds."""
+        """Return whether a client is still running and can receive a response.
+
+        An open connection does not prove that, because a killed process stays connected for a few more milliseconds.
+        """
         pid = self.socket.pid(client)
         return pid == 0 or (pid is not None and goes_on(pid))
 
     def diverged(self, slot: int, before: bytes, calls: Sequence[Call]) -> None:
-        """End this incarnation, and name the method that is not deterministic, or what an upgrade lacks here."""
-        if isinstance(self.machine, Pool):  # whose other members need this replica
+        """Handle a state that differs from the leader's. Except in a pool, raise an error that ends this incarnation.
+
+        Args:
+            slot: the slot at which the difference was detected.
+            before: an earlier snapshot of the state; `NOT_KEPT` if the state is too large to keep a copy; empty if an
+                upgrade in this slot failed here or produced a different state.
+            calls: the calls that were applied since ``before``. They are replayed to find the method at fault.
+        Raises:
+            Diverged: a method is not deterministic. The message names it if possible.
+            OtherCode: this process cannot run the upgraded class.
+        """
+        if isinstance(self.machine, Pool):  # the other members still need this replica, so only evict the one at fault
             return self.machine.notes.accuse(self.machine.last, "its replicas differ, so a method is not deterministic")
         if before == NOT_KEPT:
-            raise Diverged("a method is not deterministic; the state is too large to keep what it takes to name it")
+            raise Diverged(
+                "a method is not deterministic, but the state is too large to keep the copy that would identify it"
+            )
         if not before:
-            why = self.machine.failure or "its state would be another one than at the leader"
-            raise OtherCode(f"process {os.getpid()} holds no replica of the new version: {why}")
-        theirs = elsewhere(partial(retrace_here, self.spec, before, list(calls)))
-        raise Diverged(blame(self.machine, before, calls, None if isinstance(theirs, str) else theirs))
+            reason = self.machine.failure or "the upgrade produced a different state here than on the leader"
+            raise OtherCode(f"process {os.getpid()} cannot run a replica of the new version: {reason}")
+        subprocess_trace = elsewhere(partial(retrace_here, self.spec, before, list(calls)))
+        raise Diverged(
+            blame(self.machine, before, calls, None if isinstance(subprocess_trace, str) else subprocess_trace)
+        )
 
 
 def on_main_thread() -> bool:
-    """Whether this is the thread that signals interrupt."""
+    """Return whether the caller is on the main thread, the only one that Python's signal handlers interrupt."""
     return threading.current_thread() is threading.main_thread()
 
 
 def retrace_here(spec: ObjectSpec, before: bytes, calls: Sequence[Call]) -> Sequence[int]:
-    """What `retrace` gives in this process."""
+    """Replay ``calls`` on the snapshot ``before`` in this process, and return a digest of each call's effect."""
     return retrace(cast(ObjectMachine, build_machine(spec, ObjectModules())), before, calls)
 
 
 class Awaited(threading.Event):
-    """Lets a thread wait for the completion of an operation, as a task would."""
+    """An event that lets a thread, instead of a protocol task, wait for a memory operation or a task to complete."""
 
     def wake(self, completion: Completion[Any]) -> None:
-        """The operation is complete."""
+        """Wake the waiting thread, because the operation has completed."""
         self.set()
 
 
 class Incarnation:
-    """One process of the log, from its first step to its end. A replica that fails restarts as a new incarnation.
+    """One process of the log, from its start until it fails or stops. A failed replica restarts as a new incarnation.
 
-    It owns ``replica_id``, and releases that together with everything else if it cannot start.
+    The constructor starts the incarnation. It takes ownership of ``replica_id``, and releases that id and all other
+    resources if the start fails.
 
+    Args:
+        log_dir: the actor's shared-memory directory on this node.
+        spec: the actor's spec.
+        modules: where this process imports the actor's class from.
+        extra_regions: regions that the memories have in addition to those of the log.
+        replica_id: the process id and incarnation number that the caller has claimed.
+        on_leader_change: called on the heartbeat thread with the new leader's process id, and with whether this
+            incarnation has seen a heartbeat of the previous leader.
+        create_wal_writer: creates the writer that holds responses back until they are stored; None if the actor is not
+            stored.
     Attributes:
-        running: whether it may be used. After a failure its state may hold half of a call.
-        error: why it failed, if it did.
+        running: whether the incarnation may be used. After a failure, its state may contain a partly applied call.
+        error: the error that ended the incarnation, or None if it has not failed.
+        stored: the writer of the write-ahead log, or None if the actor is not stored.
+        omega: the failure detector, which elects the leader.
     """
 
     def __init__(
         self,
-        folder: LogDirectory,
+        log_dir: LogDirectory,
         spec: ObjectSpec,
         modules: Modules,
-        own: Sequence[Region],
+        extra_regions: Sequence[Region],
         replica_id: ReplicaId,
-        elected: Callable[[int, bool], None],
-        store: Callable[[LocalSocket], StoredLog] | None = None,
+        on_leader_change: Callable[[int, bool], None],
+        create_wal_writer: Callable[[LocalSocket], StoredLog] | None = None,
     ) -> None:
         self.running = True
         self.error: Exception | None = None
         with contextlib.ExitStack() as self._resources:
             self._resources.callback(os.close, replica_id.lock)
-            self._resources.callback(folder.membership.unregister, replica_id.process)
-            self._start(folder, spec, modules, own, replica_id, elected, store)
+            self._resources.callback(log_dir.membership.unregister, replica_id.process)
+            self._start(log_dir, spec, modules, extra_regions, replica_id, on_leader_change, create_wal_writer)
             self._resources = self._resources.pop_all()
 
     def _start(
         self,
-        folder: LogDirectory,
+        log_dir: LogDirectory,
         spec: ObjectSpec,
         modules: Modules,
-        own: Sequence[Region],
+        extra_regions: Sequence[Region],
         replica_id: ReplicaId,
-        elected: Callable[[int, bool], None],
-        store: Callable[[LocalSocket], StoredLog] | None,
+        on_leader_change: Callable[[int, bool], None],
+        create_wal_writer: Callable[[LocalSocket], StoredLog] | None,
     ) -> None:
-        on_end = self._resources.callback
-        segments = folder.segments
+        on_close = self._resources.callback
+        segments = log_dir.segments
         id, n, shape = replica_id.process, segments.max_processes, segments.shape
-        regions = [*shape.regions(n), *own]
-        here = [segments.attach(memory, id) for memory in segments.local(segments.active_set.memories)]
-        near = here if segments.single_node else []
-        fans = {region.name: ShmFan(near, region, id, 0) for region in regions} if near else {}
+        regions = [*shape.regions(n), *extra_regions]
+        local_segments = [segments.attach(memory, id) for memory in segments.local(segments.active_set.memories)]
+        direct_segments = local_segments if segments.single_node else []
+        fans = {region.name: ShmFan(direct_segments, region, id, 0) for region in regions} if direct_segments else {}
         self._log = fans.get(LOG)
         log = next(region for region in regions if region.name == LOG)
-        self._log_here = self._log or ShmFan(here, log, id, 0)
-        self._elected, self._ended = elected, False
-        self._seen = 0  # how often the log had changed at the end of the last rest
-        self._looked: int | None = 0  # how often the log had changed when this replica last had all of it
+        self._log_here = self._log or ShmFan(local_segments, log, id, 0)
+        self._elected, self._ended = on_leader_change, False
+        self._seen = 0  # the log's change counter at the end of the last `rest`
+        self._looked: int | None = 0  # the log's change counter when this replica was last fully caught up
         self.replica_id = replica_id
-        socket: Any = LocalSocket(folder.membership.socket_path(id), n)
+        socket: Any = LocalSocket(log_dir.membership.socket_path(id), n)
         self.socket = socket
-        on_end(socket.close)
-        self.stored = None if store is None else store(socket)
+        on_close(socket.close)
+        self.stored = None if create_wal_writer is None else create_wal_writer(socket)
         if self.stored is not None:
-            on_end(self.stored.close)
+            on_close(self.stored.close)
         outbox: Any = socket if self.stored is None else self.stored
-        self._connections: list[Any] = [ShmConnection(memory, regions, id, 0) for memory in near]
-        if not near:
-            self._connections = connect(folder, replica_id, regions, socket.watch)
-        self._pulses = connect_pulses(folder, replica_id)
+        self._connections: list[Any] = [ShmConnection(memory, regions, id, 0) for memory in direct_segments]
+        if not direct_segments:
+            self._connections = connect(log_dir, replica_id, regions, socket.watch)
+        self._pulses = connect_pulses(log_dir, replica_id)
         for connection in (*self._connections, *self._pulses):
-            on_end(connection.close)
+            on_close(connection.close)
         self.omega = CalmOmega(
             id,
             n,
             MemoryBoard(id, self._pulses),
             PERIOD if segments.single_node else FAR_PERIOD,
-            folder.membership.pid,
+            log_dir.membership.pid,
             steps=lambda: self.process.steps,
             life=replica_id.life,
             changed=self._changed,
             patience=PATIENCE if segments.single_node else FAR_PATIENCE,
-            mutex=folder.membership.mutex,
-            calms=bool(spec.replicas),
+            mutex=log_dir.membership.mutex,
+            can_idle=bool(spec.replicas),
         )
-        signer, notes = Signer(id), SharedNotes(folder.path) if spec.is_pool else None
-        self.clock = log_clock(folder.path, spec.origin)
-        served = {"spec": spec, "modules": modules, "shape": shape, "memories": segments.active_set, "socket": socket}
-        served |= {"life": replica_id.life, "notes": notes, "clock": self.clock}
+        signer, notes = Signer(id), SharedNotes(log_dir.path) if spec.is_pool else None
+        self.clock = log_clock(log_dir.path, spec.origin)
+        attributes = {
+            "spec": spec,
+            "modules": modules,
+            "shape": shape,
+            "memories": segments.active_set,
+            "socket": socket,
+        }
+        attributes |= {"life": replica_id.life, "notes": notes, "clock": self.clock}
         self.process: ObjectProcess = ObjectProcess(
             id,
             n,
@@ -279,7 +338,7 @@ class Incarnation:
             str(id),
             instance=0,
             epoch_ns=0,
-            protocol=type("Served", (ObjectProtocol,), served),
+            protocol=type("Served", (ObjectProtocol,), attributes),
             inbox=socket,
             outbox=outbox,
             omega=self.omega,
@@ -295,54 +354,63 @@ class Incarnation:
         self._served = cast(ObjectProtocol, self.process.protocol)
         if self.stored is not None:
             self.stored.start()
-        # Register before the first heartbeat, or other replicas would check the pid of an earlier incarnation.
-        folder.membership.register(id)
+        # Register the pid before the first heartbeat. Otherwise other replicas would check the pid of an earlier
+        # incarnation, and conclude that this one is dead.
+        log_dir.membership.register(id)
         self.omega.start()
-        on_end(self.omega.join)
-        on_end(self.omega.stop)
+        on_close(self.omega.join)
+        on_close(self.omega.stop)
 
     def fail(self, error: BaseException) -> None:
-        """Take this incarnation out of use after an exception has escaped from its code, and wake its thread.
+        """Mark this incarnation as failed after an exception has escaped from its code, and wake the supervisor's
+        thread.
 
         Raises:
-            KeyboardInterrupt, SystemExit: if that is the exception. It is meant for the thread's own code.
+            KeyboardInterrupt, SystemExit: ``error`` is one of these. It is re-raised because it is meant for the
+                caller's own code.
         """
-        # A task reports SystemExit, which a signal handler may have raised, as a bug of its protocol.
+        # A protocol task wraps SystemExit in ProtocolError. On the main thread, a signal handler may have raised it, so
+        # unwrap it.
         if isinstance(error, ProtocolError) and isinstance(error.__cause__, SystemExit) and on_main_thread():
             error = error.__cause__
         if self.running:
             self.running = False
-            interrupted = Interrupted(f"it restarted after {type(error).__name__} had interrupted a call")
+            interrupted = Interrupted(f"the replica restarted because {type(error).__name__} interrupted a call")
             self.error = error if isinstance(error, Exception) else interrupted
             self.socket.ring()
         if not isinstance(error, Exception):
             raise error from None
 
-    def _changed(self, led: bool) -> None:
+    def _changed(self, had_leader: bool) -> None:
+        """Wake the supervisor's thread and report the new leader. This runs on the heartbeat thread."""
         self.omega.wake()
         self.socket.ring()
-        self._elected(self.omega.leader, led)
+        self._elected(self.omega.leader, had_leader)
 
     @property
     def replica(self) -> Replica:
-        """The replica of the log, with the state and what it knows of sessions."""
+        """The consensus replica, which holds the applied state and the table of client sessions."""
         return self._served.replica
 
     @property
     def machine(self) -> ObjectMachine | Pool:
-        """The object."""
+        """The state machine: the actor itself, or the pool with its members."""
         return self._served.machine
 
     @property
     def fresh(self) -> bool:
-        """Whether nothing was written to the log since this replica had everything that was in it."""
-        # Whatever anybody was told before now is on a majority of the memories.
+        """Whether the log is unchanged since this replica last caught up with it. Always False for a multi-node log."""
+        # Every acknowledged command was written to a majority of the memories. So if nothing has been written since,
+        # this replica's state includes all of them and a read from it is linearizable.
         return self._log is not None and self._log.changes() == self._looked
 
     def serve(self) -> bool:
-        """Hand the requests that have come to the server, and return whether the last one's client waits for it.
+        """Pass the requests that are waiting on the socket to the server. The caller must hold the replica's lock.
 
-        A step of the process does so, too, but looks at timers and memories first.
+        This is the fast path. A full step of the process also serves requests, but checks timers and memories first.
+
+        Returns:
+            True if there was a request and the client of the last one is waiting for a response.
         """
         server, last = self._served.server, None
         for _ in range(TOGETHER):
@@ -363,15 +431,15 @@ class Incarnation:
         return last[1].number > 0
 
     def rest(self, seconds: float) -> bool:
-        """Return when there is a request, another leader or something new in the log here, or after so many seconds.
+        """Sleep until a request arrives, the leader changes, a local memory is written to, or ``seconds`` have passed.
 
         Returns:
-            Whether anything was written to the log here since the last rest.
+            Whether the log's local memories have been written to since the previous call.
         """
-        until, seen = time.monotonic() + seconds, self._seen
-        while (left := until - time.monotonic()) > 0:
+        deadline, seen = time.monotonic() + seconds, self._seen
+        while (remaining_s := deadline - time.monotonic()) > 0:
             self.clock.alive()
-            if self.socket.is_ready(min(left, GLANCE)) or self._log_here.changes() != seen:
+            if self.socket.is_ready(min(remaining_s, GLANCE)) or self._log_here.changes() != seen:
                 break
         self._seen = self._log_here.changes()
         if self._seen != seen:
@@ -379,9 +447,13 @@ class Incarnation:
         return self._seen != seen
 
     async def refresh(self, request: Command | ReadCall) -> bytes | None:
-        """Catch up with the log, and then answer; None if this process led and was deposed meanwhile."""
+        """Catch up with the log, then return the response to a read or to a command that is already in the log.
+
+        Returns:
+            The response, or None if the command is not in the log or if this replica was deposed as leader meanwhile.
+        """
         changes = self._log.changes() if self._log is not None else None
-        if isinstance(request, Command):  # what follows it in the log does not matter
+        if isinstance(request, Command):  # stop as soon as the command is applied; later slots do not matter
             await self.replica.read(lambda: self.answer(request) is not None)
         elif await self.replica.read():
             self._looked = changes
@@ -390,20 +462,22 @@ class Incarnation:
         return self.answer(request)
 
     def answer(self, request: Command | ReadCall) -> bytes | None:
-        """The answer by the state that this replica has now; None: a command has not been carried out."""
+        """Return the response from this replica's current state, or None for a command that it has not applied."""
         return self.replica.state.sessions.answer(request) if isinstance(request, Command) else self.call(request)
 
     def call(self, read: ReadCall) -> bytes:
-        """Carry out a read on the state that this replica has now."""
+        """Execute a read on this replica's current state, and return the serialized result."""
         return self.replica.state.sessions.read(read.method, read.arguments)
 
     def forked(self) -> None:
-        """Close what would hide the parent's death: its callers' connections, and the lock of its number."""
+        """Close the socket and the process-id lock in a forked child. If they stayed open, they would hide the parent's
+        death from its clients and from other replicas.
+        """
         if not self._ended:
             self.socket.close()
             os.close(self.replica_id.lock)
 
     def end(self) -> None:
-        """Stop all threads, close everything, and leave the number to others."""
+        """Stop the incarnation's threads, close its connections, and release its process id."""
         self.running, self._ended = False, True
         self._resources.close()

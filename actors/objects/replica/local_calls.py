@@ -1,4 +1,8 @@
-"""Executes calls on the replica in the caller's own process and thread, which avoids a round trip to the leader."""
+"""Executes calls on the replica in the caller's own process and thread, which avoids a round trip to the leader.
+
+Threads and locks: any thread may call in. It takes the replica's lock (`ReplicaSupervisor.lock`) to run the replica,
+and releases that lock before it waits for a remote memory or for the storage thread. A *memory* is one copy of the log.
+"""
 
 from __future__ import annotations
 
@@ -7,7 +11,7 @@ from queue import Empty, SimpleQueue
 from typing import Any
 
 from rayrdma.actors.objects.client.session_pool import FOLLOWER_READ_TIMEOUT_S
-from rayrdma.actors.objects.replica.incarnation import NAP, Awaited
+from rayrdma.actors.objects.replica.incarnation import Awaited
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.tasks import Task
@@ -16,9 +20,12 @@ from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.consensus.sessions import AskAgain
 
 REMOTE_COMMIT_TIMEOUT_S = 0.2
-"""How long a leader waits for memories on other nodes before it tells its caller to retry. It may have been deposed."""
+"""How long a leader waits for memories on other nodes before its caller must retry. The leader may have been deposed.
+"""
 MEMORY_OPERATION_TIMEOUT_S = 5.0
 """How long a memory operation waits for a memory on another node, or for the replica to restart."""
+RESTART_POLL_S = 0.01
+"""The interval at which a memory operation checks whether the replica has finished restarting."""
 
 
 class LocalCalls:
@@ -33,11 +40,11 @@ class LocalCalls:
         return self._supervisor.incarnation.omega.leader
 
     def ask(self, request: Open | Command | ReadCall) -> Any:
-        """Execute a request on this replica if it can do so without asking another one.
+        """Execute a request on this replica, if that needs no other replica.
 
         Returns:
-            The response; None if the leader must be asked; AskAgain if the leader must be asked and the request may
-            have been applied.
+            The response. None if the request was not executed and must be sent to the leader. `AskAgain` if it must be
+            sent to the leader but may already have been applied.
         """
         if isinstance(request, ReadCall):
             return self.read(request)
@@ -55,7 +62,7 @@ class LocalCalls:
             except BaseException as error:
                 incarnation.fail(error)
                 raise
-        if incarnation.process.ready:  # another caller may be waiting for the change that this request has made
+        if incarnation.process.ready:  # run the tasks that this request has woken, such as another caller's wait
             supervisor.step()
         try:  # local memories respond at once; responses of remote ones arrive on the supervisor's thread
             response = responses.get(timeout=0 if supervisor.folder.segments.single_node else REMOTE_COMMIT_TIMEOUT_S)
@@ -63,19 +70,22 @@ class LocalCalls:
             return AskAgain()
         if incarnation.stored is None:
             return response
-        # K1: a response must wait for storage. Only now is the request's slot certain to be among the applied ones.
+        # Invariant K1: a response may be sent only once its batch is stored. Read the applied slot only now, because
+        # earlier it might not have included this request.
         with supervisor.lock:
             applied = incarnation.replica.state.applied
         return response if incarnation.stored.wait(applied) else AskAgain()
 
     def read(self, request: Command | ReadCall) -> bytes | None:
-        """Return the response to a read, or to a command that is already in the log, after catching up with the log.
+        """Catch up with the log, and return the response to a read or to a command that is already in the log.
 
         Returns:
-            None if the leader must be asked: this replica cannot respond in time, or the command is not in the log.
+            The response, or None if the request must be sent to the leader because this replica cannot respond in time
+            or the command is not in the log.
         """
         supervisor = self._supervisor
-        # Only the leader knows what has been stored, and only a pool's leader may run a call that has had no dry run.
+        # A stored actor or a pool always uses the leader. Only the leader knows which batches are stored, and only a
+        # pool's leader may run a call that has not passed a dry run.
         if supervisor.outdated or supervisor.spec.storage is not None or supervisor.spec.is_pool:
             return None
         with supervisor.lock:
@@ -118,10 +128,10 @@ class LocalCalls:
                     break
             if time.monotonic() > deadline:
                 raise EnvironmentProblem(f"the replica in this process is restarting: {supervisor.restart_cause()}")
-            time.sleep(NAP)
+            time.sleep(RESTART_POLL_S)
         # Shared memory responds at once or never, so only a remote memory is worth waiting for.
         if not completion.done and (
             supervisor.folder.segments.single_node or not completed.wait(MEMORY_OPERATION_TIMEOUT_S)
         ):
-            raise EnvironmentProblem(f"memory {arguments[0]} has crashed: it does not answer")
+            raise EnvironmentProblem(f"memory {arguments[0]} has crashed: it does not respond")
         return completion.value

@@ -24,9 +24,11 @@ def build_machine(
     """Return a state machine that holds the actor's initial state.
 
     A process that runs the user's own modules cannot load the versions of the class from before an upgrade. If the
-    actor has been upgraded, such a process gets a machine without a state, and its replica starts from a snapshot.
+    actor has been upgraded, such a process gets a state machine without a state, and its replica starts from a
+    snapshot.
 
     Args:
+        spec: the spec of the actor or pool.
         modules: where this process imports the actor's class from.
         signalled: returns whether a signal, such as Ctrl-C, can interrupt the current thread.
         notes: where a pool records which member is running, for the watchdog.
@@ -35,10 +37,13 @@ def build_machine(
         UsageError: a user's process tries to join a pool.
     """
     if spec.format != FORMAT:
-        raise OtherCode(f"process {os.getpid()} holds no replica: rayrdma {VERSION} can not go on with the object")
+        raise OtherCode(
+            f"process {os.getpid()} cannot run a replica: its rayrdma {VERSION} uses a different format than the "
+            "actor; install the version of rayrdma that created the actor"
+        )
     if spec.is_pool:
         if not isinstance(modules, ObjectModules):
-            raise UsageError("a pool can not be joined; join one of its objects")
+            raise UsageError("a pool cannot be joined; join one of its actors instead")
         pool = Pool(pool_loading(modules), signalled, notes, time.monotonic_ns)
         pool.restore(spec.first)
         return pool
@@ -56,6 +61,6 @@ def build_machine(
         raise
     except Exception as error:
         raise OtherCode(
-            f"process {os.getpid()} holds no replica, for the object's class can not be loaded there ({error}); "
-            "install what it needs, and end the process"
+            f"process {os.getpid()} cannot run a replica, because it cannot load the actor's class ({error}); "
+            "install the class's dependencies on that node, then kill the process so that it restarts"
         ) from error

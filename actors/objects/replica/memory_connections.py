@@ -1,4 +1,8 @@
-"""How a process of a replicated object reaches its memories: by shared memory here, and by tcp on other machines."""
+"""Connects a replica to the memories (the copies of its log): by shared memory on this node, and by TCP on others.
+
+The log connections are used under the replica's lock. The heartbeat thread has separate connections, so that it never
+waits for that lock.
+"""
 
 from __future__ import annotations
 
@@ -20,57 +24,67 @@ from rayrdma.transports.tcp import TcpEnd
 
 
 class LazyConnection:
-    """A connection that is made at its first use. By then there is the memory; now there may be none."""
+    """A connection that is opened on first use, because its memory may not exist yet when the replica starts."""
 
     def __init__(self, connect: Callable[[], Connection]) -> None:
         self._connect = connect
 
     def __getattr__(self, name: str) -> Any:
-        found = getattr(self._connection, name)
-        if callable(found) or name == "transport":  # these stay the same, and each operation asks for them
-            setattr(self, name, found)
-        return found
+        attribute = getattr(self._connection, name)
+        if callable(attribute) or name == "transport":  # cache these: they never change, and every operation uses them
+            setattr(self, name, attribute)
+        return attribute
 
     @cached_property
     def _connection(self) -> Connection:
         return self._connect()
 
     def close(self) -> None:
-        """Close it, if it was made."""
+        """Close the connection if it has been opened."""
         if "_connection" in vars(self):
             self._connection.close()
 
 
 def connect(
-    folder: LogDirectory, replica_id: ReplicaId, regions: Sequence[Region], watch: Callable[[int], None]
+    log_dir: LogDirectory, replica_id: ReplicaId, regions: Sequence[Region], watch: Callable[[int], None]
 ) -> list[Any]:
-    """A process's connections to all memories, also to those that the log may move to.
+    """Return a replica's lazy connections, indexed by memory number, up to the last memory of the next memory set.
+
+    The next set is included because the log may move there while the replica is running.
 
     Args:
-        watch: is given the descriptors that tell of answers from other machines.
+        log_dir: the actor's shared-memory directory on this node.
+        replica_id: the process id and incarnation under which the replica connects.
+        regions: the regions that each memory holds.
+        watch: called with the file descriptor of each TCP connection, so that a response can wake the replica.
     """
 
     def reach(memory: int) -> Connection:
-        if not os.fstat(replica_id.lock).st_nlink:  # another process may have its number on the new memories
-            raise EnvironmentProblem(f"{folder.path} was removed, so this replica has lost its process number")
-        if folder.segments.local([memory]):
-            return ShmConnection(folder.segments.attach(memory, replica_id.process), regions, replica_id.process, 0)
-        end = TcpEnd(folder.locate_memory(memory).address, memory, replica_id.process, replica_id.life)
-        watch(end.fileno())
-        return FrameConnection(end, regions)
+        # The lock file was deleted, so another process may have claimed the same id.
+        if not os.fstat(replica_id.lock).st_nlink:
+            raise EnvironmentProblem(f"{log_dir.path} was removed, so this replica has lost its process id")
+        if log_dir.segments.local([memory]):
+            return ShmConnection(log_dir.segments.attach(memory, replica_id.process), regions, replica_id.process, 0)
+        endpoint = TcpEnd(log_dir.locate_memory(memory).address, memory, replica_id.process, replica_id.life)
+        watch(endpoint.fileno())
+        return FrameConnection(endpoint, regions)
 
-    present = folder.segments.active_set.memories
-    return [LazyConnection(partial(reach, memory)) for memory in range(present[-1] + 1 + len(present))]
+    active = log_dir.segments.active_set.memories
+    return [LazyConnection(partial(reach, memory)) for memory in range(active[-1] + 1 + len(active))]
 
 
-def connect_pulses(folder: LogDirectory, replica_id: ReplicaId) -> list[Connection]:
-    """Its connections to what heartbeats are shown on: one of those memories that would only be lost together."""
-    beats = [heartbeat_region(folder.segments.max_processes)]
+def connect_pulses(log_dir: LogDirectory, replica_id: ReplicaId) -> list[Connection]:
+    """Return a replica's connections to the segments in which heartbeats are published.
+
+    A multi-node log uses the heartbeat segment of every memory. A single-node log uses only one, because its memories
+    can only be lost together.
+    """
+    regions = [heartbeat_region(log_dir.segments.max_processes)]
     return [
-        ShmConnection(folder.segments.attach_heartbeats(memory), beats, replica_id.process, 0)
-        if folder.segments.local([memory])
+        ShmConnection(log_dir.segments.attach_heartbeats(memory), regions, replica_id.process, 0)
+        if log_dir.segments.local([memory])
         else FrameConnection(
-            TcpEnd(folder.locate_memory(memory).address, -1 - memory, replica_id.process, replica_id.life), beats
+            TcpEnd(log_dir.locate_memory(memory).address, -1 - memory, replica_id.process, replica_id.life), regions
         )
-        for memory in folder.segments.active_set.memories[: 1 if folder.segments.single_node else None]
+        for memory in log_dir.segments.active_set.memories[: 1 if log_dir.segments.single_node else None]
     ]

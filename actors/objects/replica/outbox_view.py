@@ -1,4 +1,7 @@
-"""Gives the outbox dispatcher read access to a replica's pending messages and timers."""
+"""Gives the outbox dispatcher's thread read access to a replica's pending messages and timers.
+
+Only `OutboxView.due` takes the replica's lock. The other methods read the live state without it.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ class OutboxView:
 
     @property
     def is_stopped(self) -> bool:
-        """Whether the replica has left for good."""
+        """Whether the replica has stopped permanently, as opposed to restarting."""
         return self._supervisor.stopped.is_set()
 
     def due(self) -> tuple[list[tuple[str, Receiver]], list[str], float]:

@@ -3,7 +3,11 @@
 * `ReplicaSupervisor` drives the replica on a background thread and restarts it after a failure.
 * `LocalCalls` executes calls on the caller's thread.
 * `StatusReporter` collects the status.
-* A `Dispatcher`, started when the first message is sent, delivers what it finds in the `OutboxView`.
+* A `Dispatcher`, started when the first message is sent, delivers the messages that it finds in the `OutboxView`.
+
+Threads: a replica has the supervisor's thread and a heartbeat thread. A stored actor adds a storage thread, and an
+actor that sends messages adds the dispatcher's. One lock, `ReplicaSupervisor.lock`, protects the replica's state.
+`LocalReplica` may be used from any thread.
 """
 
 from __future__ import annotations
@@ -27,10 +31,10 @@ from rayrdma.replication.state_machine.outbox_records import Receiver
 
 
 class LocalReplica:
-    """A replica in this process. It starts at once and runs, across restarts, until `leave` or the actor's end.
+    """A replica in this process. It starts at once, and runs across restarts until `leave` or until the actor stops.
 
     Args:
-        folder: the actor's shared-memory directory on this node.
+        log_dir: the actor's shared-memory directory on this node.
         spec: the actor's spec.
         claim_id: claims the process id for each new incarnation.
         extra_regions: regions that the memories have in addition to those of the log, for `LocalCalls.operate`.
@@ -46,7 +50,7 @@ class LocalReplica:
 
     def __init__(
         self,
-        folder: LogDirectory,
+        log_dir: LogDirectory,
         spec: ObjectSpec,
         claim_id: Callable[[], ReplicaId],
         extra_regions: Sequence[Region] = (),
@@ -58,9 +62,10 @@ class LocalReplica:
         refuse_effects()
         self._directory = directory
         self._dispatcher: Dispatcher | None = None
-        self._woken_for: tuple[object, int] = None, 0  # the leadership term and the outboxes' change counter
+        # The leadership term and the outboxes' change counter when the dispatcher was last woken.
+        self._woken_for: tuple[object, int] = None, 0
         self._supervisor = ReplicaSupervisor(
-            folder, spec, claim_id, extra_regions, on_leader_change, modules, self._wake_dispatcher
+            log_dir, spec, claim_id, extra_regions, on_leader_change, modules, self._wake_dispatcher
         )
         self.calls = LocalCalls(self._supervisor)
         self.reporter = StatusReporter(self._supervisor, self._delivery_error)
@@ -93,18 +98,18 @@ class LocalReplica:
         return self._supervisor.incarnation.replica.state.sessions.size
 
     def snapshot(self) -> bytes | None:
-        """Return the current state of this replica, or None while it restarts."""
+        """Return this replica's serialized state, or None while the replica restarts."""
         with self._supervisor.lock:
             incarnation = self._supervisor.running_incarnation()
             return None if incarnation is None else incarnation.machine.snapshot()
 
     def checkpoint(self) -> None:
-        """Store a snapshot now, if the actor is stored and this replica leads."""
+        """Store a snapshot now, if the actor has a storage path and this replica is the leader."""
         if (wal_writer := self._supervisor.incarnation.stored) is not None:
             wal_writer.checkpoint()
 
     def leave(self) -> None:
-        """Stop this replica, and wait until its thread has ended."""
+        """Stop this replica permanently, and wait until its thread has exited. The actor's other replicas continue."""
         self._supervisor.stop()
 
     def _wake_dispatcher(self, incarnation: Incarnation) -> None:

@@ -1,4 +1,8 @@
-"""How a replicated object is: what `rayrdma status` shows, and Ray's dashboard by its metrics."""
+"""The status of a replicated actor: the data that `rayrdma status` prints, and the metrics for Ray's dashboard.
+
+The status classes are immutable snapshots. The functions that build them run without the replica's lock, which a slow
+method may hold, so they copy each collection before they iterate over it. A *memory* is one copy of the actor's log.
+"""
 
 from __future__ import annotations
 
@@ -28,13 +32,13 @@ from rayrdma.replication.state_machine.outbox_records import Receiver
 REPLICATION_SOURCE = Path(inspect.getfile(ObjectMachine)).parents[1]
 """The source directory of `rayrdma.replication`."""
 NO_PART = -1
-"""The number of a replica that takes no part in the log."""
+"""The process id that is reported for a replica that is not participating in the log."""
 RECEIVERS = 10
-"""How many receivers of messages a status names."""
+"""The maximum number of message receivers that a status lists."""
 ALL = "all"
-"""In place of the origin of one member of a pool."""
+"""Passed instead of one member's actor id to request the status of every member of a pool."""
 Trouble = Callable[[str, Receiver], str]
-"""Says why the messages of a sender for a receiver wait."""
+"""A function that returns why a sender's messages to a receiver are delayed, or an empty string if nothing failed."""
 
 
 class Failure(msgspec.Struct, frozen=True):
@@ -60,14 +64,15 @@ def local_failures(actor_id: str, member: str = "") -> list[Failure]:
 
 
 class MailStatus(msgspec.Struct, frozen=True):
-    """How the messages of an object are.
+    """The status of the messages and timers that an actor has created with `rayrdma.send`.
 
     Attributes:
-        due: so many are on their way.
-        timers: so many are not due yet.
-        receivers: those for which the most are due: their names, how many, and what has gone wrong, if anything.
-        failed: so many have raised an exception that no ``then`` heard of.
-        failures: the last of these.
+        due: the number of messages that are due and have not been acknowledged yet.
+        timers: the number of messages that are scheduled for later.
+        receivers: the receivers with the most due messages. Each entry has the receiver's name, its number of due
+            messages, and the last delivery error or an empty string.
+        failed: the number of messages that raised an exception and had no ``then`` callback to receive it.
+        failures: descriptions of the most recent of those failed messages.
     """
 
     due: int = 0
@@ -78,7 +83,15 @@ class MailStatus(msgspec.Struct, frozen=True):
 
 
 class MemberStatus(msgspec.Struct, frozen=True):
-    """What `Status` says of one object in a pool, beside what it says of the pool."""
+    """The part of a pooled actor's status that is not shared with the rest of its pool.
+
+    Attributes:
+        name: the actor's name.
+        kind: the name of the actor's class.
+        size: the size of the actor's state, in bytes.
+        limit: the maximum size of the actor's state, in bytes.
+        messages: the actor's pending and failed messages.
+    """
 
     name: str
     kind: str
@@ -88,12 +101,12 @@ class MemberStatus(msgspec.Struct, frozen=True):
 
 
 class PoolStatus(msgspec.Struct, frozen=True):
-    """How the objects are that share some processes.
+    """The status of the actors in a pool, which share one log and one set of processes.
 
     Attributes:
-        kinds: how many there are of each class.
-        moved: for the name of each one that gets or has got processes of its own, why.
-        members: those that were asked for.
+        kinds: the number of pooled actors of each class, by class name.
+        moved: the reason why each actor has moved, or is moving, out of the pool to its own processes, by actor name.
+        members: the status of the pooled actors that the request selected.
     """
 
     kinds: dict[str, int]
@@ -102,22 +115,25 @@ class PoolStatus(msgspec.Struct, frozen=True):
 
 
 class ReplicaStatus(msgspec.Struct, frozen=True):
-    """What a replica knows of itself.
+    """The status that one replica reports about itself.
 
     Attributes:
-        process: its number in the log; -1 if it takes no part, for the reason that ``trouble`` gives.
-        pid: the operating system's.
-        leads: whether it decides what the others only carry out.
-        applied: the last slot of the log that it has carried out.
-        ring: how much of the log's ring is in use, from 0 to 1; when all of it is, calls wait for a snapshot.
-        leaders: the last changes of the leader that it has seen: the time in seconds since 1970, and the new one.
-        trouble: why it had to begin anew, takes no part, or has calls wait.
-        size: of its state, in bytes; of a large one as it was last measured, and what it was told since.
-        limit: the most that its state may take now. A call that would make it larger is refused.
-        unstored: so many calls that it has carried out are not in the object's storage yet, if it leads.
-        messages: that the object has sent.
-        objects: that it holds, if it is of a pool.
-        restarting: whether it takes no part only until it has restarted.
+        process: the replica's process id in the log; -1 if it is not participating, in which case ``trouble`` says why.
+        pid: the replica's operating-system process id.
+        leads: whether the replica is the leader.
+        applied: the last log slot that the replica has applied.
+        ring: the fraction of the log's ring buffer that is in use, from 0 to 1. At 1, calls wait for a snapshot.
+        leaders: the most recent leader changes that the replica has seen, each as the Unix time in seconds and the new
+            leader's process id.
+        trouble: why the replica restarted, is not participating, or is keeping calls waiting; empty if nothing is
+            wrong.
+        size: the size of the state in bytes. For a large state this is an estimate: the last measurement plus the size
+            of the commands since then.
+        limit: the current maximum size of the state in bytes. A call that would exceed it is rejected.
+        unstored: the number of calls that the replica has executed but not yet written to storage; 0 on a follower.
+        messages: the actor's pending and failed messages.
+        objects: the status of the pooled actors if the replica belongs to a pool, and None otherwise.
+        restarting: whether the replica is restarting, and will participate again afterwards.
     """
 
     process: int
@@ -136,24 +152,27 @@ class ReplicaStatus(msgspec.Struct, frozen=True):
 
 
 class Status(msgspec.Struct, frozen=True):
-    """How an object is.
+    """The status of a replicated actor.
 
     Attributes:
-        kind: its class.
-        machines: the addresses of those that have a part of it; it is lost with most of its memories.
-        memories: how many there are.
-        silent: so many of them can not be reached by the actor that tells this.
-        applied: the last slot of its log that any replica has carried out.
-        replicas: by the names of their actors; None: it does not answer.
-        joined: the operating system's numbers of other processes that hold it.
-        leaders: as `ReplicaStatus.leaders`, of who has seen the newest one.
-        storage: the folder or bucket that it is stored in; empty: it ends with its Ray.
-        pool: the name of the pool whose processes, log and storage it shares; empty: it has its own.
-        moved: why it has left its pool, if it was in one.
-        may_lose: so many machines, whichever they are, can be lost now, and it goes on. -1: it has lost too many.
-        whole: whether the actor is healthy: it has a leader, all its nodes, memories and replicas, and a storage that
+        name: the actor's name.
+        kind: the name of the actor's class.
+        machines: the addresses of the nodes that host a part of the actor.
+        memories: the number of copies of the actor's log. The actor is lost if no majority of them survives.
+        silent: the number of log copies that the reporting process cannot reach.
+        applied: the highest log slot that any replica has applied.
+        replicas: the status of each replica, by the name of its Ray actor; None for a replica that does not respond.
+        joined: the pids of the other processes that hold a replica because they have joined the actor.
+        leaders: the most recent leader changes, each as the Unix time in seconds and the new leader's process id. They
+            come from the replica that has seen the latest change.
+        storage: the directory or bucket in which the actor is stored; empty if the actor ends with its Ray cluster.
+        pool: the name of the pool whose processes, log and storage the actor shares; empty for a stand-alone actor.
+        moved: why the actor was moved out of its pool; empty if it never was.
+        may_lose: how many more nodes, whichever they are, the actor can lose and stay available; -1 if it has already
+            lost too many.
+        whole: whether the actor is healthy: it has a leader, all its nodes, log copies and replicas, and a storage that
             accepts calls. A draining node does not count.
-        lacks: the machines that it waits for, in place of lost or drained ones; empty: it has all.
+        lacks: a description of the nodes that the actor needs to replace lost or drained ones; empty if it needs none.
         failures: the background jobs that are failing, in the actor's processes and in the calling process.
     """
 
@@ -181,40 +200,43 @@ class Status(msgspec.Struct, frozen=True):
 
     @property
     def leader(self) -> ReplicaStatus | None:
-        """The replica that leads. None: a process that joined does, or one is being elected."""
+        """The leader's status. None if an election is in progress, or if the leader is a process that has joined."""
         return next((replica for replica in self.replicas.values() if replica and replica.leads), None)
 
     @property
     def size(self) -> int:
-        """Of its state, in bytes, by who has measured it last."""
+        """The size of the actor's state in bytes: the lowest estimate of any replica, as estimates grow until
+        remeasured.
+        """
         return min((replica.size for replica in self.replicas.values() if replica and replica.limit), default=0)
 
     @property
     def unstored(self) -> int:
-        """So many calls are carried out, but not in its storage yet."""
+        """The number of calls that have been executed but not yet written to storage."""
         return sum(replica.unstored for replica in self.replicas.values() if replica)
 
     @property
     def messages(self) -> MailStatus:
-        """How the messages are that it has sent."""
+        """The status of the messages and timers that the actor has created."""
         return self._newest.messages if self._newest else MailStatus()
 
     @property
     def objects(self) -> PoolStatus | None:
-        """How the objects are that share it, if it is a pool."""
+        """The status of the pooled actors if this is the status of a pool, and None otherwise."""
         return self._newest.objects if self._newest else None
 
     @property
     def _newest(self) -> ReplicaStatus | None:
+        """The most up-to-date replica status: the leader's, or else the one with the highest applied slot."""
         known = (replica for replica in self.replicas.values() if replica)
         return max(known, key=lambda replica: (replica.leads, replica.applied), default=None)
 
     def members(self) -> list[Status]:
-        """The status of each object in this pool that was asked for."""
+        """Return a `Status` for each pooled actor that was requested. The list is empty unless this is a pool."""
         return [self._of(member) for member in (self.objects.members if self.objects else ())]
 
     def without_members(self) -> Status:
-        """The same without what `members` tells."""
+        """Return a copy of this status without the details of individual pooled actors."""
         replicas = {
             name: replace(replica, objects=replace(replica.objects, members=[]))
             if replica and replica.objects
@@ -224,6 +246,7 @@ class Status(msgspec.Struct, frozen=True):
         return replace(self, replicas=replicas)
 
     def _of(self, member: MemberStatus) -> Status:
+        """Return the status of one pooled actor, by combining this pool's status with the member's own figures."""
         replicas = {
             name: replica
             and replace(
@@ -240,66 +263,86 @@ class Status(msgspec.Struct, frozen=True):
 
     @property
     def fatal(self) -> int:
-        """So many machines have so many of its memories that it can be lost with them, if all of those live."""
+        """The smallest number of nodes whose loss can destroy the actor, assuming that all log copies are alive now."""
         memories = range(self.memories)
         shares = [len(memories[site :: len(self.machines)]) for site in range(len(self.machines))]
         return next(count for count in range(1, 1 + len(shares)) if 2 * sum(shares[:count]) >= self.memories)
 
 
-def may_lose(answering: Sequence[int], memories: int) -> int:
-    """How many machines an object may lose if so many of its memories answer on each."""
-    left = sorted(answering)
-    return sum(sum(left[:kept]) >= majority(memories) for kept in range(1, len(left) + 1)) - 1
+def may_lose(responding: Sequence[int], memories: int) -> int:
+    """Return how many nodes, whichever they are, an actor can lose and keep a majority of its memories.
+
+    Args:
+        responding: the number of responding memories on each node.
+        memories: the total number of memories, including those that are lost.
+    Returns:
+        The number of nodes, or -1 if the majority is already lost.
+    """
+    ascending = sorted(responding)
+    return sum(sum(ascending[:kept]) >= majority(memories) for kept in range(1, len(ascending) + 1)) - 1
 
 
-def mail_status(mails: dict[str, Mail], trouble: Trouble) -> MailStatus:
-    """How the messages of some senders are, by the origins of those."""
+def mail_status(outboxes: dict[str, Mail], delivery_error: Trouble) -> MailStatus:
+    """Return the combined status of some outboxes.
+
+    Args:
+        outboxes: the outboxes, by the actor id of their sender.
+        delivery_error: returns why a sender's messages to a receiver are delayed.
+    """
     due: collections.Counter[str] = collections.Counter()
-    troubles: dict[str, str] = {}
+    errors: dict[str, str] = {}
     timers, failed, failures = 0, 0, list[str]()
-    for sender, mail in mails.copy().items():
-        timers, failed = timers + len(mail.timers), failed + mail.failed
-        failures += mail.failures
-        for receiver, messages in mail.due.copy().items():
+    for sender, outbox in outboxes.copy().items():
+        timers, failed = timers + len(outbox.timers), failed + outbox.failed
+        failures += outbox.failures
+        for receiver, messages in outbox.due.copy().items():
             name = receiver.name or "self"
             due[name] += len(messages)
-            troubles[name] = troubles.get(name) or trouble(sender, receiver)
-    waiting = [(name, count, troubles[name]) for name, count in due.most_common(RECEIVERS)]
+            errors[name] = errors.get(name) or delivery_error(sender, receiver)
+    waiting = [(name, count, errors[name]) for name, count in due.most_common(RECEIVERS)]
     return MailStatus(due.total(), timers, waiting, failed, [*dict.fromkeys(failures)][-FAILURES:])
 
 
-def pool_status(pool: Pool, members: str, trouble: Trouble) -> PoolStatus:
-    """How a pool's members are.
+def pool_status(pool: Pool, members: str, delivery_error: Trouble) -> PoolStatus:
+    """Return the status of a pool's members.
 
     Args:
-        members: the origin of the one that is asked for; or `ALL`, or nothing.
+        pool: the pool's state machine.
+        members: which members to describe in detail: one actor id, `ALL`, or an empty string for none.
+        delivery_error: returns why a sender's messages to a receiver are delayed.
     """
     records = pool.records.copy()
     moved = {departure.name: departure.why for departure in pool.moved.copy().values()}
     for record in records.values():
         if record.leaves:
             moved[record.name] = f"{record.leaves}; {record.trouble or 'it is being moved'}"
-    asked = records.values() if members == ALL else [records[members]] if members in records else []
-    mails, none = pool.mails.copy(), MailStatus()
-    told = [
+    selected = records.values() if members == ALL else [records[members]] if members in records else []
+    outboxes, no_messages = pool.mails.copy(), MailStatus()
+    statuses = [
         MemberStatus(
-            one.name,
-            one.kind,
-            one.size,
-            one.state_bytes,
-            mail_status({one.origin: mails[one.origin]}, trouble) if one.origin in mails else none,
+            member.name,
+            member.kind,
+            member.size,
+            member.state_bytes,
+            mail_status({member.origin: outboxes[member.origin]}, delivery_error)
+            if member.origin in outboxes
+            else no_messages,
         )
-        for one in asked
+        for member in selected
     ]
-    return PoolStatus(dict(collections.Counter(record.kind for record in records.values())), moved, told)
+    return PoolStatus(dict(collections.Counter(record.kind for record in records.values())), moved, statuses)
 
 
 def running_method(thread: Thread) -> str:
-    """Which replicated method runs now, and where: on this thread, or else on another one. Empty: none does."""
+    """Return a message that names the actor's running method and its current line, or an empty string if none runs.
+
+    The stack of ``thread`` is searched first, and then those of the other threads.
+    """
     frames = sys._current_frames()
     for ident in sorted(frames, key=lambda ident: ident != thread.ident):
         stack = list(walk_stack(frames[ident]))
-        if any(frame.f_code is ReplicaState.install.__code__ for frame, _ in stack):  # it is catching up
+        # This thread is installing a snapshot, so it is only catching up.
+        if any(frame.f_code is ReplicaState.install.__code__ for frame, _ in stack):
             continue
         for (frame, line), (caller, _) in pairwise(stack):
             if caller.f_code is ObjectMachine.carry_out.__code__ and not _is_replication_code(frame):
@@ -313,25 +356,25 @@ def _is_replication_code(frame: FrameType) -> bool:
 
 
 class Metrics:
-    """The same for Ray's dashboard and Prometheus."""
+    """The Ray metrics that export an actor's status to Ray's dashboard and to Prometheus."""
 
     def __init__(self) -> None:
         tags = ("object", "replica")
-        self._applied = Gauge("rayrdma_applied_slots", "The last slot that a replica has carried out.", tags)
-        self._lag = Gauge("rayrdma_lag_slots", "How many slots a replica is behind the first one.", tags)
-        self._ring = Gauge("rayrdma_ring_used", "How much of the ring of the log is in use, from 0 to 1.", tags)
-        self._fail_overs = Counter("rayrdma_fail_overs", "How often another process became the leader.", ("object",))
-        self._unstored = Gauge("rayrdma_unstored_calls", "Calls that are not in the storage yet.", ("object",))
-        self._due = Gauge("rayrdma_due_messages", "Messages that wait for their receivers.", ("object",))
-        self._may_lose = Gauge("rayrdma_may_lose_machines", "Machines that an object may lose now.", ("object",))
-        self._objects = Gauge("rayrdma_objects", "Objects of a class in a pool.", ("object", "kind"))
-        self._moved = Gauge("rayrdma_moved_objects", "Objects that have had to leave a pool.", ("object",))
+        self._applied = Gauge("rayrdma_applied_slots", "The last log slot that a replica has applied.", tags)
+        self._lag = Gauge("rayrdma_lag_slots", "Log slots by which a replica trails the most advanced one.", tags)
+        self._ring = Gauge("rayrdma_ring_used", "Fraction of the log's ring buffer in use, from 0 to 1.", tags)
+        self._fail_overs = Counter("rayrdma_fail_overs", "Number of leader changes.", ("object",))
+        self._unstored = Gauge("rayrdma_unstored_calls", "Calls executed but not yet stored.", ("object",))
+        self._due = Gauge("rayrdma_due_messages", "Messages that are due but not yet delivered.", ("object",))
+        self._may_lose = Gauge("rayrdma_may_lose_machines", "Nodes that an actor can afford to lose.", ("object",))
+        self._objects = Gauge("rayrdma_objects", "Actors of one class in a pool.", ("object", "kind"))
+        self._moved = Gauge("rayrdma_moved_objects", "Actors that were moved out of a pool.", ("object",))
         self._failing = Gauge("rayrdma_failing_jobs", "Background jobs of an actor that are failing.", ("object",))
         self._kinds: dict[str, int] = {}
         self._seen = 0.0
 
     def take(self, status: Status) -> None:
-        """Show how it is now."""
+        """Update the metrics from a status. Each leader change is counted only once."""
         for name, replica in status.replicas.items():
             if replica is not None:
                 tags = {"object": status.name, "replica": name}

@@ -1,4 +1,8 @@
-"""Collects the status of the replica in this process, also while a slow method holds the replica's lock."""
+"""Collects the status of the replica in this process, even while a slow method holds the replica's lock.
+
+The reporter runs on the thread that requests the status. It waits only briefly for `ReplicaSupervisor.lock`, to measure
+the state, and reads everything else without that lock.
+"""
 
 from __future__ import annotations
 
@@ -34,12 +38,13 @@ class StatusReporter:
     """The source of one replica's `ReplicaStatus`.
 
     Args:
+        supervisor: the supervisor of the replica to report on.
         delivery_error: returns why the messages from a sender to a receiver are delayed, or an empty string.
     """
 
     def __init__(self, supervisor: ReplicaSupervisor, delivery_error: Trouble) -> None:
         self._supervisor, self._delivery_error = supervisor, delivery_error
-        self._next_measurement = 0.0  # by time.monotonic()
+        self._next_measurement = 0.0  # the monotonic time before which the state is not measured again
 
     def status(self, members: str = "") -> ReplicaStatus:
         """Return the replica's status.
@@ -63,7 +68,8 @@ class StatusReporter:
             slow_method = running_method(supervisor.thread)
         # A replica that starts from a snapshot knows no memories until it has installed that snapshot.
         base, memories = state.sessions.memories.base, state.sessions.memories.memories
-        # The replica may not have seen the latest snapshot yet, but by invariant L7 that is less than one ring behind.
+        # This replica may not have seen the latest snapshot yet. But a slot is overwritten only once a snapshot covers
+        # it (invariant L7), so that snapshot is at most one ring behind the applied slot.
         covered = max(base, state.snapshots.covered(memories), applied - state.shape.ring) if memories else applied
         return ReplicaStatus(
             incarnation.replica_id.process,
@@ -76,7 +82,8 @@ class StatusReporter:
             state.sessions.size,
             min(state.shape.limit, room(state.sessions.size)),
             0 if incarnation.stored is None else incarnation.stored.unstored,
-            mail_status(machine.mails, self._delivery_error),  # without the lock, which a method may hold for long
+            # Read without the lock, which a slow method may be holding.
+            mail_status(machine.mails, self._delivery_error),
             pool_status(machine, members, self._delivery_error) if isinstance(machine, Pool) else None,
         )
 

@@ -2,11 +2,17 @@
 
 A replica starts in three steps:
 1. The supervisor claims a process id in the actor's `LogDirectory` and creates an `Incarnation` with that id.
-2. The incarnation attaches the memories, opens its socket, and runs `ObjectProtocol`, whose `Replica` reads the log.
+2. The incarnation attaches the memories (the copies of the log), opens its socket, and runs `ObjectProtocol`, whose
+   `Replica` reads the log.
 3. `LiveOmega` sends heartbeats from then on. The replica becomes the leader when that failure detector elects it.
 
 If an incarnation fails, the supervisor reports the cause and starts the next one a second later. A restart that fails,
 for example because /dev/shm is full, is retried every second, and the status shows the cause meanwhile.
+
+Threads and locks: `ReplicaSupervisor.lock` protects the incarnation and its state, and is not reentrant. The
+supervisor's thread ("replica") holds it while it steps, ends or replaces the incarnation, but not while it sleeps.
+Callers in this process take it to execute their calls, and the storage and checkpoint threads take it to copy the
+state. The heartbeat thread does not need it, so a slow method does not delay heartbeats.
 """
 
 from __future__ import annotations
@@ -46,7 +52,7 @@ MAX_LEADER_CHANGES = 5
 STABLE_AFTER_S = 5.0
 """The failure of an incarnation stays in the status until the next incarnation has run for this long."""
 RUN_JOB, RESTART_JOB = "replica", "replica start"
-"""The background jobs under which a failed incarnation and a failed restart are reported."""
+"""The names of the background jobs under which a failed incarnation and a failed restart are reported."""
 
 
 class ReplicaSupervisor:
@@ -55,7 +61,7 @@ class ReplicaSupervisor:
     The constructor creates the first incarnation, and `start` starts the thread.
 
     Args:
-        folder: the actor's shared-memory directory on this node.
+        log_dir: the actor's shared-memory directory on this node.
         spec: the actor's spec.
         claim_id: claims the process id for each new incarnation.
         extra_regions: regions that the memories have in addition to those of the log.
@@ -65,15 +71,15 @@ class ReplicaSupervisor:
     Attributes:
         incarnation: the current incarnation. During a restart, this is the one that has ended.
         lock: held by whichever thread steps the incarnation or needs a consistent view of its state.
-        stopped: set once the replica has left for good.
-        outdated: whether the replica has left because the actor was upgraded to code that this process cannot import.
+        stopped: set once the replica has stopped permanently.
+        outdated: whether the replica stopped because the actor was upgraded to code that this process cannot import.
         last_error: the message of the error that ended the last failed incarnation; empty if none has failed.
         leader_changes: the wall-clock time and the new leader's process id of the most recent leader changes.
     """
 
     def __init__(
         self,
-        folder: LogDirectory,
+        log_dir: LogDirectory,
         spec: ObjectSpec,
         claim_id: Callable[[], ReplicaId],
         extra_regions: Sequence[Region],
@@ -81,7 +87,7 @@ class ReplicaSupervisor:
         modules: Modules,
         on_progress: Callable[[Incarnation], None],
     ) -> None:
-        self.folder, self.spec, self.on_progress = folder, spec, on_progress
+        self.folder, self.spec, self.on_progress = log_dir, spec, on_progress
         self._claim_id, self._on_leader_change = claim_id, on_leader_change
         self._extra_regions, self._modules = extra_regions, modules
         self._spin = BusyWait(REQUEST_SPIN_S)
@@ -98,9 +104,10 @@ class ReplicaSupervisor:
         forks.tell(self)
 
     def stop(self) -> None:
-        """Stop the replica for good, and wait until its thread has ended."""
+        """Stop the replica permanently, and wait until its thread has exited."""
         with self.lock:
-            running = not self.stopped.is_set() and self.incarnation.running  # otherwise its socket may be closed
+            # Only a running incarnation is woken, because any other may have closed its socket.
+            running = not self.stopped.is_set() and self.incarnation.running
             self.stopped.set()
             if running:
                 self.incarnation.socket.ring()
@@ -126,7 +133,7 @@ class ReplicaSupervisor:
         """
         if self.stopped.is_set():
             self.folder.check_available()
-            raise EnvironmentProblem("this process has left the object; join it again")
+            raise EnvironmentProblem("this process has left the actor; join it again to make more calls")
         return self.incarnation if self.incarnation.running else None
 
     def restart_cause(self) -> str:
@@ -135,7 +142,7 @@ class ReplicaSupervisor:
         return background_failures.failures(self.spec.origin).get(RESTART_JOB) or str(error or "its log has moved")
 
     def step(self) -> None:
-        """Run whatever the incarnation has ready. Any thread may call this, but must not hold `lock`."""
+        """Run the incarnation's ready tasks and timers. Any thread may call this method, but must not hold `lock`."""
         with self.lock:
             incarnation = self.incarnation
             try:
@@ -147,30 +154,38 @@ class ReplicaSupervisor:
                 incarnation.fail(error)
 
     def _create_incarnation(self) -> Incarnation:
-        self.folder = folder = self.folder.reload()
+        self.folder = log_dir = self.folder.reload()
         with explain_full_shared_memory():
-            id, storage = self._claim_id(), self.spec.storage
-            store = None if storage is None else partial(self._create_wal_writer, folder, id.process, storage)
+            replica_id, storage = self._claim_id(), self.spec.storage
+            create_wal_writer = (
+                None if storage is None else partial(self._create_wal_writer, log_dir, replica_id.process, storage)
+            )
             return Incarnation(
-                folder, self.spec, self._modules, self._extra_regions, id, self._record_leader_change, store
+                log_dir,
+                self.spec,
+                self._modules,
+                self._extra_regions,
+                replica_id,
+                self._record_leader_change,
+                create_wal_writer,
             )
 
     def _create_wal_writer(
-        self, folder: LogDirectory, process: int, storage: Storage, outbox: LocalSocket
+        self, log_dir: LogDirectory, process: int, storage: Storage, outbox: LocalSocket
     ) -> StoredLog:
         return StoredLog(
             storage,
             outbox,
             self._snapshot_for_storage,
-            lambda: folder.membership.highest_alive() == process,
-            folder.mark_taken_over,
+            lambda: log_dir.membership.highest_alive() == process,
+            log_dir.mark_taken_over,
             self.spec.origin,
         )
 
     def _snapshot_for_storage(self) -> tuple[int, bytes] | None:
-        """Return the last applied slot and the state after it as it is stored, or None if the incarnation is over."""
+        """Return the last applied slot and the serialized state after it, or None if the incarnation has ended."""
         with self.lock:
-            if not self.incarnation.running:  # its state may hold half of a call
+            if not self.incarnation.running:  # its state may contain a partly applied call
                 return None
             state = self.incarnation.replica.state
             return state.applied, stored_snapshot(self.spec, state.sessions.snapshot())
@@ -182,7 +197,7 @@ class ReplicaSupervisor:
             self._on_leader_change(leader)
 
     def _run(self) -> None:
-        """Run one incarnation after another, until this replica leaves."""
+        """Run one incarnation after another, until this replica stops permanently."""
         try:
             while True:
                 incarnation = self.incarnation
@@ -203,10 +218,10 @@ class ReplicaSupervisor:
                     background_failures.resolve(self.spec.origin, job)
 
     def _drive(self, incarnation: Incarnation) -> None:
-        """Step an incarnation until it fails, its log moves, or this replica leaves."""
-        next_check, nap, stable_at = 0.0, NAP, time.monotonic() + STABLE_AFTER_S
+        """Step an incarnation until it fails, its log moves to other memories, or this replica stops."""
+        next_check, sleep_s, stable_at = 0.0, NAP, time.monotonic() + STABLE_AFTER_S
         while not self.stopped.is_set() and incarnation.error is None:
-            calm = incarnation.omega.calm
+            was_idle = incarnation.omega.calm
             self.step()
             if (now := time.monotonic()) > next_check and incarnation.error is None:
                 if self._is_gone():
@@ -218,11 +233,13 @@ class ReplicaSupervisor:
                 if now > stable_at:
                     background_failures.resolve(self.spec.origin, RUN_JOB)
                 next_check = time.monotonic() + HEALTH_CHECK_INTERVAL_S
-            if incarnation.error is None and (rests := incarnation.process.rests):
-                nap = NAP if incarnation.rest(min(rests, nap)) else min(2 * nap, LONGEST_NAP)
-                if calm and not incarnation.omega.calm:  # its next polls were planned for much later
+            if incarnation.error is None and (idle_s := incarnation.process.rests):
+                sleep_s = NAP if incarnation.rest(min(idle_s, sleep_s)) else min(2 * sleep_s, LONGEST_NAP)
+                # The replica was idle, so its next polls are scheduled far in the future.
+                if was_idle and not incarnation.omega.calm:
                     incarnation.process.look_now()
-                if self.folder.segments.single_node:  # on several nodes a poll costs a message
+                # Poll only local memories after every sleep; a remote poll costs a message.
+                if self.folder.segments.single_node:
                     self._serve_burst(incarnation)
                     incarnation.process.look_now()
 
@@ -236,7 +253,9 @@ class ReplicaSupervisor:
     def _report(self, error: Exception) -> None:
         """Report the error that ended an incarnation, and pause so that a persistent one does not cause a busy loop."""
         self.last_error = str(error)
-        if isinstance(error, Interrupted) or not self.folder.path.exists():  # the caller knows; a stop is no failure
+        # Neither case is a background failure: an interrupted caller gets its own exception, and a missing directory
+        # means that the actor was stopped.
+        if isinstance(error, Interrupted) or not self.folder.path.exists():
             return
         background_failures.report(self.spec.origin, RUN_JOB, error)
         if isinstance(error, OtherCode) and self._modules is USERS:
@@ -245,7 +264,7 @@ class ReplicaSupervisor:
         self.stopped.wait(RESTART_DELAY_S)
 
     def _restart(self) -> bool:
-        """Start the next incarnation, retrying until that works. Return False if this replica has left instead."""
+        """Start the next incarnation, retrying until that succeeds. Return False if this replica stops first."""
         while True:
             with self.lock, background_failures.attempt(self.spec.origin, RESTART_JOB):
                 if self.stopped.is_set() or self._is_gone():
@@ -259,7 +278,12 @@ class ReplicaSupervisor:
         return self.folder.removed or self.folder.vacated
 
     def _serve_burst(self, incarnation: Incarnation) -> None:
-        """If this replica leads, serve requests for as long as they arrive back to back, and do nothing else."""
+        """If this replica is the leader, serve requests for as long as they arrive back to back, skipping all other
+        work.
+
+        The burst ends after `MAX_SERVE_BURST_S`, or when the log's ring is nearly full and the leader must poll for
+        snapshots.
+        """
         replica, deadline = incarnation.replica, time.monotonic() + MAX_SERVE_BURST_S
         while (leader := replica.leader) is not None and not leader.looks:
             with self.lock:

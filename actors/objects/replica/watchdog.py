@@ -1,10 +1,16 @@
-"""How the processes of a pool find out which member has ended one of them, or never ends (N1).
+"""Finds the pooled actor that crashes or hangs a process of its pool, so that it can be moved out (invariant N1).
 
-1. Before it runs a member's code, a process notes that in shared memory.
-2. The `Watchdog` of another process kills it if a note stands for too long.
-3. The note of a dead process becomes a *strike* against its member. A kill by the watchdog counts as two strikes.
-   Another death counts as one, for anybody may have killed the process; that is struck out when the call ends well.
-4. A member with two strikes is a suspect, and the next leader has it moved.
+1. Before a process runs a member's code, it writes a *marker* to shared memory. It clears the marker afterwards.
+2. The `Watchdog` of another process kills the process if one marker stays set for too long.
+3. The marker of a dead process becomes a *strike* against the member. A kill by the watchdog counts as two strikes. Any
+   other death counts as one, because something unrelated may have killed the process. A single strike is withdrawn if
+   the same call later completes.
+4. A member with two strikes is a *suspect*. The next leader has it moved out of the pool, to its own processes.
+
+Markers (``note-PID``) and strikes (``strike-*``) are files in the pool's shared-memory directory.
+
+Threads and locks: a marker is written by the thread that holds the replica's lock, and each `Watchdog` is a thread of
+its own. Processes share no lock: a marker's flag is set last, and a strike file appears atomically.
 """
 
 from __future__ import annotations
@@ -31,26 +37,34 @@ from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.pools.members import Notes
 from rayrdma.replication.state_machine.outbox_records import MAIL
 
-TICK, FAR_TICK = 0.1, 0.02
-"""Seconds between two looks of a watchdog. With the second number other machines hear of a death before they lead."""
-CALM_TICK, CALM = 0.25, 10.0
-"""The same while no process here has noted anything for so many seconds."""
+TICK = 0.1
+"""The interval between two checks by the watchdog of a single-node pool."""
+FAR_TICK = 0.02
+"""The check interval for a multi-node pool. It is short, so that a strike reaches other nodes before they take over."""
+CALM_TICK = 0.25
+"""The check interval while the pool is idle."""
+CALM = 10.0
+"""The watchdog considers the pool idle when no other process on this node has set a marker for this long."""
 REMEMBERED = 30.0
-"""Seconds for which a strike counts."""
+"""How long a strike counts against a member before it expires."""
 _OUTER, _INNER = struct.Struct("=??QdI16s100s"), struct.Struct("=Q16s100s")
 _NOTE = struct.Struct(_OUTER.format + _INNER.format[1:])
 
 
 class Note(NamedTuple):
-    """What a process runs.
+    """The marker that says which member's code a process is running, as it is laid out in shared memory.
 
     Attributes:
-        stands: whether it still does.
-        collects: whether Python collects garbage now, which is no member's fault.
-        number: counts the notes of the process.
-        seconds: that this may take.
-        checksum: of the arguments.
-        inner: counts the calls of neighbours, of which the present one follows; 0: there is none.
+        stands: whether the marker is set, that is, the call is still running.
+        collects: whether Python's garbage collector is running. That time is not charged to the member.
+        number: a counter that increases with each marker that the process sets.
+        seconds: the time limit of the call; 0 for no limit.
+        checksum: a checksum of the start of the call's arguments.
+        origin: the actor id of the member that was called.
+        method: the name of the method that was called.
+        inner: a counter that identifies the nested call to another member that is running now; 0 if there is none.
+        inner_origin: the actor id of the member that runs the nested call.
+        inner_method: the method name of the nested call.
     """
 
     stands: bool
@@ -66,14 +80,17 @@ class Note(NamedTuple):
 
 
 Call = tuple[str, str, float, int]
+"""Identifies a call across retries: the member's actor id, the method, the time limit and the arguments' checksum."""
 
 
 class Strike(Record, frozen=True):
-    """What speaks against a member.
+    """Evidence that a member has crashed or hung a process, or has diverged.
 
     Attributes:
-        call: in which it was met: the origin, the method, the seconds and the checksum of the note.
-        count: of strikes that this is.
+        origin: the actor id of the member that is blamed.
+        call: the outermost call that was running: its actor id, method, time limit and checksum of the arguments.
+        count: how many strikes this record counts as, 1 or 2.
+        why: the reason that the status shows if the member is moved.
     """
 
     origin: str
@@ -86,15 +103,20 @@ _read_strike = msgspec.msgpack.Decoder(Strike).decode
 
 
 class SharedNotes(Notes):
-    """Those of this process, in the folder of the pool's log."""
+    """The writer of this process's marker, and the reader of the strikes that other processes have left.
 
-    def __init__(self, folder: Path) -> None:
+    Args:
+        directory: the pool's shared-memory directory on this node.
+    """
+
+    def __init__(self, directory: Path) -> None:
         super().__init__()
-        self._folder, self._number, self._inner = folder, 0, 0
-        self._struck: dict[Call, Path] = {}  # calls that have one strike
-        self._call: Call | None = None  # that runs now, if some have a strike
-        with open(folder / f"note-{os.getpid()}", "a+b") as file:
-            os.posix_fallocate(file.fileno(), 0, _NOTE.size)  # a sparse page of a full /dev/shm would cause SIGBUS
+        self._folder, self._number, self._inner = directory, 0, 0
+        self._struck: dict[Call, Path] = {}  # the strike file of each call that has exactly one strike
+        self._call: Call | None = None  # the running call; tracked only while some call has one strike
+        with open(directory / f"note-{os.getpid()}", "a+b") as file:
+            # Allocate now, because touching a sparse page on a full /dev/shm raises SIGBUS.
+            os.posix_fallocate(file.fileno(), 0, _NOTE.size)
             self._note = mmap.mmap(file.fileno(), _NOTE.size)
         gc.callbacks[:] = [
             *(each for each in gc.callbacks if getattr(each, "__func__", None) is not SharedNotes._collects),
@@ -103,6 +125,7 @@ class SharedNotes(Notes):
         self.look()
 
     def _collects(self, phase: str, info: dict[str, int]) -> None:
+        """Record in the marker whether the garbage collector is running. This is a `gc.callbacks` entry."""
         self._note[1] = phase == "start"
 
     def note(self, origin: str, method: str, seconds: float, arguments: bytes = b"") -> None:
@@ -111,7 +134,7 @@ class SharedNotes(Notes):
         _NOTE.pack_into(
             self._note, 0, False, False, self._number, seconds, checksum, origin.encode(), method.encode(), 0, b"", b""
         )
-        self._note[0] = True  # last, or another process would read half of a note
+        self._note[0] = True  # set the flag last, so that no other process trusts a half-written marker
         self._call = (origin, method, seconds, checksum) if self._struck else None
 
     def nest(self, origin: str = "", method: str = "") -> None:
@@ -124,9 +147,9 @@ class SharedNotes(Notes):
             self._struck.pop(self._call).unlink(missing_ok=True)
 
     def look(self) -> None:
-        with contextlib.suppress(FileNotFoundError):  # the pool has ended
-            for pid, note in _notes(self._folder):
-                _bury(self._folder, pid, note)
+        with contextlib.suppress(FileNotFoundError):  # the directory is gone if the pool was stopped
+            for pid, marker in _notes(self._folder):
+                _bury(self._folder, pid, marker)
             counts = Counter[Call]()
             for path, strike in _strikes(self._folder):
                 call = strike.call
@@ -142,59 +165,77 @@ class SharedNotes(Notes):
 
 
 class Watchdog(threading.Thread):
-    """Ends the other processes of this machine whose notes stand for too long, until the pool has ended.
+    """A thread that kills any other process of the pool on this node whose call exceeds its time limit.
+
+    The thread starts at once, and runs until the pool's directory is removed.
 
     Args:
-        tell: is given the name and the content of each strike, for other machines.
-        actor_id: the pool's, under which failures are reported.
+        directory: the pool's shared-memory directory on this node.
+        forward_strike: called with the file name and content of each new strike, to send it to the pool's other nodes;
+            None for a single-node pool.
+        actor_id: the pool's id, under which background failures are reported.
     """
 
-    def __init__(self, folder: Path, tell: Callable[[str, bytes], None] | None = None, actor_id: str = "") -> None:
+    def __init__(
+        self, directory: Path, forward_strike: Callable[[str, bytes], None] | None = None, actor_id: str = ""
+    ) -> None:
         super().__init__(name="watchdog", daemon=True)
-        self._folder, self._tell, self._actor_id = folder, tell, actor_id
-        self._tick = TICK if tell is None else FAR_TICK
-        self._seen: dict[int, tuple[Note, float, dict[str, int]]] = {}  # a note, its seconds, and `_waits`
+        self._folder, self._tell, self._actor_id = directory, forward_strike, actor_id
+        self._tick = TICK if forward_strike is None else FAR_TICK
+        # By pid: the last marker seen, the seconds charged to it so far, and the last result of `_waits`.
+        self._seen: dict[int, tuple[Note, float, dict[str, int]]] = {}
         self._told: set[Path] = set()
-        self._noted, self._since = 0, time.monotonic()  # the sum of the numbers of all notes, and since when it is that
+        # The sum of all markers' counters, and the time of the last activity.
+        self._noted, self._since = 0, time.monotonic()
         self.start()
 
     def run(self) -> None:
-        """Look again and again."""
+        """Check the markers periodically, until the pool's directory is removed."""
         while self._folder.exists():
             began = time.monotonic()
             time.sleep(CALM_TICK if began > self._since + CALM else self._tick)
-            # A file vanishes when the pool or one of its processes ends.
+            # Files disappear when the pool stops or one of its processes exits, which is not a failure.
             with background_failures.attempt(self._actor_id, "pool watchdog"), contextlib.suppress(FileNotFoundError):
-                self._look(min(time.monotonic() - began, 2 * self._tick))  # the whole machine may have stood still
+                # Cap the elapsed time, because the whole host may have been paused.
+                self._look(min(time.monotonic() - began, 2 * self._tick))
 
-    def _look(self, passed: float) -> None:
+    def _look(self, elapsed_s: float) -> None:
+        """Charge the elapsed time to each call that is still running, and kill the processes that exceed the limit."""
         seen, self._seen = self._seen, {}
-        notes = dict(_notes(self._folder))
-        noted = sum(note.number for note in notes.values())
-        if noted != self._noted or any(note.stands for note in notes.values()):
-            self._noted, self._since = noted, time.monotonic()
+        markers = dict(_notes(self._folder))
+        counter_sum = sum(marker.number for marker in markers.values())
+        if counter_sum != self._noted or any(marker.stands for marker in markers.values()):
+            self._noted, self._since = counter_sum, time.monotonic()
         elif time.monotonic() > self._since + CALM:
             return
-        for pid, note in notes.items():
-            if not (note.stands and note.seconds) or _bury(self._folder, pid, note) or not goes_on(pid):
+        for pid, marker in markers.items():
+            if not (marker.stands and marker.seconds) or _bury(self._folder, pid, marker) or not goes_on(pid):
                 continue
-            last, seconds, before = seen.get(pid, (None, 0.0, {}))
-            if last is None or last.number != note.number:  # nearly every note is gone by the next look
-                self._seen[pid] = note, 0.0, {}
+            last, seconds, previous_waits = seen.get(pid, (None, 0.0, {}))
+            # A new call; most finish before the next check, so skip reading /proc.
+            if last is None or last.number != marker.number:
+                self._seen[pid] = marker, 0.0, {}
                 continue
-            # The time is left out in which the process waited for a processor.
+            # Do not charge the call for the time that its process spent waiting for a CPU.
             waits = _waits(pid)
-            waited = max((waits[thread] - before[thread] for thread in waits.keys() & before.keys()), default=0) / 1e9
-            seconds += 0.0 if note.collects else max(0.0, passed - waited)
-            self._seen[pid] = note, seconds, waits
-            if seconds >= note.seconds:
-                # A neighbour is to blame if one call of it takes long, and not if a loop calls it again and again.
+            waited = (
+                max(
+                    (waits[thread] - previous_waits[thread] for thread in waits.keys() & previous_waits.keys()),
+                    default=0,
+                )
+                / 1e9
+            )
+            seconds += 0.0 if marker.collects else max(0.0, elapsed_s - waited)
+            self._seen[pid] = marker, seconds, waits
+            if seconds >= marker.seconds:
+                # Blame a nested call's member only if that same nested call was running at the previous check. If the
+                # outer method calls it repeatedly in a loop, blame the outer member.
                 _strike(
                     self._folder,
                     pid,
-                    note if note.inner == last.inner else note._replace(inner=0),
+                    marker if marker.inner == last.inner else marker._replace(inner=0),
                     2,
-                    f"has not ended after {note.seconds:g} s",
+                    f"did not return within {marker.seconds:g} s",
                 )
                 self._pass_on()
                 with contextlib.suppress(ProcessLookupError):
@@ -202,6 +243,7 @@ class Watchdog(threading.Thread):
         self._pass_on()
 
     def _pass_on(self) -> None:
+        """Forward this node's new strikes to the pool's other nodes."""
         if self._tell is not None:
             strikes = dict(_strikes(self._folder))
             for path in strikes.keys() - self._told:
@@ -211,58 +253,65 @@ class Watchdog(threading.Thread):
 
 
 FAR = ".far"
-"""The end of the name of a strike that another machine has told of."""
+"""The file-name suffix of a strike that was received from another node. Such strikes are not forwarded again."""
 
 
-def add_strike(folder: Path, name: str, strike: bytes) -> None:
-    """Let the processes of this machine know of a strike, unless they do."""
-    new = folder / f"new-{os.getpid()}-{threading.get_ident()}"
+def add_strike(directory: Path, name: str, strike: bytes) -> None:
+    """Publish a strike to the processes on this node, atomically. Do nothing if a strike of that name exists."""
+    temporary = directory / f"new-{os.getpid()}-{threading.get_ident()}"
     with contextlib.suppress(FileNotFoundError, FileExistsError):
         try:
-            new.write_bytes(strike)
-            os.link(new, folder / name)
+            temporary.write_bytes(strike)
+            os.link(temporary, directory / name)
         finally:
-            new.unlink()
+            temporary.unlink()
 
 
-def _strike(folder: Path, pid: int, note: Note, count: int, what: str) -> None:
-    texts = note.origin, note.method, note.inner_origin, note.inner_method
+def _strike(directory: Path, pid: int, marker: Note, count: int, reason: str) -> None:
+    """Publish a strike against the member that a marker names: that of the nested call, if one was running."""
+    texts = marker.origin, marker.method, marker.inner_origin, marker.inner_method
     origin, method, *inner = (text.rstrip(b"\0").decode(errors="ignore") for text in texts)
-    blamed, its = inner if note.inner else (origin, method)
-    strike = Strike(blamed, (origin, method, note.seconds, note.checksum), count, f"{its.removeprefix(MAIL)} {what}")
-    add_strike(folder, f"strike-{pid}", ENCODE(strike))
+    blamed, blamed_method = inner if marker.inner else (origin, method)
+    strike = Strike(
+        blamed, (origin, method, marker.seconds, marker.checksum), count, f"{blamed_method.removeprefix(MAIL)} {reason}"
+    )
+    add_strike(directory, f"strike-{pid}", ENCODE(strike))
 
 
-def _bury(folder: Path, pid: int, note: Note) -> bool:
-    """Take away the note of a process that has ended, and return whether it has."""
+def _bury(directory: Path, pid: int, marker: Note) -> bool:
+    """Return whether a process has died. If so, delete its marker, and record a strike if the marker was set."""
     if not is_ending(pid):
         return False
-    if note.stands:
-        _strike(folder, pid, note, 1, "has ended its process twice")
-    (folder / f"note-{pid}").unlink(missing_ok=True)
+    if marker.stands:
+        _strike(directory, pid, marker, 1, "crashed its process twice")
+    (directory / f"note-{pid}").unlink(missing_ok=True)
     return True
 
 
-def _notes(folder: Path) -> Iterator[tuple[int, Note]]:
-    """Those of the other processes."""
-    for name in os.listdir(folder):
+def _notes(directory: Path) -> Iterator[tuple[int, Note]]:
+    """Yield the pid and the marker of every other process of the pool on this node."""
+    for name in os.listdir(directory):
         if name.startswith("note-") and (pid := int(name[5:])) != os.getpid():
-            with contextlib.suppress(FileNotFoundError, struct.error), open(folder / name, "rb", buffering=0) as file:
+            with (
+                contextlib.suppress(FileNotFoundError, struct.error),
+                open(directory / name, "rb", buffering=0) as file,
+            ):
                 yield pid, Note(*_NOTE.unpack(file.read(_NOTE.size)))
 
 
-def _strikes(folder: Path) -> Iterator[tuple[Path, Strike]]:
-    """Those that still count."""
-    for path in (folder / name for name in os.listdir(folder) if name.startswith("strike-")):
+def _strikes(directory: Path) -> Iterator[tuple[Path, Strike]]:
+    """Yield the path and the content of each unexpired strike, and delete the expired ones."""
+    for path in (directory / name for name in os.listdir(directory) if name.startswith("strike-")):
         with contextlib.suppress(FileNotFoundError):
-            if not -1 < time.time() - path.stat().st_mtime <= REMEMBERED:  # the clock may have been set back
+            # A strike from the future also expires, because the clock was set back.
+            if not -1 < time.time() - path.stat().st_mtime <= REMEMBERED:
                 path.unlink()
             else:
                 yield path, _read_strike(path.read_bytes())
 
 
 def _waits(pid: int) -> dict[str, int]:
-    """For how many nanoseconds each thread of a process has waited for a processor, if the kernel says that."""
+    """Return the nanoseconds that each thread of a process has spent waiting for a CPU, if the kernel reports that."""
     waits = {}
     for thread in Path(f"/proc/{pid}/task").iterdir():
         with contextlib.suppress(OSError):
