@@ -340,7 +340,7 @@ def nothing(command: Command) -> Command:
     Later commands of a session wait for every earlier number, so a no-op must replace a command that never reached the
     log.
     """
-    # A command without arguments executes nothing, whatever the actor's methods are called.
+    # The empty arguments cannot be unpacked, so no method runs, even if the actor has one with this name.
     return msgspec.structs.replace(command, method="nothing", arguments=b"")
 
 

@@ -74,5 +74,5 @@ class Directory(Protocol):
             code: the code of the actor's class.
             settings: the options that determine the actor's size and placement.
             storage: where the actor is stored, or None if it is not stored.
-            namespace: the Ray namespace to record in the spec.
+            namespace: the Ray namespace of the jobs that can find the actor by name; None for all jobs.
         """

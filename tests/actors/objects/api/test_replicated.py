@@ -137,7 +137,7 @@ def test_it_is_called_from_where_it_has_no_part(tally: Handle, monkeypatch: pyte
     assert [tally.add("a"), tally.add("a"), tally.count("a"), ray.get(tally.add.remote("a"))] == [1, 2, 2, 3]
     assert asyncio.run(calls_together(tally)) == list(range(4, 54))
     rayrdma.get_actor("tally").stop()
-    with pytest.raises(ActorDiedError, match="the object was stopped"):
+    with pytest.raises(ActorDiedError, match="the actor was stopped"):
         tally.add("a")
 
 
@@ -543,10 +543,10 @@ def test_what_was_stopped_is_stopped_for_all(on_ray: str) -> None:
     joined = tally.join()
     assert joined.add("a") == 1
     tally.stop()
-    with pytest.raises(EnvironmentProblem, match="the object was stopped, or Ray has ended on this machine"):
+    with pytest.raises(EnvironmentProblem, match="the actor was stopped, or Ray has shut down on this node"):
         joined.add("a")
     for use in partial(tally.add, "a"), partial(tally.add.remote, "a"), tally.status, tally.join, tally.upgrade:
-        with pytest.raises(ActorDiedError, match=r"^the object was stopped, or Ray has ended"):
+        with pytest.raises(ActorDiedError, match=r"^the actor was stopped, or Ray has shut down"):
             use()
     with pytest.raises(ValueError, match="there is no replicated actor 'Tally-"):
         rayrdma.get_actor(f"{tally}".split("'")[1])
@@ -559,7 +559,7 @@ def test_who_stops_an_object_twice_ends_no_other_one(on_ray: str) -> None:
     first.stop()
     second = Tally.options(name="tally").remote()
     first.stop()
-    with pytest.raises(ActorDiedError, match=r"^the object was stopped"):
+    with pytest.raises(ActorDiedError, match=r"^the actor was stopped"):
         first.upgrade()
     wait_for(lambda: len([replica for replica in second.status().replicas.values() if replica]) == 3, "all replicas")
     second.stop()

@@ -102,7 +102,8 @@ def test_ray_itself_does_not_work_in_a_fork(tally: Handle) -> None:
         return told
 
     assert Fork(call).result() == {
-        "Ray does not work in a forked process; call the method without .remote, or start it by spawn"
+        "Ray does not work in a forked process; call the method without .remote, "
+        "or start the process with the 'spawn' method"
     }
 
 

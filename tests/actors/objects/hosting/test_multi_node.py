@@ -143,7 +143,7 @@ try:
     while True:
         ray.get(pair.add.remote())
 except rayrdma.EnvironmentProblem as error:
-    assert "a majority of the object's memories is lost" in str(error)
+    assert "a majority of the actor's log copies was lost" in str(error)
 pair.stop()
 tally.stop()
 try:

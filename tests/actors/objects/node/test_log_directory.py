@@ -52,7 +52,7 @@ def test_nobody_connects_to_a_process_that_stands_still(tmp_path: Path) -> None:
         LocalDialer(folder).connect(0).close()
         os.kill(process.pid, signal.SIGSTOP)
         wait_for(lambda: not goes_on(process.pid), "it to stop")
-        with pytest.raises(ProcessLookupError, match="process 0 has ended, or stands still"):
+        with pytest.raises(ProcessLookupError, match="process 0 has exited or is paused"):
             LocalDialer(folder).connect(0)
         process.kill()
     socket.close()
@@ -69,7 +69,7 @@ def test_no_process_of_a_machine_that_is_left_reaches_the_new_memories(monkeypat
 
     def take_and_try(*told: Any) -> None:
         take(*told)
-        with pytest.raises(EnvironmentProblem, match="has gone on without this machine"):
+        with pytest.raises(EnvironmentProblem, match="has moved off this node"):
             folder.reload().locate_memory(1)
         tried.append(folder.reload().membership.ids)
 

@@ -16,5 +16,5 @@ def test_a_port_that_is_closed_is_named(monkeypatch: pytest.MonkeyPatch) -> None
     here = MachineShare("here", 0, (0, 2), (0, 8), "")
     there = MachineShare("there", 1, (1,), (8, 16), f"tcp://127.0.0.1:{port}|key|secret")
     port_check.expect_open((here,))
-    with pytest.raises(EnvironmentProblem, match=rf"^port {port} of 127\.0\.0\.1 can not be reached from this machine"):
+    with pytest.raises(EnvironmentProblem, match=rf"^port {port} of 127\.0\.0\.1 cannot be reached from this node"):
         port_check.expect_open((here, there))

@@ -76,7 +76,9 @@ def test_calls_wait_for_a_bucket_and_nothing_is_lost(on_ray: str, server: Server
     server.kill()
     with pytest.raises(GetTimeoutError):
         shop.sell.options(timeout=0.5)(8)
-    wait_for(lambda: "calls wait for the storage" in str(shop.status()), "the status to say why nobody is answered")
+    wait_for(
+        lambda: "calls are waiting for the storage" in str(shop.status()), "the status to say why nobody is answered"
+    )
     server.start()
     assert shop.sell(16) == 31
     lose("shop", find("shop").status().leader.pid)

@@ -120,7 +120,9 @@ def test_what_can_not_be_is_said(trainers: list[Any]) -> None:
     group = rayrdma.Group("trainers", regions=[LAMP])
     with pytest.raises(UsageError, match=r"^there is no rank 3 in a group of 3 processes and 3 memories$"):
         group.join(3)
-    with pytest.raises(EnvironmentProblem, match=r"^process \d+ is number 1 here, and lives; take another one$"):
+    with pytest.raises(
+        EnvironmentProblem, match=r"^process \d+ already has number 1 and is still alive; choose another number$"
+    ):
         group.join(1)
     with pytest.raises(UsageError, match=r"'trainers' is the name of a group of 3 processes and 3 memories, not of a"):
         rayrdma.Group("trainers", processes=5)

@@ -49,7 +49,7 @@ def test_calls_follow_an_object_that_never_ends_once_and_in_their_order(on_ray, 
     with ThreadPoolExecutor() as threads:
         in_loop = threads.submit(asyncio.run, later())
         try:
-            assert moved(neighbour, "slow") == "wait_for has not ended after 0.4 s"
+            assert moved(neighbour, "slow") == "wait_for did not return within 0.4 s"
             assert ray.get(neighbour.get.remote()) > 0
         finally:
             (tmp_path / "go").touch()
@@ -61,7 +61,7 @@ def test_calls_follow_an_object_that_never_ends_once_and_in_their_order(on_ray, 
     neighbour.send(slow, 1)
     wait_for(lambda: slow.get() == 8, "a message to follow")
     assert main(["status"]) == 0
-    assert "moved 'slow': wait_for has not ended after 0.4 s" in " ".join(capfd.readouterr().out.split())
+    assert "moved 'slow': wait_for did not return within 0.4 s" in " ".join(capfd.readouterr().out.split())
     for each in slow, neighbour:
         each.stop()
 
@@ -76,7 +76,7 @@ def test_an_object_that_kills_whoever_holds_it_keeps_its_state_and_kills_its_own
     with ThreadPoolExecutor() as threads:
         answer = threads.submit(killer.die_without, tmp_path / "mended")
         try:
-            assert moved(neighbour, "killer") == "die_without has ended its process twice"
+            assert moved(neighbour, "killer") == "die_without crashed its process twice"
         finally:
             (tmp_path / "mended").touch()
         assert answer.result() == 7
@@ -122,7 +122,7 @@ def test_only_two_deaths_in_one_call_make_a_suspect(tmp_path):
         notes.clear()
         die_in(tmp_path, "divide", b"by 0")
         notes.look()
-        assert notes.suspects == ({} if arguments == b"by 0" else {"0" * 16: "divide has ended its process twice"})
+        assert notes.suspects == ({} if arguments == b"by 0" else {"0" * 16: "divide crashed its process twice"})
 
 
 @live
