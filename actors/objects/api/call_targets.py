@@ -8,19 +8,21 @@ from typing import Any
 
 
 class ActorWrapper:
-    """The base of client classes, such as the primitives, whose methods stand for commands of a replicated actor."""
+    """The base of client classes, such as the primitives, whose methods wrap calls to a replicated actor."""
 
     def _as_message(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...]]:
-        """Return the actor method and its arguments for a call of one of the wrapper's methods.
+        """Translate a call of one of this wrapper's methods into a single call to the underlying actor.
 
+        Returns:
+            The method of the actor's handle, and its positional arguments.
         Raises:
-            UsageError: the method does not correspond to a single command.
+            UsageError: the wrapper's method does not correspond to a single call.
         """
         raise NotImplementedError
 
 
 def as_call(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
-    """Return the method, arguments and keyword arguments that a call stands for.
+    """Resolve a call that a user passed to `send` or `transaction` into ``(method, args, kwargs)``.
 
     A `functools.partial` is unwrapped, and a method of an `ActorWrapper` is replaced by the actor's method behind it.
     """

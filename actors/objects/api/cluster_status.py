@@ -1,4 +1,4 @@
-"""The status of all objects of a Ray. A pool is asked once for all of its members."""
+"""Collects the status of the replicated actors in a Ray cluster, for ``rayrdma status``."""
 
 from __future__ import annotations
 
@@ -18,27 +18,34 @@ from rayrdma.model.errors import UsageError
 
 
 def overview(name: str | None) -> list[Status]:
-    """That of the object of a full name, or of all; after that of a pool come those of its members.
+    """Return the status of one actor, or of all actors in the cluster.
 
+    A pool's status is followed by that of each actor in it. One request to the pool fetches them all.
+
+    Args:
+        name: the full name of an actor or a pool, or None for all.
     Raises:
-        UsageError: there is no such object.
+        UsageError: no actor has this name.
     """
-    there = names()
-    if name is not None and name.startswith(PREFIX) and name not in there:  # as it is called in its storage
-        name = next((each for each in there if each.startswith(f"{name}.")), name)
-    if name is not None and name not in there:
+    running = names()
+    # A pool's name in storage lacks the suffix that its name in the cluster has. Accept both.
+    if name is not None and name.startswith(PREFIX) and name not in running:
+        name = next((each for each in running if each.startswith(f"{name}.")), name)
+    if name is not None and name not in running:
         try:
             member = find_member(name, name, named(), wait=False)
-        except ray.exceptions.GetTimeoutError:  # a pool that waits for its storage still reports its members
+        # A pool that is blocked on its storage cannot serve the lookup, but its status still lists its actors.
+        except ray.exceptions.GetTimeoutError:
             if reported := [each for each in overview(None) if each.name == name]:
                 return reported
             member = find_member(name, name, named())
         if member is not None:
             return [member.status()]
-        raise UsageError(f"there is no object {name!r}; there are {some_names() if there else 'none at all'}")
-    found = []
-    for each in there if name is None else [name]:
-        with contextlib.suppress(ValueError, ObjectStopped, ray.exceptions.ActorDiedError):  # it has just ended
+        raise UsageError(f"no actor is named {name!r}. Existing actors: {some_names() if running else 'none'}")
+    statuses = []
+    for each in running if name is None else [name]:
+        # Skip an actor that has stopped since the names were listed.
+        with contextlib.suppress(ValueError, ObjectStopped, ray.exceptions.ActorDiedError):
             status: Status = get(find(each).gateways.present().status.remote(ALL))
-            found += [status.without_members(), *status.members()]
-    return found
+            statuses += [status.without_members(), *status.members()]
+    return statuses

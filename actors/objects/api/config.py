@@ -9,18 +9,20 @@ from rayrdma.storage.paths import absolute
 
 
 def init(storage_path: str | Path, flush_seconds: float | None = None, keep: float | None = None) -> None:
-    """Set the storage path for the actors that this job creates or looks up from now on, also in its tasks and actors.
+    """Set the default storage path for the replicated actors that this job creates or looks up.
 
-    An actor's own ``storage_path`` takes precedence. If you call `ray.init`, call it first.
+    The setting applies from now on, also in the job's Ray tasks and actors. An actor's own ``storage_path`` takes
+    precedence. Only named actors are stored. If you call `ray.init`, call it first.
 
     Args:
         storage_path: a directory that all nodes share, or a bucket such as ``s3://bucket/folder``. If it is empty, the
             environment variable RAYRDMA_STORAGE_PATH applies again.
-        flush_seconds: how many seconds of acknowledged calls may be lost with the cluster. None means 0 for a directory
-            and 1 for a bucket.
-        keep: for how many seconds `rayrdma backup --at` can recover each past state of an actor.
+        flush_seconds: how many seconds of acknowledged calls may be lost if the whole cluster is lost. None means 0 for
+            a directory and 1 for a bucket.
+        keep: how many seconds of history to retain in storage, so that ``rayrdma backup --at`` can recover any state
+            within that period. None retains no extra history.
     Raises:
-        UsageError: the storage path is a file, or ``flush_seconds`` or ``keep`` is not a number of seconds.
+        UsageError: the storage path is a file, or ``flush_seconds`` or ``keep`` is not a non-negative number.
     """
     expect_seconds(flush_seconds=flush_seconds, keep=keep)
     set_job_storage(JobStorage(absolute(storage_path), flush_seconds, keep))

@@ -1,6 +1,6 @@
-"""The time and the random numbers of a replicated method, which are the same on every replica.
+"""`now` and `random`, which give a replicated method the same time and random numbers on every replica.
 
-This module does not import Ray, so a class that uses them can be tested by itself.
+This module does not import Ray, so a class that uses them can be unit-tested without Ray.
 """
 
 from rayrdma.replication.state_machine.context import now, random

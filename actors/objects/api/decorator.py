@@ -1,4 +1,4 @@
-"""Replicated actors: any class of one's own, whose state outlives the processes that hold it.
+"""The `replicated` decorator, which turns a plain class into an actor whose state survives crashes.
 
     @rayrdma.replicated(replicas=3)
     class Inventory:
@@ -16,7 +16,7 @@
     inventory = Inventory.options(name="inventory", get_if_exists=True).remote()
     inventory.add("apple", 3)
 
-Each call is carried out exactly once, and those of one handle in their order, whichever replica dies meanwhile.
+Each call is executed exactly once, and the calls made through one handle are executed in order, even across a failover.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ import cloudpickle
 import msgspec
 from ray.actor import ActorClass
 
-# Stored pickles refer to `Handle` and `Method` by the name of this module.
+# Stored pickles refer to `Handle` and `Method` through this module, so it must keep exporting both.
 from rayrdma.actors.objects.api.handle import Handle as Handle
 from rayrdma.actors.objects.api.handle import Method as Method
 from rayrdma.actors.objects.code.bundle import code_of, modules_in
@@ -79,11 +79,11 @@ logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
 OWN_PROCESSES = "replicas", "memories", "machines", "resources", "labels"
-"""Options that say what the processes of an object are to be like."""
+"""The options that configure an actor's own processes. A pooled actor has none, so they conflict with ``pool=``."""
 SMALL = 1 << 16
-"""Bytes of a first state for which nobody looks how much memory is free."""
+"""An initial state below this size is accepted without checking how much memory the node has free."""
 _told: set[type] = set()
-"""Classes of which the user knows that objects have another version."""
+"""The classes for which this process has already warned that an actor runs a different version."""
 
 
 @overload
@@ -121,43 +121,57 @@ def replicated(
     *,
     pool: str | None = None,
 ) -> Callable[[type], ReplicatedClass] | ReplicatedClass:
-    """Make a class replicated: ``@replicated`` before it, or ``@replicated(replicas=5)``.
+    """Turn a class into a replicated actor class. Use as ``@replicated`` or ``@replicated(replicas=5)``.
+
+    Every replica executes the same calls in the same order, so the methods must be deterministic. The state, the
+    arguments and the results must be picklable. Create an actor with ``Class.remote(...)``.
 
     Args:
-        replicas: processes that have a copy of the object; it goes on while one of them lives.
-        memories: that hold its log; it goes on while more than half of them live.
-        machines: that share them; None: as many as Ray has, up to ``memories``, if then any one of them may be lost,
-            else the one where the object is made. On one machine it is fastest.
-        state_bytes: the most that its state may take, pickled. The default sets no limit: then it may take a sixth of
-            the memory that its machine has free.
-        resources, labels: of Ray's nodes. Only machines that have these get a part of it, also in place of a lost one.
-        storage_path: a folder that all of its machines have, or a bucket as ``s3://bucket/folder``. What the object has
-            answered is kept there, and the next cluster goes on with it; that needs a name. None: as `rayrdma.init`
-            says, or RAYRDMA_STORAGE_PATH in the environment. Empty: nowhere.
-        atomic: whether a method that raises changes nothing. Else what it has changed until then stays, as in plain
-            Python.
-        flush_seconds: how much of what was answered last may be lost with the cluster: then calls need not wait for the
-            storage. None: nothing, and in a bucket one second.
-        keep: seconds for which `rayrdma backup --at` can have each state of the object again.
+        replicas: the number of processes that hold a copy of the state. The actor stays available while one of them is
+            alive.
+        memories: the number of copies of the actor's log. The actor stays available while a majority of them survive.
+        machines: the number of nodes to spread the replicas and log copies over. None uses as many nodes as the cluster
+            has, up to ``memories``, provided that the actor then survives the loss of any one of them. Otherwise it
+            uses only the node on which the actor is created. Calls are fastest on a single node.
+        state_bytes: the maximum size of the pickled state, in bytes. A call that would exceed it raises UsageError. The
+            default value is special and sets no fixed limit: the state may then grow to about a sixth of the node's
+            free memory.
+        resources: Ray resources that a node must have to host any part of the actor, also when it replaces a lost node.
+            None allows any node.
+        labels: Ray node labels that a node must have, in the same way as ``resources``.
+        storage_path: a directory that all of the actor's nodes share, or a bucket such as ``s3://bucket/folder``.
+            Acknowledged calls are stored there, so that a later cluster can restore the actor. A stored actor needs a
+            name. None uses the path from `rayrdma.init`, or else the environment variable RAYRDMA_STORAGE_PATH. An
+            empty string turns storage off.
+        atomic: if True, a method that raises an exception is rolled back. If False, the changes that it made before the
+            exception remain, as in plain Python.
+        flush_seconds: how many seconds of acknowledged calls may be lost if the whole cluster is lost. Above 0, calls
+            do not wait for the storage. None uses the value from `rayrdma.init`, or else 0 for a directory and 1 for a
+            bucket.
+        keep: how many seconds of history to retain in storage, so that ``rayrdma backup --at`` can recover any state
+            within that period. None uses the value from `rayrdma.init`, or else retains no extra history.
         shares: the former name of ``pool``.
-        ttl: seconds after its last call at which an object is gone, as if it were stopped. None: never.
-        pool: the name of a pool. All actors in a pool run in the same processes, so each one costs almost nothing.
-            None: each actor is stand-alone, with its own processes.
+        ttl: the seconds without a call after which the actor is stopped and its state deleted. None means never.
+        pool: the name of a pool. All actors in a pool run in the same processes, so each one costs almost nothing. None
+            gives each actor its own processes.
+    Returns:
+        A `ReplicatedClass`, or a decorator that returns one if no class was passed.
     Raises:
-        UsageError: it has a method that can not be replicated; or there is to be no replica, or no memory; or it
-            shares a pool, and says what its own processes are to be like.
+        UsageError: an option is invalid; ``pool`` is combined with ``replicas``, ``memories``, ``machines``,
+            ``resources`` or ``labels``; the class also has ``@ray.remote``; or a public method cannot be replicated,
+            such as a property, a generator or an async method.
     """
     if isinstance(replicas, type | ActorClass):
         return replicated()(replicas)
     if not (isinstance(replicas, int) and isinstance(memories, int) and min(replicas, memories) > 0):
         raise UsageError(
-            f"an object needs a replica and a memory, not {replicas!r} and {memories!r}; three of each are usual"
+            f"replicas and memories must be integers >= 1, not {replicas!r} and {memories!r}. The default is 3 of each."
         )
 
     expect_seconds(flush_seconds=flush_seconds, keep=keep)
     if machines is not None:
         whole(machines, "the number of machines", least=1)
-    shape_for(whole(state_bytes, "state_bytes"))  # which says what can not be
+    shape_for(whole(state_bytes, "state_bytes"))  # called only to reject an invalid limit early
     settings = Settings(
         replicas,
         memories,
@@ -177,7 +191,9 @@ def replicated(
 
 def _ttl(ttl: float | None) -> float:
     if ttl is not None and (isinstance(ttl, bool) or not (isinstance(ttl, int | float) and 0 < ttl < math.inf)):
-        raise UsageError(f"ttl is a number of seconds above 0, not {ttl!r}; leave it out to keep the object")
+        raise UsageError(
+            f"ttl must be a positive number of seconds, not {ttl!r}. Omit it if the actor must not expire."
+        )
     return float(ttl or 0)
 
 
@@ -213,7 +229,16 @@ def _also_ray_remote(class_name: str) -> UsageError:
 
 
 def read(method: T) -> T:
-    """Say that a method changes nothing: then it is not written to the log, and takes less time."""
+    """Mark a method of a replicated class as read-only. Use as ``@rayrdma.read``.
+
+    Calls to a read-only method skip the log, so they are faster. The method must not change the actor's state, and
+    cannot call `now`, `random`, `send` or `cancel`.
+
+    Args:
+        method: the method to mark.
+    Returns:
+        The method itself.
+    """
     setattr(method, READS, True)
     return method
 
@@ -221,30 +246,41 @@ def read(method: T) -> T:
 def get_actor(
     name: str, namespace: str | None = None, storage_path: str | Path | None = None, take_over: bool = False
 ) -> Handle:
-    """The replicated actor of this name, whichever job made it, also in an earlier cluster.
+    """Return a handle to the replicated actor with this name, whichever job created it.
 
-    Inside a replicated method it is good for `send` alone, and there need be no such object yet.
+    If the actor is not running but exists in storage, for example from an earlier cluster, it is restored first.
+
+    Inside a replicated method, the result can only be used as the receiver of `send`. The name is then resolved when
+    the message is delivered, so the actor need not exist yet.
 
     Args:
-        namespace: of the name; None: that of this job, if it has one.
-        storage_path: where it is stored if it is not alive, as `replicated` takes it.
-        take_over: whether to take it from another cluster that still lives, as one that nobody can reach any more.
+        name: the actor's name, or its full name such as ``vision::inventory``.
+        namespace: the namespace to look in. None means this job's Ray namespace. An empty string means the one that all
+            jobs without a namespace share.
+        storage_path: the directory or bucket to restore the actor from if it is not running. None uses the path from
+            `rayrdma.init`, or else the environment variable RAYRDMA_STORAGE_PATH.
+        take_over: if True, restore the actor even if another cluster is still running it, for example a cluster that
+            has become unreachable. That cluster then stops serving the actor.
     Raises:
-        ValueError: there is none, as `ray.get_actor` says it.
+        ValueError: no actor has this name, as with `ray.get_actor`.
+        UsageError: ``name`` or ``namespace`` is invalid.
+        EnvironmentProblem: the actor exists in storage but cannot be restored.
     """
     if is_inside():
         expect_name(name, namespace)
         return cast(Handle, NamedObject(name if namespace is None else f"{namespace}{SEPARATOR}{name}"))
-    share_credentials(storage_path)  # a running actor may need a rotated key
+    # An actor that is already running may need new storage credentials after a key rotation.
+    share_credentials(storage_path)
     return Handle(find_or_restore(name, namespace, storage_path, take_over))
 
 
 class ReplicatedClass:
-    """What `replicated` makes of a class. ``remote`` makes an object of it, as with Ray's own actors.
+    """A class decorated with `replicated`. Call `remote` to create an actor, as with a Ray actor class.
 
     Attributes:
-        label: what kind of object it is; only one of the same kind is found by its name.
-        ready_made: whether the class is of this package.
+        label: identifies the class, by default as ``module.QualifiedName``. With ``get_if_exists=True``, an existing
+            actor is returned only if it has the same label.
+        ready_made: True if the class is the state of a built-in primitive, such as `Dict` or `Lock`.
     """
 
     def __init__(
@@ -271,7 +307,8 @@ class ReplicatedClass:
         return f"ReplicatedClass({self._kind.__qualname__})"
 
     def __call__(self, *args: Any, **kwargs: Any) -> NoReturn:
-        raise TypeError(f"{self._kind.__name__} is a replicated actor: say {self._kind.__name__}.remote(...)")
+        name = self._kind.__name__
+        raise TypeError(f"{name} is a replicated actor class and cannot be instantiated directly. Use {name}.remote().")
 
     def __mro_entries__(self, bases: tuple[Any, ...]) -> NoReturn:
         """Raise TypeError. Python calls this method when a class statement lists this object as a base."""
@@ -301,41 +338,65 @@ class ReplicatedClass:
         ttl: float | None = None,
         shares: str | None = None,
     ) -> ReplicatedClass:
-        """The same with a name, by which any job of the namespace finds the object; None: of that of this job.
+        """Return a copy of this class with different options, as in ``Class.options(name="x").remote()``.
 
         Args:
-            storage_path, flush_seconds, keep, pool, ttl: as `replicated` takes them; None: as it was told there.
+            name: the name under which any job in the namespace can find the actor. None keeps a name from an earlier
+                ``options`` call. An actor without a name gets a generated one and is not stored.
+            get_if_exists: if True and the name is taken, `remote` returns the existing actor instead of raising
+                ValueError. Ignored unless ``name`` is passed in the same call.
+            namespace: the namespace of ``name``. None means this job's Ray namespace. Ignored unless ``name`` is passed
+                in the same call.
+            storage_path: the directory or bucket in which to store the actor. An empty string turns storage off. None
+                keeps the value given to `replicated`.
+            flush_seconds: how many seconds of acknowledged calls may be lost if the whole cluster is lost. None keeps
+                the value given to `replicated`.
+            keep: how many seconds of history to retain for ``rayrdma backup --at``. None keeps the value given to
+                `replicated`.
+            pool: the name of the pool to create the actor in. None keeps the value given to `replicated`.
+            ttl: the seconds without a call after which the actor is stopped. None keeps the value given to
+                `replicated`.
             shares: the former name of ``pool``.
+        Raises:
+            UsageError: an option is invalid, the name is reserved for rayrdma, or ``pool`` conflicts with an option of
+                `replicated` that needs a stand-alone actor.
         """
         expect_seconds(flush_seconds=flush_seconds, keep=keep)
-        named = copy.copy(self)
+        configured = copy.copy(self)
         if name is not None:
             expect_name(name, namespace)
             expect_free(name)
-            named._name, named._get_if_exists, named._namespace = name, get_if_exists, namespace
+            configured._name, configured._get_if_exists, configured._namespace = name, get_if_exists, namespace
         if (pool := _pool_argument(pool, shares)) is not None:
             _check_pool(pool, self._settings)
-            named._shares = pool
+            configured._shares = pool
         if storage_path is not None:
-            named._storage_path = hide_credentials(storage_path)
+            configured._storage_path = hide_credentials(storage_path)
         given = {"flush_seconds": flush_seconds, "keep": keep, "ttl": _ttl(ttl) or None}
         given = {option: value for option, value in given.items() if value is not None}
-        named._settings = msgspec.structs.replace(self._settings, **given)
-        return named
+        configured._settings = msgspec.structs.replace(self._settings, **given)
+        return configured
 
     def remote(self, *args: Any, **kwargs: Any) -> Handle:
-        """Make an object, which lives until it is stopped.
+        """Create an actor, or get the existing one if ``get_if_exists`` is set, and return a handle to it.
 
+        The actor outlives its handles and this job. It runs until it is stopped, its ``ttl`` expires, or the Ray
+        cluster ends.
+
+        Args:
+            *args: positional arguments for the class's constructor, which runs in the calling process.
+            **kwargs: keyword arguments for the constructor.
         Raises:
-            UsageError: its first state can not be copied or kept, or is too large; an object of another class has that
-                name; or there are too few machines.
-            ValueError: the name is taken, as Ray's own actors say it.
+            UsageError: the initial state cannot be pickled, holds a reference that may not last (such as an ObjectRef),
+                or is too large; ``storage_path`` is set but the actor has no name; the name belongs to an actor of
+                another class; or the cluster has too few nodes.
+            ValueError: the name is taken and ``get_if_exists`` is False, as with Ray actors.
         """
         expect_outside()
         expect_folder(self._storage_path)
         space, name = split(self._name, self._namespace) if self._name else (None, "")
         if self._storage_path and not name:
-            raise UsageError("an object that is stored is found again by its name: say .options(name=...)")
+            raise UsageError("a stored actor needs a name, by which it is restored. Add .options(name=...).")
         storage = storage_of(full_name(space or "", name), self._storage_path, self._settings)
         if self._shares and name and (known := known_member(self._shares, full_name(space or "", name), storage)):
             info = as_found(known, self.label, storage, self._get_if_exists)
@@ -351,17 +412,25 @@ class ReplicatedClass:
         return self._handle(inside(make_alone, name, spec, self._get_if_exists, self._storage_path == ""), code.version)
 
     def _checked(self, value: Any, first: bytes, storage: Storage | None) -> bytes:
-        """The first state, if it can be kept."""
+        """Return ``first``, the pickle of the initial state ``value``, after validating it.
+
+        Raises:
+            UsageError: the state holds a reference that may not last, such as an ObjectRef.
+            StateTooLarge: the state exceeds ``state_bytes``, or what the node's free memory allows.
+        """
         expect_lasting(value, first, "the first state", storage is not None)
-        most = shape_for(self._settings.state_bytes).limit
-        if len(first) > (most := most if len(first) < SMALL else min(most, room())):
-            raise StateTooLarge(len(first), most)
+        max_bytes = shape_for(self._settings.state_bytes).limit
+        if len(first) > (max_bytes := max_bytes if len(first) < SMALL else min(max_bytes, room())):
+            raise StateTooLarge(len(first), max_bytes)
         return first
 
     def _make_member(
         self, pool: str, value: Any, space: str | None, name: str, storage: Storage | None
     ) -> Handle | None:
-        """The object in a pool; None: it is one for processes of its own."""
+        """Create an actor with the initial state ``value`` in a pool, and return its handle.
+
+        Return None if the actor must be stand-alone instead, for example because its state is too large for a pool.
+        """
         state = self._checked(value, first_state(value), storage)
         if len(state) > LARGE:
             return None
@@ -385,21 +454,32 @@ class ReplicatedClass:
         return None if info is None else self._handle(info, version)
 
     def _handle(self, info: ObjectInfo, version: str) -> Handle:
-        """A handle of an object that was made or found, by a program that has this version of the class."""
-        if info.spec.present.version == version:  # an earlier release may have stored a ready-made one
+        """Return a handle to an actor that was just created or found.
+
+        Warn, once per class, if the actor does not run ``version``, which is this process's version of the class.
+        """
+        # A primitive that an earlier release stored may have an outdated list of methods and reads, so use the current
+        # one.
+        if info.spec.present.version == version:
             if info.spec.reads != self._reads:
                 info.spec = replace(info.spec, reads=self._reads)
         elif info.spec.present.version and self._kind not in _told:
             _told.add(self._kind)
             logger.warning(
-                "%r runs another version of %s, or of its module, than this program; to change that, call upgrade(%s)",
+                "%r runs a different version of %s, or of its module, than this program. To deploy this version, "
+                "call upgrade(%s) on its handle.",
                 info.name, self._kind.__name__, self._kind.__name__,
             )  # fmt: skip
         return Handle(info)
 
 
 def _as_pooled(kind: type, state: bytes, ready_made: bool) -> tuple[str, bytes, str]:
-    """The key of a class, its encoded `PooledClass` with the modules that a state of it needs, and its version."""
+    """Return what a pool needs to load a class: its key, its encoded `PooledClass`, and its version.
+
+    Args:
+        state: a pickled instance. The user modules that it refers to are shipped with the class.
+        ready_made: True for the state class of a built-in primitive, which needs no user modules.
+    """
     if ready_made:
         return _pooled_class(kind, b"", (), True)
     return _pooled_class(kind, cloudpickle.dumps(kind), modules_in(state, kind), False)
@@ -407,7 +487,13 @@ def _as_pooled(kind: type, state: bytes, ready_made: bool) -> tuple[str, bytes, 
 
 @lru_cache(maxsize=256)
 def _pooled_class(kind: type, packed: bytes, others: tuple[str, ...], ready_made: bool) -> tuple[str, bytes, str]:
-    """``packed`` changes with the globals that the class of a script uses."""
+    """Build and cache the result of `_as_pooled`.
+
+    Args:
+        packed: the pickled class, used only as part of the cache key. For a class defined in a script, it changes when
+            the globals that the class uses change.
+        others: the names of additional modules to ship.
+    """
     code = code_of(kind, methods_of(kind), others=others)
     encoded = ENCODE(PooledClass(ENCODE(code), code.version, code.methods, ready_made))
     return key_of(encoded), encoded, code.version

@@ -1,4 +1,7 @@
-"""Handles of replicated actors, and their methods. Each handle's `CallRouter` sends its calls and recovers them."""
+"""`Handle`, a reference to a replicated actor, and `Method`, one of its methods.
+
+Each handle has a `CallRouter`, which sends its calls and finds the actor again after a move or a restore.
+"""
 
 from __future__ import annotations
 
@@ -30,13 +33,19 @@ LOCATE_BEFORE_STOP_TIMEOUT_S = 2.0
 
 
 class Handle:
-    """A reference to a replicated actor, with the actor's methods as attributes. It can be sent to any process."""
+    """A reference to a replicated actor, returned by ``Class.remote()`` and `get_actor`.
 
-    # Each public attribute of this class is a name that users' classes cannot have: see `RESERVED_NAMES`.
+    The actor's public methods are attributes of the handle: ``inventory.add("apple", 3)``. A handle can be pickled and
+    sent to other tasks, actors and processes.
+    """
+
+    # A public attribute of this class would hide a user's method of the same name. `RESERVED_NAMES` lists the names
+    # that replicated classes therefore cannot use.
 
     def __init__(self, info: ObjectInfo) -> None:
         self._router = CallRouter(info)
-        if "upgrade" in info.spec.reads:  # the actor's own method wins; Handle.upgrade(handle, cls) still upgrades
+        # The actor's own `upgrade` method takes precedence. Users can still call Handle.upgrade(handle, cls).
+        if "upgrade" in info.spec.reads:
             vars(self)["upgrade"] = Method(self, "upgrade")
 
     @property
@@ -49,7 +58,8 @@ class Handle:
             if is_inside():  # an upgrade may have added the method, but a replicated method cannot check that
                 return Method(self, method)
             self._router.refresh_version()
-        self._info.spec.only_reads(method)  # raises an AttributeError that lists the methods
+        # Called for its side effect: an unknown method raises an AttributeError that lists the known ones.
+        self._info.spec.only_reads(method)
         found = vars(self)[method] = Method(self, method)  # cached, so the next lookup skips __getattr__
         return found
 
@@ -58,7 +68,7 @@ class Handle:
 
     def __setattr__(self, name: str, value: Any) -> None:
         if not name.startswith("_"):
-            raise AttributeError(f"{name} can not be set through a handle, only by a method of the object")
+            raise AttributeError(f"cannot set {name} through a handle. Call a method of the actor that sets it.")
         super().__setattr__(name, value)
 
     def __reduce__(self) -> Any:
@@ -68,57 +78,75 @@ class Handle:
         return f"<replicated {self._info.spec.kind} {self._info.name!r}>"
 
     def join(self, leads: bool = False) -> Joined:
-        """Hold a replica in this process, too: then reads take microseconds, and so do all calls where it leads.
+        """Run an additional replica of the actor in this process, for low-latency calls.
 
-        An object that shares a pool gets processes of its own first. If a stored actor is lost, the next call restores
+        Reads through the result take microseconds. So do all other calls while this process is the leader. A pooled
+        actor is first moved out of its pool and becomes stand-alone. If a stored actor is lost, the next call restores
         it and joins it again.
 
         Args:
-            leads: whether this process is to lead. Everybody waits when it is busy, so it had better not be.
+            leads: if True, this process becomes the leader. All of the actor's callers then wait whenever this process
+                is busy.
+        Returns:
+            A `Joined`, which has the actor's methods. Use it in a ``with`` block to stop the replica afterwards.
         Raises:
-            OtherCode: this process has another version of the class.
-            EnvironmentProblem: the object is on another machine, or 16 processes hold it already.
+            OtherCode: this process has a different version of the actor's class.
+            EnvironmentProblem: the actor does not run on this node, or it already has the maximum of 16 replicas.
         """
         return join_actor(self._router, leads)
 
     def upgrade(self, kind: Any = None, timeout: float = 60.0) -> None:
-        """Have the object run this version of its class from now on, at all replicas, with the state that it has.
+        """Switch all replicas to a new version of the actor's class, and keep the state.
 
-        The state is made anew as pickle does it: by ``__setstate__`` if there is one, else the attributes stay. Or the
-        class method ``migrate`` gets the old attributes, and returns the object. If anything raises an exception, so
-        does this, and nothing has changed.
+        If the new class has a class method ``migrate``, it receives the old attributes as a dict and returns the new
+        instance. Otherwise the state is loaded as pickle does: through ``__setstate__`` if the class defines it, or
+        else with its attributes unchanged. The upgrade is first tried on a copy of the state. If that dry run raises an
+        exception, this method raises it and the actor is unchanged.
 
-        A pool upgrades each of its objects that has a class of this name, one after the other.
-
-        Without a class its processes begin anew, one after the other, with the version of rayrdma that this one has.
+        On the handle of a pool, each actor whose class has the same module and name is upgraded, one at a time.
 
         Args:
-            timeout: the most seconds that this may take. It is tried on a copy of the state before, on each machine.
+            kind: the new version of the class, with or without the decorator. None upgrades rayrdma itself instead: the
+                actor's processes restart one at a time with the version that this process uses, which must be installed
+                on their nodes.
+            timeout: the maximum seconds for the dry run, or for each restart if ``kind`` is None.
         Raises:
-            EnvironmentProblem: a machine can not run it, or not in that time.
-            UsageError: a waiting message, timer or callback does not fit the new version, or the nodes convert the
-                state differently.
+            EnvironmentProblem: a node cannot run the new version, or does not finish within ``timeout``.
+            UsageError: ``kind`` is not a class with public methods; a pending message, timer or callback does not fit
+                the new version; or the replicas convert the state differently.
         """
         upgrade_actor(self._router, kind, timeout)
 
     def status(self) -> Status:
-        """How it is: who leads, how far each replica is, and with which machine it is lost."""
+        """Return the actor's `Status`: its leader, each replica's progress, and the nodes that it runs on."""
         status = self._router.with_recovery(lambda router: router.info.status(), repeatable=True)
         return status.with_local_failures(self._info.spec.origin)
 
     def stop(self) -> None:
-        """End it, with its state. Calls through any handle fail from now on."""
-        expect_no_step("stop an object")
+        """Stop the actor and delete its state, also from storage.
+
+        Later calls through any handle raise ``ray.exceptions.ActorDiedError``. Stopping an actor again has no effect.
+
+        Raises:
+            UsageError: called from a replicated method.
+        """
+        expect_no_step("stop an actor")
         router = self._router
-        if can_restore(self._info):  # only its processes delete what is stored
-            # It was stopped before, belongs to another cluster, or can be stopped where it is.
+        # Only an actor's own processes delete its stored data, so a stored actor that is not running is restored first.
+        if can_restore(self._info):
+            # These errors mean that the actor was already stopped, belongs to another cluster, or can be stopped at its
+            # last known location.
             with contextlib.suppress(*GONE, Moved, MoveFailed, GetTimeoutError):
                 router = router.locate(LOCATE_BEFORE_STOP_TIMEOUT_S)
         router.info.stop()
 
 
 class Method:
-    """A method of a replicated actor, as ``inventory.add``. Called, it returns what the method returns."""
+    """A method of a replicated actor, such as ``inventory.add``.
+
+    Calling it blocks until the actor has executed the call, and then returns the method's result or raises its
+    exception. `call_async` and `remote` do not block.
+    """
 
     def __init__(self, handle: Handle, name: str) -> None:
         self._handle, self._name = handle, name
@@ -129,62 +157,89 @@ class Method:
         return f"<method {self._name} of {self._handle!r}>"
 
     def options(self, *, timeout: float | None = None, stale: bool = False) -> Method:
-        """The same method, called in another way: ``inventory.count.options(stale=True)("apple")``.
+        """Return a copy of this method with call options, as in ``inventory.count.options(stale=True)("apple")``.
 
         Args:
-            timeout: seconds after which a call raises GetTimeoutError, or `call_async` TimeoutError. It may be carried
-                out all the same, but not after the next call of this thread or task to the same actor. After `remote`,
-                `ray.get` has a timeout of its own.
-            stale: let the nearest replica answer by what it has heard of so far, which is milliseconds old, or older if
-                the others are lost.
+            timeout: the seconds after which a direct call or `call_async` raises ``ray.exceptions.GetTimeoutError``.
+                None waits indefinitely. A call that timed out may still be executed, but never after the next call from
+                the same thread or task to this actor. `remote` ignores this option, so pass a timeout to `ray.get`
+                instead.
+            stale: if True, the nearest replica serves the read from its own state, without contacting the leader. That
+                state is normally milliseconds old, but can be older if the other replicas are lost. `remote` ignores
+                this option.
         Raises:
-            UsageError: a method that changes the object has no stale answer.
+            UsageError: ``stale`` is True and the method is not marked with ``@rayrdma.read``.
         """
         if stale and not self._handle._info.spec.only_reads(self._name):
-            raise UsageError(f"{self._name} may change the object; only methods that say @rayrdma.read can be stale")
+            raise UsageError(f"stale=True needs a read-only method. Mark {self._name} with @rayrdma.read.")
         method = copy.copy(self)
         method._timeout, method._stale = timeout, stale
         return method
 
     def __call__(self, *args: Any, **kwargs: Any) -> Any:
-        """Call it, by the shortest way there is, and return what it returns."""
+        """Call the method and return its result. The call bypasses Ray whenever the leader can be reached directly."""
         return self._handle._router.call(self._name, args, kwargs, self._timeout, self._stale)
 
     async def call_async(self, *args: Any, **kwargs: Any) -> Any:
-        """Call it from an event loop, which goes on meanwhile: ``n = await inventory.add.call_async("apple", 3)``."""
+        """Call the method without blocking the event loop, as in ``await inventory.add.call_async("apple", 3)``.
+
+        Args:
+            *args: positional arguments for the method.
+            **kwargs: keyword arguments for the method.
+        Returns:
+            The method's result. If the method raises an exception, so does this call.
+        Raises:
+            GetTimeoutError: the ``timeout`` given to `options` has expired.
+        """
         try:
             async with asyncio.timeout(self._timeout) as limit:
                 return await self._handle._router.call_async(self._name, args, kwargs, self._stale)
         except TimeoutError:
-            if limit.expired():  # else the method raised it
-                raise GetTimeoutError(f"there was no answer within {self._timeout} seconds") from None
+            if limit.expired():  # otherwise the TimeoutError came from the actor's method
+                raise GetTimeoutError(f"no response within {self._timeout} seconds") from None
             raise
 
     def on_change(self, callback: Callable[[Any], None], *args: Any, **kwargs: Any) -> Callable[[], None]:
-        """Have ``callback`` called with each new answer to this call, until you call what this returns.
+        """Watch a read-only method, and call ``callback`` whenever its result changes.
 
-        That is on a thread that must not be kept long. Of changes that follow each other at once, it may hear the last.
-        The watch continues when the actor is restored or leaves its pool. If the actor is stopped, for example to
-        restore a backup, the watch ends with a warning on the ``rayrdma`` logger.
+        Rapid changes may be coalesced: the callback always receives the latest result, but may skip earlier ones. The
+        watch continues when the actor is restored or leaves its pool. If the actor is stopped, for example to restore a
+        backup, the watch ends with a warning on the ``rayrdma`` logger.
 
+        Args:
+            callback: receives each new result, but not the current one. All callbacks of a process share one thread, so
+                keep it short.
+            *args: positional arguments for the watched method.
+            **kwargs: keyword arguments for the watched method.
+        Returns:
+            A function without arguments that ends the watch.
         Raises:
-            UsageError: the method is not one that only reads.
+            UsageError: the method is not marked with ``@rayrdma.read``.
         """
         info = self._handle._info
         if not info.spec.only_reads(self._name):
-            raise UsageError(f"{self._name} may change the object; on_change takes a method with @rayrdma.read")
+            raise UsageError(f"on_change needs a read-only method. Mark {self._name} with @rayrdma.read.")
         call = WaitCall(self._name, packed(args, kwargs), seen=b"")
         tried: set[ObjectInfo] = set()
 
         def read(router: CallRouter) -> tuple[ObjectInfo, bytes]:
-            if (info := router.info) in tried:  # its pool cannot load it; a command loads it, or raises the reason
+            # A second attempt at the same location means that the pool's leader could not load the actor. A call
+            # through the log either loads it or raises the reason.
+            if (info := router.info) in tried:
                 router.call_once(self._name, args, kwargs, None, False, logged=True)
             tried.add(info)
             return info, read_now(info, call)
 
-        info, present = self._handle._router.with_recovery(read, repeatable=True)
-        return watch(info, call, present, callback)
+        info, current = self._handle._router.with_recovery(read, repeatable=True)
+        return watch(info, call, current, callback)
 
     def remote(self, *args: Any, **kwargs: Any) -> ray.ObjectRef:
-        """Call it through Ray: an ObjectRef of what it returns."""
+        """Submit the call through Ray without waiting for it, as with a Ray actor's method.
+
+        Args:
+            *args: positional arguments for the method. An ObjectRef is replaced by its value.
+            **kwargs: keyword arguments for the method.
+        Returns:
+            An ObjectRef of the method's result.
+        """
         return self._handle._router.submit(self._name, args, kwargs)

@@ -1,4 +1,4 @@
-"""A replicated actor that this process holds, too: reads take microseconds, and so do all calls where it leads."""
+"""Implements `Handle.join`, which runs a replica of an actor in the caller's process for low-latency calls."""
 
 from __future__ import annotations
 
@@ -22,14 +22,14 @@ from rayrdma.actors.objects.replica.status import ReplicaStatus
 from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
 
 FOLDER_CHECK_INTERVAL_S = 0.01
-"""Minimum time between two checks that a stored actor still exists. A check takes longer than a local call."""
+"""The minimum time between two checks that a stored actor is still running. A check costs more than a local call."""
 
 
 class Joined:
-    """What `Handle.join` gives. Threads may share it. It lasts as long as this process, or its block.
+    """A replica of an actor in this process, returned by `Handle.join`. It has the actor's methods as attributes.
 
-    Args:
-        rejoin: restores a stored actor that was lost, and joins it again.
+    Reads take microseconds, and so do all other calls while this replica is the leader. Calls are thread-safe. The
+    replica runs until the ``with`` block ends, or else until the process exits.
     """
 
     def __init__(
@@ -40,6 +40,13 @@ class Joined:
         replica: LocalReplica,
         rejoin: Callable[[], Joined] | None = None,
     ) -> None:
+        """Wrap a replica that is already running.
+
+        Args:
+            name: the actor's full name.
+            folder: the actor's shared-memory directory on this node.
+            rejoin: restores the actor after it was lost, and joins it again. None if the actor is not stored.
+        """
         self._name, self._folder, self._spec = name, folder, spec
         self._replica, self._rejoin = replica, rejoin
         self._callers = Callers(name, LocalDialer(folder), replica.calls, spec.birth)
@@ -66,7 +73,8 @@ class Joined:
                 return call_stored(*args, **kwargs)
             return result(answer)
 
-        found = self.__dict__[method] = call if self._rejoin is None else call_stored  # the next lookup is direct
+        # cached, so the next lookup skips __getattr__.
+        found = self.__dict__[method] = call if self._rejoin is None else call_stored
         return found
 
     def _rejoin_if_lost(self) -> None:
@@ -83,7 +91,7 @@ class Joined:
             self._checked = time.monotonic()
 
     def status(self) -> ReplicaStatus:
-        """What the replica here knows: whether it ``leads``, so that all calls take microseconds, and how far it is."""
+        """Return the `ReplicaStatus` of the replica in this process, including whether it leads and its progress."""
         if self._rejoin is not None:
             self._rejoin_if_lost()
         return self._replica.reporter.status()
@@ -104,14 +112,16 @@ def join_actor(router: CallRouter, leads: bool) -> Joined:
     """Start a replica of an actor in this process. A pooled actor is first moved out of its pool.
 
     Args:
-        leads: whether the new replica is to become the leader.
+        router: the router of the handle on which `Handle.join` was called.
+        leads: whether the new replica should become the leader.
     """
 
     def attempt(current: CallRouter) -> Joined:
         if isinstance(current.info, MemberInfo):
             current.wait_for_ray_calls()
             current.switch_to(leave_pool(current.info, "a process has joined it"))
-        version = current.refresh_version()  # may restore the actor, so `current.info` is read afterwards
+        # May restore the actor, which replaces `current.info`, so it must come first.
+        version = current.refresh_version()
         spec, folder = current.info.spec_to_begin().upgraded(version), current.info.folder()
         replica = LocalReplica(folder, spec, partial(folder.membership.claim_id, leads), directory=DIRECTORY)
         rejoin = None if spec.storage is None else partial(join_actor, current, leads)

@@ -1,9 +1,11 @@
-"""What a replicated method says to have a call made elsewhere, or later.
+"""`send` and `cancel`, with which a replicated method schedules calls to other actors, to Ray, or to itself.
 
 What happens after `rayrdma.send(account.charge, 10)`:
-1. The message enters the object's `Mail` when the method ends, at every replica.
-2. The `Courier` of the replica that leads collects it by a command, and hands it to the receiver by another one.
-3. It takes the receipt back to the sender, which forgets the message then. Until then any courier repeats step 2.
+1. When the method ends, every replica adds the message to the sender's outbox (`Mail`), which is part of its state.
+2. The leader's dispatcher (`Courier`) collects the message with one command, and delivers it with another.
+3. The dispatcher returns a receipt to the sender, which then deletes the message.
+
+Until the receipt arrives, the dispatcher repeats step 2, and so does its successor after a failover.
 """
 
 from __future__ import annotations
@@ -32,7 +34,7 @@ from rayrdma.replication.state_machine.outbox import MOST
 from rayrdma.replication.state_machine.outbox_records import ITSELF, Message, Receiver, Timer
 
 SHORTEST, LONGEST = 0.001, 1e9
-"""The least seconds between two repetitions, and the most until a message falls due."""
+"""The shortest allowed ``every``, and the longest allowed ``after`` or ``every``, in seconds."""
 
 
 def send(
@@ -44,91 +46,113 @@ def send(
     then: Callable[..., Any] | None = None,
     **kwargs: Any,
 ) -> str:
-    """Inside a replicated method: have a call made when this one has ended, as ``send(self.account.charge, 10)``.
+    """Schedule a call from inside a replicated method, as in ``send(self.account.charge, 10)``.
 
-    A replicated object carries it out exactly once. A function or an actor of Ray does so at least once, and gets the
-    argument ``number``, which is the same each time. A function whose worker dies is retried until the message is
-    cancelled, unless it sets ``max_retries``.
+    The message becomes part of the actor's state, and is delivered after the calling method has ended. A replicated
+    actor executes it exactly once. A Ray task or a plain Ray actor executes it at least once, and must accept a keyword
+    argument ``number``, which is the same for each delivery of one message. A task whose worker dies is retried until
+    the message is cancelled, unless its function sets ``max_retries``.
 
     Args:
-        method: of this object, of a handle or of an actor of Ray; or a function with ``@ray.remote``.
-        after: seconds until it is due. By default it is at once, or with ``every`` after that time.
-        every: seconds after which it is due again, until it is cancelled.
-        then: a method of this object, which gets what the call returned or raised as its last argument.
-            `functools.partial` gives it others before that.
+        method: the receiver. It is a public method of this actor, a method of another replicated actor, of a primitive
+            or of a detached Ray actor, or a function with ``@ray.remote``.
+        *args: positional arguments for the receiver.
+        after: the seconds until the message is due. None means immediately, or after one period if ``every`` is given.
+        every: repeats the message with this period, in seconds (at least 0.001), until it is cancelled. None sends it
+            once.
+        then: a public method of this actor, which is called with the receiver's result or exception as its last
+            positional argument. Use `functools.partial` to pass other arguments. None discards the result.
+        **kwargs: keyword arguments for the receiver.
     Returns:
-        The name that `cancel` takes.
+        The message's name, which can be passed to `cancel`.
     Raises:
-        UsageError: this is no replicated method, that one can get no message, or 100,000 messages wait already.
+        UsageError: the caller is not a replicated method, or is read-only or ``__init__``; ``method`` or ``then`` is
+            not a valid receiver, or does not accept the arguments; ``after`` or ``every`` is out of range; or the actor
+            already has 100,000 pending messages.
     """
-    machine = _sender("send()")
+    context = _sender("send()")
     period = 0 if every is None else _nanoseconds("every", every, SHORTEST)
     delay = period if after is None else _nanoseconds("after", after, 0)
-    receiver, message = _message(machine, *as_call(method, args, kwargs), _then(machine, then))
-    if machine.waiting + len(machine.outgoing) >= MOST:
-        raise UsageError(f"{MOST:,} messages of this object wait already; rayrdma status says for whom")
-    time, seed = machine.moment.time_ns, machine.moment.seed
-    name = f"{time:016x}-{seed:020x}-{len(machine.outgoing):05x}"
-    machine.outgoing.append(Timer(name, time + delay, period, receiver, message, _digest(receiver, message)))
+    receiver, message = _message(context, *as_call(method, args, kwargs), _then(context, then))
+    if context.waiting + len(context.outgoing) >= MOST:
+        raise UsageError(
+            f"this actor already has {MOST:,} pending messages. Run `rayrdma status` to see which receiver is behind."
+        )
+    time, seed = context.moment.time_ns, context.moment.seed
+    name = f"{time:016x}-{seed:020x}-{len(context.outgoing):05x}"
+    context.outgoing.append(Timer(name, time + delay, period, receiver, message, _digest(receiver, message)))
     return name
 
 
 def cancel(name: str) -> bool:
-    """Inside a replicated method: remove a message or timer of this actor, and return whether that has worked.
+    """Cancel a message or timer of this actor from inside a replicated method.
 
-    True means that no receiver has completed the message or ever will, and that its ``then`` is not called. A repeating
-    timer does not fire again. If the calling method is rolled back, so is the cancellation.
+    If the calling method is rolled back, so is the cancellation.
 
-    False means that the name is unknown or was cancelled before, or that it is too late: the message was delivered, or
-    a delivery to another actor or a task has started and its outcome is not known. Then ``then`` is called as usual.
-    A replicated actor executes such a message exactly once. A Ray task or actor is not retried: unless the running
-    call ends within 5 seconds, it is cancelled and the result is ``ray.exceptions.TaskCancelledError``. A repeating
-    timer stops after that last delivery.
+    It is too late to cancel once the message has been delivered, or while a delivery to another actor or a task has
+    started and its outcome is unknown. The message's ``then`` is called as usual in that case. A replicated actor
+    executes such a message exactly once. A Ray task or actor is not retried: unless the running call ends within 5
+    seconds, it is cancelled and the result is ``ray.exceptions.TaskCancelledError``. A repeating timer stops after that
+    last delivery.
 
     Args:
-        name: as `send` returned it.
+        name: the string that `send` returned.
+    Returns:
+        True if the message was cancelled. No receiver has then completed it or ever will, its ``then`` is not called,
+        and a repeating timer does not fire again. False if the name is unknown, the message was already cancelled, or
+        it is too late.
     Raises:
-        UsageError: the caller is not a replicated method that may change its actor.
+        UsageError: the caller is not a replicated method, or is read-only or ``__init__``; or ``name`` is not a string.
     """
-    machine = _sender("cancel()")
+    context = _sender("cancel()")
     if not isinstance(name, str):
-        raise UsageError(f"cancel takes what send has returned, not {name!r}")
-    if machine.moment.legacy:  # replay must repeat what format 3 did: remove only a timer, and return nothing
-        machine.outgoing.append(name)
+        raise UsageError(f"cancel() takes the name that send() returned, not {name!r}")
+    # This call is replayed from a journal of storage format 3, whose `cancel` removed only timers and returned None. A
+    # replay must behave as the original did.
+    if context.moment.legacy:
+        context.outgoing.append(name)
         return None  # type: ignore[return-value]
-    return machine.mail.cancel(name, machine.outgoing)
+    return context.mail.cancel(name, context.outgoing)
 
 
 def _sender(what: str) -> MethodContext:
-    if (machine := running(what)) is None:
+    if (context := running(what)) is None:
         raise UsageError(f"{what} must be called from a method of a replicated actor, other than __init__")
-    return machine
+    return context
 
 
-def _nanoseconds(option: str, seconds: float, least: float) -> int:
-    if not (isinstance(seconds, int | float) and least <= seconds <= LONGEST):
-        raise UsageError(f"{option} is a number of seconds from {least:g} to {LONGEST:,.0f}, not {seconds!r}")
+def _nanoseconds(option: str, seconds: float, min_seconds: float) -> int:
+    if not (isinstance(seconds, int | float) and min_seconds <= seconds <= LONGEST):
+        raise UsageError(
+            f"{option} must be a number of seconds from {min_seconds:g} to {LONGEST:,.0f}, not {seconds!r}"
+        )
     return int(seconds * 1e9)
 
 
-def _own(machine: MethodContext, method: Any) -> str:
-    """The name of a method of the sender; empty if it is something else."""
-    if not inspect.ismethod(method) or method.__self__ is not machine.value:
+def _own(context: MethodContext, method: Any) -> str:
+    """Return the public name of ``method`` if it is a method of the sending actor, or "" if it is anything else.
+
+    Raises:
+        UsageError: it is a private method of the sending actor.
+    """
+    if not inspect.ismethod(method) or method.__self__ is not context.value:
         return ""
-    kind = type(machine.value)
-    for name in method.__name__, *dir(kind):  # a decorator may have given it another name
-        if not name.startswith("_") and getattr(kind, name, None) is method.__func__:
+    cls = type(context.value)
+    for name in method.__name__, *dir(cls):  # a decorator may have made `__name__` differ from the attribute's name
+        if not name.startswith("_") and getattr(cls, name, None) is method.__func__:
             return name
-    raise UsageError(f"only public methods get messages; give {method.__name__} a name that does not begin with _")
+    raise UsageError(f"only public methods can receive messages. Rename {method.__name__} without the leading _.")
 
 
-def _then(machine: MethodContext, then: Any) -> tuple[str, bytes] | None:
+def _then(context: MethodContext, then: Any) -> tuple[str, bytes] | None:
     if then is None:
         return None
     method, args, kwargs = (then.func, then.args, then.keywords) if isinstance(then, partial) else (then, (), {})
-    if not (name := _own(machine, method)):
-        raise UsageError("then is a method of this object, as self.paid or functools.partial(self.paid, order)")
-    _expect_fit(method, (*args, None), kwargs, ", of which the answer is the last")
+    if not (name := _own(context, method)):
+        raise UsageError(
+            "then= must be a method of this actor, such as self.paid or functools.partial(self.paid, order)"
+        )
+    _expect_fit(method, (*args, None), kwargs, " followed by the message's result")
     return name, pack(args, kwargs)
 
 
@@ -140,10 +164,10 @@ def _expect_fit(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], hint
 
 
 def _message(
-    machine: MethodContext, method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], then: tuple[str, bytes] | None
+    context: MethodContext, method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], then: tuple[str, bytes] | None
 ) -> tuple[Receiver, Message]:
     callee = b""
-    if name := _own(machine, method):
+    if name := _own(context, method):
         receiver = ITSELF
         _expect_fit(method, args, kwargs)
     elif isinstance(method, Method):
@@ -159,19 +183,25 @@ def _message(
         _expect_number(name, method._signature, kwargs)
     else:
         raise UsageError(
-            f"a {type(method).__name__} gets no messages; send to a method as self.remind or account.charge, or to a "
-            "function with @ray.remote, and leave out .remote and .options"
+            f"cannot send a message to this {type(method).__name__}. Pass an actor's method, such as self.remind or "
+            "account.charge, or a function with @ray.remote, without .remote or .options."
         )
     arguments = pack(args, kwargs)
-    if receiver != ITSELF and not receiver.plain:  # which may be stored
+    # Another replicated actor may write the arguments to storage, so they must stay valid in a later cluster.
+    if receiver != ITSELF and not receiver.plain:
         expect_lasting((args, kwargs), arguments, "a message", stored=True)
     return receiver, Message(name, arguments, then, callee)
 
 
 def _digest(receiver: Receiver, message: Message) -> int:
-    """Replicas compare these, and so notice a method that sends in the order of a set."""
+    """Return a checksum of a message.
+
+    Replicas compare these checksums to detect nondeterministic sends, such as a loop over a set.
+    """
     data = message.arguments
-    if data[:1] == PICKLED:  # whose bytes differ between processes, as all that Ray says of a handle does
+    # Equal values can have different pickles in different processes, so hash the value instead. Arguments with a Ray
+    # actor handle are left out, because everything about a handle differs between processes.
+    if data[:1] == PICKLED:
         data = b"" if b"ActorHandle" in data else digest(load(data)).to_bytes(8)
     return crc32(ENCODE((receiver, message.method, data)))
 
@@ -179,5 +209,6 @@ def _digest(receiver: Receiver, message: Message) -> int:
 def _expect_number(name: str, parameters: Any, kwargs: dict[str, Any]) -> None:
     if "number" in kwargs or not any(each.name == "number" or each.kind is each.VAR_KEYWORD for each in parameters):
         raise UsageError(
-            f"{name} may get a message twice; give it a last parameter 'number', and leave that to rayrdma to set"
+            f"{name} may receive a message twice, so rayrdma passes the message's number to it. Give it a last "
+            "parameter 'number', and do not pass that to send()."
         )

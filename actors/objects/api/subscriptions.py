@@ -1,4 +1,7 @@
-"""Watches, which call back when the result of a read changes. One thread serves all watches of a process."""
+"""Implements `Method.on_change`: watches that call a callback when the result of a read changes.
+
+One background thread serves all watches of a process.
+"""
 
 from __future__ import annotations
 
@@ -23,25 +26,25 @@ from rayrdma.replication.consensus.waits import WaitCall, digest_of
 from rayrdma.replication.pools.member_table import NotHere
 
 MIN_BACKOFF_S, MAX_BACKOFF_S = 0.2, 5.0
-"""Bounds of the delay after a failure, which doubles while the failure lasts."""
+"""The bounds of the retry delay after a failure. The delay doubles with each consecutive failure."""
 
 logger = logging.getLogger(__name__)
 
 
 class LoopThread:
-    """An event loop on a thread of its own, which begins when it is needed."""
+    """An asyncio event loop on a daemon thread, which is started on first use."""
 
     def __init__(self) -> None:
         self.forked()
         forks.tell(self)
 
     def forked(self) -> None:
-        """The parent's thread is not here."""
+        """Reset to the unstarted state. Also called in a forked child, which does not inherit the parent's thread."""
         self._turn = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def run(self, coroutine: Coroutine[Any, Any, Any]) -> Future[Any]:
-        """Begin a coroutine there."""
+        """Schedule a coroutine on the loop, and return its future. Start the thread if necessary."""
         with self._turn:
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
@@ -53,8 +56,10 @@ _thread = LoopThread()
 
 
 def read_now(info: ObjectInfo, call: WaitCall) -> bytes:
-    """Return the present response to a call that has seen none yet.
+    """Return the current encoded response to a watched read.
 
+    Args:
+        call: the read. Its ``seen`` must be empty, so that the leader responds without waiting for a change.
     Raises:
         NotHere: the actor has left its pool, or the pool's leader cannot load it now.
     """
@@ -62,7 +67,13 @@ def read_now(info: ObjectInfo, call: WaitCall) -> bytes:
 
 
 def watch(info: ObjectInfo, call: WaitCall, present: bytes, callback: Callable[[Any], None]) -> Callable[[], None]:
-    """Call back with each result that follows the ``present`` response. Return the function that ends the watch."""
+    """Start a watch, and return the function that ends it.
+
+    Args:
+        call: the read to watch.
+        present: the read's current encoded response, which is not reported.
+        callback: receives each later result.
+    """
     running = _thread.run(Changes(info, call, present, callback).run())
 
     def stop() -> None:
@@ -72,7 +83,7 @@ def watch(info: ObjectInfo, call: WaitCall, present: bytes, callback: Callable[[
 
 
 class Changes:
-    """One watch. It follows its actor through moves and restores, and retries until the actor is gone for good."""
+    """A single watch. It follows its actor through moves and restores, and retries until the actor is gone for good."""
 
     def __init__(self, info: ObjectInfo, call: WaitCall, present: bytes, callback: Callable[[Any], None]) -> None:
         self._info, self._callback = info, callback
@@ -82,14 +93,14 @@ class Changes:
         self._callback_job = f"on_change callback of {info.name}.{call.method}"
 
     async def run(self) -> None:
-        """Deliver changes until the task is cancelled or the actor is gone."""
+        """Pass each new result to the callback, until the task is cancelled or the actor is gone."""
         never_start_ray()
         try:
-            while (answer := await self._next()) is not None:
-                self._call = msgspec.structs.replace(self._call, seen=digest_of(answer))
+            while (response := await self._next()) is not None:
+                self._call = msgspec.structs.replace(self._call, seen=digest_of(response))
                 try:
-                    self._callback(result(answer))
-                except BaseException as error:  # SystemExit would end the thread that all watches share
+                    self._callback(result(response))
+                except BaseException as error:  # even SystemExit, which would end the thread that all watches share
                     background_failures.report(self._actor_id, self._callback_job, error)
                 else:
                     background_failures.resolve(self._actor_id, self._callback_job)
@@ -102,8 +113,9 @@ class Changes:
         backoff = 0.0
         while True:
             try:
-                # After a failure, read without waiting: only a response shows that the failure is over.
-                answer = await self._wait(msgspec.structs.replace(self._call, seen=b"") if backoff else self._call)
+                # After a failure, ask for the current value instead of waiting for a change. Otherwise the failure
+                # would stay reported until the value happens to change.
+                response = await self._wait(msgspec.structs.replace(self._call, seen=b"") if backoff else self._call)
             except Exception as error:
                 if not threading.main_thread().is_alive():  # the program is exiting, and Ray with it
                     return None
@@ -116,8 +128,8 @@ class Changes:
                 continue
             backoff = 0.0
             background_failures.resolve(self._actor_id, self._job)
-            if digest_of(answer) != self._call.seen:
-                return answer
+            if digest_of(response) != self._call.seen:
+                return response
 
     async def _wait(self, call: WaitCall) -> bytes:
         while True:
@@ -126,5 +138,6 @@ class Changes:
                 return require_here(await info.wait_in_loop(call))
             except (NotHere, *GONE) as error:
                 self._info = await asyncio.to_thread(relocate, info, error)
-            if self._info is info:  # the pool's leader cannot load it now
+            # The actor has not moved, but its pool's leader cannot load it yet. Pause before retrying.
+            if self._info is info:
                 await asyncio.sleep(TICK)

@@ -19,19 +19,21 @@ from rayrdma.replication.state_machine.context import is_inside
 
 
 def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
-    """Execute calls to actors of one pool atomically: ``transaction((a.take, 3), (b.put, 3))``.
+    """Execute calls to actors of one pool atomically, as in ``transaction((a.take, 3), (b.put, 3))``.
 
-    No caller sees the effects of only some of the calls. If one call raises an exception, the transaction raises it,
-    no actor is changed, and no message is sent.
+    No caller sees the effects of only some of the calls. If one call raises an exception, the transaction raises it, no
+    actor is changed, and no message is sent.
 
     Args:
-        calls: each is a tuple of a method and its arguments, or a `functools.partial`. A primitive supports the same
-            methods here as in `send`.
-        timeout: seconds after which GetTimeoutError is raised. The transaction may still be executed afterwards.
+        *calls: the calls, in order. Each is a tuple of a method and its arguments, or a `functools.partial` if it needs
+            keyword arguments. A primitive supports the same methods here as in `send`.
+        timeout: the seconds to wait for the results. None waits indefinitely.
     Returns:
-        The results of the calls, in order.
+        A list with the result of each call, in order.
     Raises:
-        UsageError: the actors are not all in one pool.
+        UsageError: the actors are not all in one pool; a call is not a supported actor method; or the caller is a
+            replicated method, which can call the actors of its pool directly.
+        GetTimeoutError: the timeout has expired. The transaction may still be executed afterwards.
     """
     if is_inside():
         raise UsageError("a replicated method is already a transaction over its pool. Call the actors directly.")
@@ -42,12 +44,13 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
     for handle in handles:
         handle._router.wait_for_ray_calls()
     handles[0]._router.probe_if_idle(timeout)
-    if _first_apart(handles) is not None:  # some of them may not have noticed that their pool was restored
+    # The pool may have been restored, with some handles still referring to the old one. Refresh them before giving up.
+    if _first_apart(handles) is not None:
         for handle in handles:
             if can_restore(handle._info):
                 handle._router.locate(timeout)
-    if (apart_from_first := _first_apart(handles)) is not None:
-        raise apart(apart_from_first._info.name)
+    if (outsider := _first_apart(handles)) is not None:
+        raise apart(outsider._info.name)
     first, packed = handles[0]._info, []
     assert isinstance(first, MemberInfo)
     for handle, method, args, kwargs in parts:
@@ -55,8 +58,10 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
         packed.append((info.name, info.spec.origin, method, info.spec.pack(args, kwargs)))
     while True:
         try:
-            return [unpack(answer) for answer in first.pool.ask(TOGETHER, packed, timeout=timeout)]
-        except NotHere:  # the leader has moved or ended one in the place of this step, and the next try names that
+            return [unpack(response) for response in first.pool.ask(TOGETHER, packed, timeout=timeout)]
+        # Instead of executing the transaction, the leader moved or stopped one of the actors. The retry raises an error
+        # that names it.
+        except NotHere:
             continue
         except GONE as error:
             handles[0]._router.recover(first, error, repeatable=False)
@@ -67,13 +72,16 @@ together = transaction
 
 
 def _first_apart(handles: list[Handle]) -> Handle | None:
-    """Return the first handle that does not lead to the same pool as all before it."""
+    """Return the first handle whose actor is stand-alone or in another pool than the first; None if there is none."""
     birth = handles[0]._info.spec.birth
     return next((h for h in handles if not isinstance(h._info, MemberInfo) or h._info.spec.birth != birth), None)
 
 
 def _part(call: Any) -> tuple[Handle, str, tuple[Any, ...], dict[str, Any]]:
-    """The object, the method and the arguments of a call."""
+    """Split one argument of `transaction` into a handle, a method name, arguments and keyword arguments.
+
+    Arguments that are ObjectRefs are replaced by their values.
+    """
     method, *rest = call if isinstance(call, tuple | list) and call else (call,)
     method, args, kwargs = as_call(method, tuple(rest), {})
     if not isinstance(method, Method):

@@ -1,7 +1,8 @@
-"""An upgrade is tried on a copy of the object, in a process apart, before it enters the log.
+"""Implements `Handle.upgrade`: upgrades of an actor's class, and rolling restarts onto a new rayrdma version.
 
-There a class may loop, end its process, or lack something that is installed on other machines only. Each actor that
-holds the object tries it, and all have to make the same state of the same one.
+Before a class upgrade enters the log, it gets a dry run on a copy of the state, in a subprocess. There the new code can
+safely hang, crash, or fail to import a package that its node lacks. Every gateway (a Ray actor that hosts a replica)
+does the dry run, and all of them must produce the same new state.
 """
 
 from __future__ import annotations
@@ -50,9 +51,11 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
         return renew(gateways_of(info.name), timeout)
     cls = cls if isinstance(cls, type) else getattr(cls, "_kind", cls)
     if not isinstance(cls, type):
-        raise UsageError(f"upgrade takes the new version of the class, not {cls!r}")
+        raise UsageError(f"upgrade() takes the new version of the class, not {cls!r}")
     if not (methods := methods_of(cls)):
-        raise UsageError(f"{cls.__name__} has no public method, so nobody could call {router.info.name!r} any more")
+        raise UsageError(
+            f"{cls.__name__} has no public method, so {router.info.name!r} could no longer be called. Add one."
+        )
     if info.spec.is_pool:
         return _upgrade_members(info, cls, timeout)
     running = router.refresh_version()
@@ -61,7 +64,8 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
     if code is not None and isinstance(info, MemberInfo):  # the pool's leader does the dry run, on a shadow copy
         try:
             router.call_once(UPGRADE, (ENCODE(PooledClass(ENCODE(code), code.version, methods)),), {}, None, False)
-        except RECOVERABLE as error:  # repeating is safe, because the versions are compared first
+        # Retrying is safe: the retry compares versions first, and does nothing if this attempt succeeded.
+        except RECOVERABLE as error:
             return upgrade_actor(router.recover(info, error, repeatable=True), cls, timeout)
     elif code is not None:
         version, gateways = ENCODE(code), gateways_of(info.name)
@@ -76,53 +80,60 @@ def _upgrade_members(info: ObjectInfo, cls: type, timeout: float) -> None:
     pool, label = pool_of(info), f"{cls.__module__}.{cls.__qualname__}"
     members = [facts for facts in read_list(pool.ask(LIST, MOST)) if facts.kind == label]
     if not members:
-        raise UsageError(f"{info.name!r} has no object of the class {label}; its status().objects says which it has")
+        raise UsageError(f"pool {info.name!r} has no actor of class {label}. Its status().objects lists its classes.")
     for facts in members:
         with contextlib.suppress(ObjectStopped):
             upgrade_actor(CallRouter(MemberInfo(facts, pool.packed)), cls, timeout)
 
 
 def expect_upgrade(gateways: Mapping[str, Any], state: bytes, version: bytes, timeout: float) -> None:
-    """Raise what an upgrade would raise.
+    """Dry-run an upgrade on every gateway, and raise an exception unless all of them produce the same state.
+
+    If the new code raises an exception on every gateway, that exception is raised here.
 
     Args:
-        gateways: the actors that have to be able to do it, by their names.
-        state: a snapshot of the object.
-        version: as `UPGRADE` takes it.
-        timeout: the most seconds that it may take.
+        gateways: the Ray actors that host the replicas, by name.
+        state: a snapshot of the actor.
+        version: the encoded code of the new version, as the `UPGRADE` command takes it.
+        timeout: the maximum seconds for the dry run.
     Raises:
-        EnvironmentProblem: some actor can not do it, or not in that time.
-        UsageError: they do not make the same of the state.
+        EnvironmentProblem: the dry run crashed or timed out on a gateway, or raised an exception on only some.
+        UsageError: the gateways produced different states.
     """
-    asked = {name: gateway.try_upgrade.remote(version, state, timeout) for name, gateway in gateways.items()}
-    told = dict(zip(asked, ray.get(list(asked.values())), strict=True))
-    if all(isinstance(said, bytes) for said in told.values()):
-        unpack(next(iter(told.values())))
-    for name, said in told.items():
-        if not isinstance(said, int):
-            why = said if isinstance(said, str) else load(said).text
-            raise EnvironmentProblem(f"nothing was upgraded, for {name!r} can not do it: {why}")
-    if len(set(told.values())) > 1:
+    pending = {name: gateway.try_upgrade.remote(version, state, timeout) for name, gateway in gateways.items()}
+    outcomes = dict(zip(pending, ray.get(list(pending.values())), strict=True))
+    # An outcome is the new state's digest (int), an encoded exception (bytes), or why there is neither (str).
+    if all(isinstance(outcome, bytes) for outcome in outcomes.values()):
+        unpack(next(iter(outcomes.values())))
+    for name, outcome in outcomes.items():
+        if not isinstance(outcome, int):
+            reason = outcome if isinstance(outcome, str) else load(outcome).text
+            raise EnvironmentProblem(f"nothing was upgraded, because the dry run failed on {name!r}: {reason}")
+    if len(set(outcomes.values())) > 1:
         raise UsageError(
-            "nothing was upgraded, for replicas make different states of one: __setstate__ or migrate has to depend on "
-            "the old state alone, and not on the order of a set"
+            "nothing was upgraded, because the replicas converted the state differently. Make __setstate__ or migrate "
+            "depend only on the old state, and not on the order of a set."
         )
 
 
 def renew(gateways: Mapping[str, Any], timeout: float) -> None:
-    """Have all these actors run the version of this package that this process has, while others go on with the object.
+    """Restart gateways one at a time, so that they run this process's version of rayrdma.
+
+    The other gateways keep the actor available meanwhile. A gateway that already runs this version is skipped.
 
     Args:
-        timeout: the most seconds that each may take.
+        gateways: the Ray actors that host the replicas, by name.
+        timeout: the maximum seconds for each restart.
     Raises:
-        EnvironmentProblem: one does not.
+        EnvironmentProblem: a gateway still runs another version, usually because its node lacks this one.
     """
-    for name, gateway in reversed(list(gateways.items())):  # that which leads comes last
-        before, runs, installed = ray.get(gateway.versions.remote(), timeout=timeout)
-        if runs != installed == VERSION:
+    # In reverse, so that the first gateway, normally the leader, restarts last.
+    for name, gateway in reversed(list(gateways.items())):
+        old_pid, running, installed = ray.get(gateway.versions.remote(), timeout=timeout)
+        if running != installed == VERSION:
             ray.kill(gateway, no_restart=False)
-            present, until = before, time.monotonic() + timeout
-            while present == before and time.monotonic() < until:
-                present, runs, _ = ray.get(gateway.versions.remote(), timeout=timeout)
-        if runs != VERSION:
-            raise EnvironmentProblem(f"{name!r} goes on with rayrdma {runs}; install {VERSION} on its machine, too")
+            pid, deadline = old_pid, time.monotonic() + timeout
+            while pid == old_pid and time.monotonic() < deadline:
+                pid, running, _ = ray.get(gateway.versions.remote(), timeout=timeout)
+        if running != VERSION:
+            raise EnvironmentProblem(f"{name!r} still runs rayrdma {running}. Install {VERSION} on its node too.")

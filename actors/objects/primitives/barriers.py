@@ -1,4 +1,4 @@
-"""A barrier between processes: all go on when all are there."""
+"""`Barrier`, which blocks a fixed number of parties across a cluster until all of them have arrived."""
 
 from __future__ import annotations
 
@@ -21,37 +21,49 @@ from rayrdma.model.errors import whole
 from rayrdma.replication.state_machine.context import expect_no_step, lease_seconds_left, now
 
 PRESENCE = 3.0
-"""Seconds after its last sign of life for which somebody counts who waits at a barrier."""
+"""How long a waiting party still counts after its last heartbeat, in seconds. After that it is presumed dead."""
 NO_PLACE = -1
-"""Of who has come to a barrier at which all others are, and has to wait for the next round."""
+"""The index given to a party that arrives when the current round is full, and so must wait for the next round."""
 
 
 class Gate:
-    """The state of `Barrier`. It opens for one round of parties after the other."""
+    """The replicated state of a `Barrier`.
+
+    The barrier opens once per round, when all parties have arrived. A party is identified by a string. Within a round
+    each party has a *place*: its index from 0 to ``parties`` - 1, which `Barrier.wait` returns.
+    """
 
     def __init__(self, parties: int) -> None:
         self.parties = parties
         self.round = 0
-        self.waiting: dict[int, tuple[str, float]] = {}  # by their places: who, and until when that is sure
-        self.acts = ""  # who has come last, and carries out the action before it opens
-        self.unheard: dict[str, tuple[int, int]] = {}  # for whom it has opened, if they may not know: round and place
+        self.waiting: dict[int, tuple[str, float]] = {}  # place -> (party, log time at which its heartbeat expires)
+        self.acts = ""  # the last party to arrive, while it runs the barrier's action; otherwise empty
+        # Party -> (round, place), for parties that were released but may not have learned it yet.
+        self.unheard: dict[str, tuple[int, int]] = {}
         self.broken = False
-        self.failed: deque[int] = deque(maxlen=1_000)  # the last rounds that did not open
+        # The most recent rounds that ended by an abort, a reset or a timeout.
+        self.failed: deque[int] = deque(maxlen=1_000)
 
     def arrive(self, party: str, acts: bool = False) -> tuple[int, int]:
-        """Wait: the round, and a place that nobody else has in it.
+        """Register a party as waiting, or renew its heartbeat, and return its round and place.
+
+        The barrier opens if this party completes the round and has no action to run.
 
         Args:
-            acts: whether this party has an action for the moment in which all are there.
+            party: the party's id.
+            acts: whether the party has an action. If so and it arrives last, the barrier stays closed until the party
+                has run the action and called `open`.
+        Raises:
+            BrokenBarrierError: the barrier is broken.
         """
         if self.broken:
             raise BrokenBarrierError
-        if party in self.unheard:  # it was killed, and runs again
+        if party in self.unheard:  # its task was killed before it learned that it was released, and Ray has retried it
             return self.unheard[party]
         self._expire()
         round, places = self.round, {who: place for place, (who, _) in self.waiting.items()}
         free = set(range(self.parties)) - set(self.waiting)
-        if party not in places and not free:  # all wait for the action
+        if party not in places and not free:  # the round is full, and only waits for the action to finish
             return round + 1, NO_PLACE
         place = places[party] if party in places else min(free)
         self.waiting[place] = party, now() + PRESENCE
@@ -63,23 +75,27 @@ class Gate:
         return round, place
 
     def stay(self, party: str, round: int, place: int, acts: bool = False) -> int:
-        """Go on waiting for a round: the place, another one if this party was taken for dead meanwhile."""
+        """Renew a waiting party's heartbeat, and return its place.
+
+        The place may change if the party was presumed dead meanwhile. If ``round`` is over, record that the party has
+        learned the outcome instead.
+        """
         if self.round != round:
             self.unheard.pop(party, None)
             return place
         return self.arrive(party, acts)[1]
 
     def hear(self, party: str, round: int, place: int, acts: bool = False) -> tuple[bool, int]:
-        """Whether it has opened for a round, as this party knows from then on; else that stays. And its place."""
+        """Renew a party's heartbeat as `stay` does. Return whether ``round`` has opened, and the party's place."""
         return self.is_open(round), self.stay(party, round, place, acts)
 
     @read
     def is_to_act(self, party: str) -> bool:
-        """Whether all are there, and wait for this one's action."""
+        """Return whether all parties have arrived and this one must now run the action."""
         return self.acts == party
 
     def open(self, round: int) -> None:
-        """Let all go on who wait."""
+        """Release the waiting parties and start the next round. Do nothing if ``round`` is not the current round."""
         if self.round == round:
             self.unheard = {who: (round, place) for place, (who, _) in self.waiting.items()}
             self.round, self.waiting, self.acts = round + 1, {}, ""
@@ -92,43 +108,55 @@ class Gate:
         self._retain(lambda _, until: lease_seconds_left(until, PRESENCE) > 0)
 
     def _retain(self, stays: Callable[[str, float], bool]) -> None:
-        self.waiting = {place: there for place, there in self.waiting.items() if stays(*there)}
+        self.waiting = {place: entry for place, entry in self.waiting.items() if stays(*entry)}
         if self.acts not in {who for who, _ in self.waiting.values()}:
             self.acts = ""
 
     @read
     def is_open(self, round: int) -> bool:
-        """Whether it has opened for this round."""
+        """Return whether the barrier has opened for ``round``. Raise BrokenBarrierError if that round failed."""
         if round in self.failed:
             raise BrokenBarrierError
         return self.round > round
 
     def give_up(self, round: int) -> bool:
-        """Whether it has opened after all; else nobody waits any more."""
+        """Handle a party's timeout: break the barrier if ``round`` is not over. Return whether that round opened."""
         if self.round > round:
             return round not in self.failed
         self.set(broken=True)
         return False
 
     def set(self, broken: bool) -> None:
-        """Have all who wait fail; and all who come, if it is broken."""
+        """Fail the current round, if any party is waiting, and mark the barrier as broken (abort) or intact (reset)."""
         if self.waiting:
             self.failed.append(self.round)
             self.round += 1
         self.broken, self.waiting, self.acts, self.unheard = broken, {}, "", {}
 
     def state(self) -> tuple[int, bool]:
-        """How many wait, and whether it is broken."""
+        """Return the number of waiting parties, and whether the barrier is broken."""
         self._expire()
         return len(self.waiting), self.broken
 
 
 class Barrier(ReadyMade):
-    """As `threading.Barrier`, for processes of a cluster. Who dies while it waits has not arrived.
+    """A barrier for the processes of a cluster, with the interface of `threading.Barrier`.
+
+    A party that dies while it waits stops counting as arrived within 3 seconds.
 
     Args:
-        action: is called by one of the parties when all are there, before any of them goes on.
-        timeout: in seconds, for each `wait` that has none of its own.
+        parties: the number of callers that must be in `wait` before all of them are released.
+        name: the name under which other processes find the barrier. It is created if the name is free. None creates a
+            new, unnamed barrier.
+        action: a function that the last party to arrive calls before any party is released. None means no action.
+        timeout: the default timeout of `wait`, in seconds. None waits indefinitely.
+        namespace: the namespace of ``name``. None means this job's Ray namespace.
+        storage_path: the directory or bucket in which a named barrier is stored. None uses the job's default (see
+            `rayrdma.init`), and an empty string turns storage off.
+        **options: ``pool``, ``ttl`` and the other `Options` that all primitives accept.
+    Raises:
+        UsageError: ``parties`` is not a positive integer, or the name belongs to an actor of another class or to a
+            barrier with a different number of parties.
     """
 
     _replicated = Gate
@@ -148,17 +176,23 @@ class Barrier(ReadyMade):
         self.parties, self._action, self._timeout = parties, action, timeout
 
     def wait(self, timeout: float | None = None) -> int:
-        """Wait until all parties do: a number from 0 to ``parties`` - 1, another one for each.
+        """Block until all parties have called `wait`.
 
-        A task whose process is killed meanwhile, and that Ray runs again, is the same party. A party whose wait is
-        interrupted by an exception no longer counts.
+        If a Ray task is killed while it waits and Ray retries it, the retry counts as the same party. A party whose
+        wait is interrupted by an exception no longer counts.
 
+        Args:
+            timeout: the maximum seconds to wait, after which the barrier breaks for all parties. None uses the
+                ``timeout`` given to the constructor.
+        Returns:
+            An index from 0 to ``parties`` - 1, which is different for each party.
         Raises:
-            BrokenBarrierError: somebody waited for longer than its ``timeout``, in seconds; or there was an `abort` or
-                a `reset`; or the action raised an error.
+            BrokenBarrierError: the barrier is broken or was reset, because a party timed out, `abort` or `reset` was
+                called, or the action raised an exception. The party that ran the action gets that exception instead.
+            UsageError: called from a replicated method.
         """
-        expect_no_step("wait for another object")
-        task, end = _this_task(), end_of(self._timeout if timeout is None else timeout)
+        expect_no_step("wait for another actor")
+        task, deadline = _this_task(), end_of(self._timeout if timeout is None else timeout)
         party = task or uuid.uuid4().hex
         acts = () if self._action is None else (True,)
         claim = Claim(self._actor, lambda _: self._ask("leave", party), repeatable=True)
@@ -169,9 +203,9 @@ class Barrier(ReadyMade):
             while not opened:
                 if self._action is not None and self._ask("is_to_act", party):
                     self._act(self._action, party, round, place)
-                at = min(end, time.monotonic() + PRESENCE / 3)
-                opened, place = claim.call("hear", party, round, place, *acts, event=event, until=at)
-                if not opened and time.monotonic() >= end:
+                next_heartbeat = min(deadline, time.monotonic() + PRESENCE / 3)
+                opened, place = claim.call("hear", party, round, place, *acts, event=event, until=next_heartbeat)
+                if not opened and time.monotonic() >= deadline:
                     opened = self._ask("give_up", round)
                     if not opened:
                         raise BrokenBarrierError
@@ -199,22 +233,22 @@ class Barrier(ReadyMade):
         self._ask("open", round)
 
     def abort(self) -> None:
-        """Have all who wait, and all who come, raise BrokenBarrierError."""
+        """Break the barrier. Current and future calls to `wait` raise BrokenBarrierError until `reset` is called."""
         self._ask("set", True)
 
     def reset(self) -> None:
-        """Make it as new. Who waits raises BrokenBarrierError."""
+        """Return the barrier to its empty, unbroken state. Parties that are waiting raise BrokenBarrierError."""
         self._ask("set", False)
 
     @property
     def n_waiting(self) -> int:
-        """How many wait."""
+        """The number of parties that are currently waiting."""
         waiting: int = self._ask("state")[0]
         return waiting
 
     @property
     def broken(self) -> bool:
-        """Whether somebody broke it."""
+        """Whether the barrier is broken, by a timeout, a failed action or `abort`."""
         broken: bool = self._ask("state")[1]
         return broken
 
@@ -224,7 +258,7 @@ class Barrier(ReadyMade):
 
 
 def _this_task() -> str | None:
-    """Ray's number of the task that runs on this thread, the same when Ray runs it again; None: there is none."""
+    """Return the id of the Ray task that runs on this thread, or None outside a task. Retries keep the same id."""
     if forks.ray_stayed or not ray.is_initialized():
         return None
     context = ray.get_runtime_context()

@@ -7,10 +7,11 @@ A blocking call, such as `jobs.get()`, works as follows:
 1. A command takes an item if there is one.
 2. Otherwise the leader holds the next command until there is an item: see `rayrdma.replication.consensus.waits`.
 3. The leader executes one held command per item, in order of arrival, and skips callers that have died or given up.
-4. A caller that fails before it has the item returns it: see `rayrdma.actors.objects.primitives.claims`.
+4. If a caller fails before it receives its item, the item is put back: see `rayrdma.actors.objects.primitives.claims`.
 
-Stored batches are replayed by the present state classes. A released command must therefore keep its behaviour for the
-arguments that it had, and stay even if clients no longer send it.
+A restore replays stored commands with the current state classes, not with those of the release that stored them. A
+command that has been released must therefore keep its behaviour for the arguments that it accepted then, and must not
+be removed even if clients no longer send it.
 """
 
 from __future__ import annotations
@@ -37,37 +38,51 @@ from rayrdma.replication.serde.values import dump
 from rayrdma.storage.journal import Moved
 
 GLANCE = 1.0
-"""Seconds that `repr` waits for the state."""
+"""How long `repr` waits for a primitive's state, in seconds."""
 MIN_RENEWAL_TIMEOUT_S = 1.0
 UNKNOWN_LEASE_S = 10.0
-"""The duration assumed for a lease that was stored without one. It only selects the outages that extend the lease."""
+"""The duration assumed for a lease that an older release stored without one.
+
+The lease's end time was stored. The duration only determines which outages of the actor extend the lease.
+"""
 NOT_YET = digest_of(dump(False, "the answer"))
-"""What those who wait have seen."""
+"""The digest of the response False. A blocked caller waits until its condition's response differs from this."""
 
 
 class Options(TypedDict, total=False):
-    """What all of them take by keyword, as `rayrdma.replicated` does.
+    """The keyword options that every primitive accepts.
 
-    They share the pool ``default``, unless one of the last five, or ``pool=None``, says processes of their own.
-    ``shares`` is the former name of ``pool``.
+    A primitive is created in the pool ``default``. It is stand-alone instead if you pass ``pool=None``, or any of
+    ``replicas``, ``memories``, ``machines``, ``resources`` and ``labels``. Combining one of those five with a pool name
+    raises UsageError. The options have no effect on a primitive that already exists. `rayrdma.replicated` describes
+    them in full.
     """
 
     pool: str | None
+    """The name of the pool to create the primitive in, or None for a stand-alone primitive."""
     shares: str | None
+    """The former name of ``pool``."""
     ttl: float | None
+    """The seconds without a call after which the primitive is stopped. By default it never expires."""
     replicas: int
+    """The number of processes that hold a copy of the state. The default is 3."""
     memories: int
+    """The number of copies of the log. The default is 3."""
     machines: int | None
+    """The number of nodes to spread the replicas and log copies over. By default it depends on the cluster's size."""
     resources: Mapping[str, float] | None
+    """Ray resources that a node must have to host the primitive."""
     labels: Mapping[str, str] | None
+    """Ray node labels that a node must have to host the primitive."""
 
 
 class ReadyMade(ActorWrapper):
-    """One of them.
+    """The base class of the primitives: a client that forwards its methods to a replicated actor.
 
     Attributes:
-        _replicated: the class of its state, whose methods are its commands.
-        _messages: for each method that can get messages, what makes a command and its arguments of a call.
+        _replicated: the state class, of which the actor is an instance.
+        _messages: the client methods that `send` and `transaction` support. Each name maps to a function that takes the
+            method's arguments and returns ``(state method name, *arguments)``.
     """
 
     _replicated: ClassVar[type]
@@ -85,23 +100,27 @@ class ReadyMade(ActorWrapper):
     def _make(
         self, name: str | None, namespace: str | None, storage_path: str | Path | None, options: Options, *args: Any
     ) -> None:
-        """Get it, or make it; ``args`` are those of the state."""
+        """Find the primitive's actor by name, or create it, and keep its handle in ``self._actor``.
+
+        ``args`` go to the state class's constructor. They are also part of the actor's label, so an existing primitive
+        with other arguments is rejected.
+        """
         if unknown := sorted(options.keys() - Options.__optional_keys__):
             raise TypeError(f"{type(self).__name__}() got an unexpected keyword argument {unknown[0]!r}")
         if "shares" in options:
             options = options.copy()
             shares = options.pop("shares")
             check_same_pool(options.setdefault("pool", shares), shares)
-        if own := [option for option in OWN_PROCESSES if option in options]:
+        if standalone_options := [option for option in OWN_PROCESSES if option in options]:
             if options.get("pool") is not None:
-                raise either_or(own[0])
+                raise either_or(standalone_options[0])
         else:
             options = {"pool": DEFAULT} | options
-        made = replicated(storage_path=storage_path, **options)(self._replicated)
-        made.label, made.ready_made = f"{type(self).__name__}({', '.join(map(repr, args))})", True
+        actor_class = replicated(storage_path=storage_path, **options)(self._replicated)
+        actor_class.label, actor_class.ready_made = f"{type(self).__name__}({', '.join(map(repr, args))})", True
         if name is not None:
-            made = made.options(name=name, get_if_exists=True, namespace=namespace)
-        self._actor: Handle = made.remote(*args)
+            actor_class = actor_class.options(name=name, get_if_exists=True, namespace=namespace)
+        self._actor: Handle = actor_class.remote(*args)
 
     def __repr__(self) -> str:
         state = self._shown()
@@ -110,26 +129,27 @@ class ReadyMade(ActorWrapper):
     def _shown(self) -> str:
         try:
             return self._state()
-        except Exception:  # it was stopped, for one; a debugger that shows it is not to fail
-            return "no answer"
+        except Exception:  # repr must not fail, for example when a debugger shows a stopped primitive
+            return "no response"
 
     def _state(self) -> str:
-        """What `repr` says of its state."""
+        """Return a summary of the primitive's state for `repr`, or "" to show none."""
         return ""
 
     def _glance(self, method: str) -> Any:
-        """Call a method, but wait for a moment only."""
+        """Call a method of the state class without arguments, with the short timeout that `repr` uses."""
         return getattr(self._actor, method).options(timeout=GLANCE)()
 
     def _ask(self, method: str, *args: Any) -> Any:
         return getattr(self._actor, method)(*args)
 
     def _as_message(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...]]:
-        """The method of the state that a message to one of this object's goes to, with its arguments."""
+        """Translate a client method call into the actor's method and its arguments, for `send` and `transaction`."""
         if method not in self._messages:
-            able = ", ".join(self._messages) or "none"
+            supported = ", ".join(self._messages) or "none"
             raise UsageError(
-                f"{type(self).__name__}.{method} cannot be used in send() or transaction(). Supported methods: {able}"
+                f"{type(self).__name__}.{method} cannot be used in send() or transaction(). "
+                f"Supported methods: {supported}"
             )
         command, *arguments = self._messages[method](*args, **kwargs)
         return getattr(self._actor, command), tuple(arguments)
@@ -145,10 +165,11 @@ class ReadyMade(ActorWrapper):
         return bool(self._heartbeat(seconds, "renew", holder, seconds))
 
     def _heartbeat(self, seconds: float, method: str, *args: Any) -> Any:
-        """Call a method that renews a lease of ``seconds``. Return its result, or None if the actor is gone."""
+        """Call a state method that renews a lease of ``seconds``. Return its result, or None if the actor is gone."""
         info, timeout = self._actor._info, max(seconds / RENEWALS_PER_LEASE, MIN_RENEWAL_TIMEOUT_S)
         try:
-            if not ray.is_initialized() and info.callers is None:  # A call would start a new Ray.
+            # Ray has been shut down, and a call through it would start a new one.
+            if not ray.is_initialized() and info.callers is None:
                 raise ObjectStopped
             return self._actor._router.call(method, args, {}, timeout, False, repeatable=True)
         except (*GONE, Moved) as error:
@@ -157,17 +178,28 @@ class ReadyMade(ActorWrapper):
             raise
 
     def stop(self) -> None:
-        """End it, for everybody."""
+        """Stop the primitive and delete its state. Later calls from any process raise ``ActorDiedError``."""
         self._actor.stop()
 
 
 def until_true(method: str, *args: Any, in_turn: bool = True) -> WaitCall:
-    """For who waits until a method that only reads returns True; ``in_turn``: each time that is for one of them."""
-    return WaitCall(method, pack(args), NOT_YET, in_turn)  # also in a method, whose arguments import this module
+    """Return a wait condition that holds once a read-only method of the state class returns True.
+
+    Args:
+        method: the name of the read-only method.
+        args: its arguments.
+        in_turn: if True, waiters are woken one at a time, in order of arrival. If False, all are woken at once.
+    """
+    # Use `pack` directly, because this can run inside a replicated method: unpickling the method's arguments may import
+    # the primitives, which build their conditions at import time.
+    return WaitCall(method, pack(args), NOT_YET, in_turn)
 
 
 def end_of(timeout: float | None) -> float:
-    """When so many seconds are over; None or -1: never, as for Python's own locks."""
+    """Convert a timeout in seconds into a deadline on the monotonic clock.
+
+    None and -1 mean no deadline (infinity). Invalid values raise the same errors as in `threading.Lock.acquire`.
+    """
     if timeout is None or timeout == -1:
         return math.inf
     if timeout < 0:
@@ -178,6 +210,6 @@ def end_of(timeout: float | None) -> float:
 
 
 def expect_lease(seconds: float) -> None:
-    """Raise UsageError if nothing can be held for so long."""
+    """Raise UsageError unless ``seconds`` is a valid lease duration, which is any positive number."""
     if not isinstance(seconds, int | float) or not seconds > 0:
-        raise UsageError(f"a lease is a number of seconds above 0, not {seconds!r}; 10 are usual")
+        raise UsageError(f"lease must be a positive number of seconds, not {seconds!r}. The default is 10.")

@@ -62,9 +62,10 @@ os.register_at_fork(after_in_child=_unfinished.clear)
 
 
 class Cleanup:
-    """Runs a job on a thread of its own, where no signal handler or cancellation can interrupt it.
+    """A job that runs on its own thread, where no signal handler or cancellation can interrupt it.
 
-    The job is retried while the actor refuses it, for example because the actor's state is at its size limit.
+    The job starts at once. It is retried for as long as the actor rejects it with UsageError, for example because the
+    actor's state is at its size limit.
     """
 
     def __init__(self, actor: Handle, job: Callable[[], object]) -> None:
@@ -74,7 +75,7 @@ class Cleanup:
         _unfinished.add(self)
         try:
             start_new_thread(self._run, ())
-        except RuntimeError:  # The interpreter is shutting down.
+        except RuntimeError:  # The interpreter is shutting down and cannot start threads, so run the job here.
             self._run()
 
     def wait(self) -> None:
@@ -82,7 +83,7 @@ class Cleanup:
         self._running.acquire(timeout=CLEANUP_WAIT_S)
 
     async def wait_async(self) -> None:
-        """Wait as `wait` does, and ignore further cancellations."""
+        """Wait for the first attempt as `wait` does, without blocking the event loop. Cancellations are ignored."""
         deadline = time.monotonic() + CLEANUP_WAIT_S
         while self._running.locked() and time.monotonic() < deadline:
             with contextlib.suppress(asyncio.CancelledError):
@@ -101,11 +102,16 @@ class Cleanup:
             _unfinished.discard(self)
 
     def _attempt(self) -> bool:
-        """Run the job, and return whether it was refused. After any other error a retry could execute it twice."""
+        """Run the job once, and return whether the actor rejected it, in which case it should be retried.
+
+        After any other error the outcome is unknown, and a retry could execute the job twice.
+        """
         try:
             self._job()
         except Exception as error:
-            if not isinstance(error, GONE) or self._info.spec.storage is not None:  # Otherwise nothing is left to fix.
+            # If the actor is gone and was not stored, there is no state left to clean up, so there is nothing to
+            # report.
+            if not isinstance(error, GONE) or self._info.spec.storage is not None:
                 background_failures.report(self._info.spec.origin, JOB, error)
             return isinstance(error, UsageError)
         return False
@@ -119,14 +125,16 @@ def _wait_for_cleanups() -> None:
 
 
 class Claim:
-    """The calls of one operation on a primitive. At most one of them is in flight.
+    """Makes the calls of one operation on a primitive, and can undo what they took. At most one call is in flight.
 
     Args:
+        actor: the handle of the primitive's actor.
         undo: is called by a rollback with the result of the last call that took something. If this process cannot
             decode that result, it receives a placeholder that is valid only as an argument of a call to the actor.
-        took: returns whether a result means that something was taken.
-        repeatable: whether a call may be repeated if a stored actor is restored while it is in flight.
-        with_birth: whether each call has the id of the log that executes it as an additional first argument.
+        took: given a call's result, returns whether the call took something.
+        repeatable: whether a call may be repeated if a stored actor is restored while the call is in flight.
+        with_birth: if True, each call gets an additional first argument: the instance id of the actor's log, which
+            changes when the actor is restored or moved.
     Attributes:
         decode_error: why the last result could not be decoded; empty if it could.
     """
@@ -141,7 +149,8 @@ class Claim:
     ) -> None:
         self._actor, self._undo, self._took = actor, undo, took
         self._repeatable, self._with_birth = repeatable, with_birth
-        self._answer: Any = None  # What there is to undo: encoded, or an ObjectRef.
+        # The response that a rollback must undo, as bytes or an ObjectRef. None if nothing was taken.
+        self._answer: Any = None
         self._in_flight: _InFlight | None = None
         self._future: asyncio.Future[Any] | None = None
         self._submitting = threading.Lock()
@@ -149,14 +158,17 @@ class Claim:
         self.decode_error = ""
 
     def call(self, method: str, *args: Any, event: WaitCall | None = None, until: float = 0.0) -> Any:
-        """Call a method and return its result.
+        """Call a method of the actor and return its result.
 
         Args:
-            event: delays the call until this condition holds, or until the monotonic time ``until``.
+            event: a condition to wait for before the call is executed. None executes it at once.
+            until: the monotonic time at which to stop waiting for ``event`` and execute the call anyway.
         """
-        if is_inside():  # The call is part of a transaction in a pool, which nothing interrupts.
+        # Inside a replicated method, the call is part of a pool transaction. Nothing can interrupt it, so it needs no
+        # undo.
+        if is_inside():
             if event is not None:
-                expect_no_step("wait for another object")
+                expect_no_step("wait for another actor")
             return getattr(self._actor, method)(*args)
         call = partial(self._call, method, args, event, until)
         return self._actor._router.with_recovery(call, repeatable=self._repeatable)
@@ -175,7 +187,7 @@ class Claim:
         """Roll back after ``cause`` was raised in a coroutine."""
         may_wait = not isinstance(cause, GeneratorExit)
         if (future := self._future) is not None:
-            while may_wait and not future.done():  # Only this event loop can receive the result.
+            while may_wait and not future.done():  # Only this event loop can receive the result, so wait for it here.
                 with contextlib.suppress(asyncio.CancelledError):
                     await asyncio.wait([future])
             if not future.done():
@@ -222,7 +234,7 @@ class Claim:
                     async with asyncio.timeout(None if until == math.inf else until - time.monotonic()):
                         await info.wait_in_loop(event)
             reference = self._submit(router, method, args)
-            with contextlib.suppress(Exception):  # `_fetch` raises it again.
+            with contextlib.suppress(Exception):  # `_fetch` below raises the same exception.
                 await reference
             return self._fetch(reference)
         method, arguments = method + info.address, info.spec.pack(args, {})
@@ -248,17 +260,18 @@ class Claim:
             flight.callers.release(flight.session)
 
     def _decode(self) -> Any:
-        """Return the result of a direct call, or raise its exception."""
-        answer = self._answer
+        """Decode the response of a direct call (one that bypassed Ray). Return its result, or raise its exception."""
+        response = self._answer
         try:
-            value = load(answer) if isinstance(answer, bytes) else None
+            value = load(response) if isinstance(response, bytes) else None
         except Exception as error:
-            if _can_load(answer):  # The exception came from a signal handler.
+            # A second try succeeds, so the exception came from a signal handler and not from the data.
+            if _can_load(response):
                 raise
             raise self._undecodable(error) from error
-        if not isinstance(answer, bytes) or isinstance(value, Raised):
+        if not isinstance(response, bytes) or isinstance(value, Raised):
             self._answer = None
-            return result(answer)
+            return result(response)
         if not self._took(value):
             self._answer = None
         return value
@@ -280,7 +293,7 @@ class Claim:
         running.acquire()
         try:
             start_new_thread(submit, ())
-        except RuntimeError:  # The interpreter is shutting down.
+        except RuntimeError:  # The interpreter is shutting down and cannot start threads, so submit the call here.
             submit()
         running.acquire()
         if errors:
@@ -320,14 +333,16 @@ class Claim:
                 if (settled := self._in_flight.settle()) is not None:
                     self._answer = settled
                 self._end_flight()
-        answer = self._answer
-        if isinstance(answer, bytes) and not error_in(answer):
-            value = _Pickled(answer) if may_import(answer) else load(answer)
-        elif isinstance(answer, ray.ObjectRef):
+        response = self._answer
+        if isinstance(response, bytes) and not error_in(response):
+            value = _Pickled(response) if may_import(response) else load(response)
+        elif isinstance(response, ray.ObjectRef):
             try:
-                value = answer_of(answer)
+                value = answer_of(response)
             except RaySystemError:
-                value = answer  # Ray resolves it where the replicas are.
+                # This process cannot unpickle the result. Pass the ObjectRef to `undo`, and Ray resolves it at the
+                # replicas.
+                value = response
             except Exception:  # The call failed, so it took nothing.
                 return
         else:
@@ -337,9 +352,10 @@ class Claim:
 
 
 class _InFlight:
-    """A direct call without a response so far. Its session is reserved, so that the log keeps the response.
+    """A direct call that has no response yet. Its session stays reserved, so that the log keeps the response.
 
     Attributes:
+        callers: the session pool to which the session is returned.
         session: a `Caller`, or its counterpart for an event loop.
         issued: the commands that may have been sent. Only the last one can have been executed.
     """
@@ -349,18 +365,22 @@ class _InFlight:
         self.issued: list[Command] = []
 
     def settle(self) -> bytes | None:
-        """Return the encoded result if the command has succeeded. Otherwise ensure that it is never executed.
+        """Determine the outcome of the call, by sending a no-op in the place of its last command.
 
+        If the command was already executed, the log returns its response. Otherwise the no-op ensures that it never is.
+
+        Returns:
+            The encoded result, or None if the command was not executed or raised an exception.
         Raises:
             SessionExpired: the log no longer knows the outcome.
         """
         if not self.issued:
             return None
         with self.callers.one() as caller:
-            answer = caller.client.ask(nothing(self.issued[-1]))
-        if not isinstance(answer, bytes):
-            result(answer)  # Raises the matching error.
-        return None if error_in(answer) else answer
+            response = caller.client.ask(nothing(self.issued[-1]))
+        if not isinstance(response, bytes):
+            result(response)  # A response that is not bytes reports a failure, which `result` raises.
+        return None if error_in(response) else response
 
 
 class _Pickled:
@@ -373,15 +393,18 @@ class _Pickled:
         return pickle.loads, (self._data,)
 
 
-def _can_load(answer: bytes) -> bool:
+def _can_load(response: bytes) -> bool:
     try:
-        load(answer)
+        load(response)
     except Exception:
         return False
     return True
 
 
 def _before_ttl(info: ObjectInfo, until: float) -> float:
-    """Shorten a wait, so that an actor with a ttl does not expire while somebody waits for it."""
+    """Return the deadline ``until``, shortened to a third of the actor's ttl if it has one.
+
+    Waiting does not count as a call, so the waiter must call again in time to keep the actor from expiring.
+    """
     ttl = info.spec.ttl
     return min(until, time.monotonic() + ttl / 3) if ttl else until

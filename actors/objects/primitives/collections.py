@@ -1,4 +1,4 @@
-"""Values that everybody knows: what many agree on, a sum, a dict."""
+"""The `Agreement`, `Counter` and `Dict` primitives, and their replicated state classes."""
 
 from __future__ import annotations
 
@@ -9,53 +9,75 @@ from rayrdma.actors.objects.api.decorator import read
 from rayrdma.actors.objects.primitives.base import ReadyMade
 from rayrdma.actors.objects.primitives.claims import Claim
 
-# Stored objects have the classes of queues under the name of this module.
+# Actors stored by earlier releases refer to the queue classes through this module, so it must keep exporting them.
 from rayrdma.actors.objects.primitives.queues import Items as Items
 from rayrdma.actors.objects.primitives.queues import Queue as Queue
 
 
 class Agreements:
-    """The state of `Agreement`, and of a group."""
+    """The replicated state of an `Agreement` or a `Group`: the agreed value for each name."""
 
     def __init__(self) -> None:
         self.values: dict[str, Any] = {}
 
     def agree(self, name: str, value: Any) -> Any:
-        """The value of this name: ``value``, if there is none yet."""
+        """Return the agreed value for ``name``. If there is none yet, ``value`` becomes the agreed value."""
         return self.values.setdefault(name, value)
 
     def forget(self, name: str) -> None:
-        """Make room: nobody will ask for this name any more."""
+        """Delete the agreed value for ``name``, if there is one."""
         self.values.pop(name, None)
 
 
 class Agreement(ReadyMade):
-    """What many propose, and all get the same of."""
+    """A set of write-once values: for each name, the first proposal wins and all callers get that value.
+
+    Args:
+        name: the name under which other processes find the agreement. It is created if the name is free. None creates a
+            new, unnamed agreement.
+        namespace: the namespace of ``name``. None means this job's Ray namespace.
+        storage_path: the directory or bucket in which a named agreement is stored. None uses the job's default (see
+            `rayrdma.init`), and an empty string turns storage off.
+        **options: ``pool``, ``ttl`` and the other `Options` that all primitives accept.
+    Raises:
+        UsageError: the name belongs to an actor of another class.
+    """
 
     _replicated = Agreements
     _messages: ClassVar = {"agree": lambda name, value: ("agree", name, value), "forget": lambda name: ("forget", name)}
 
     def agree(self, name: str, value: Any) -> Any:
-        """Propose ``value`` under this name: what everybody gets who does so."""
+        """Propose a value, and return the agreed one, which is the first value proposed under this name.
+
+        Args:
+            name: identifies the decision.
+            value: the proposal. It can be any picklable value.
+        """
         return self._ask("agree", name, value)
 
     def forget(self, name: str) -> None:
-        """Make room: nobody will ask for this name any more."""
+        """Delete an agreed value to free its memory. A later `agree` under this name starts a new decision.
+
+        Args:
+            name: identifies the decision. An unknown name is ignored.
+        """
         self._ask("forget", name)
 
 
 class Count:
-    """The state of `Counter`."""
+    """The replicated state of a `Counter`."""
 
     def __init__(self) -> None:
         self.value = 0
-        self.counted: dict[Any, int | None] = {}  # what each was told; None: by an earlier release, which kept no sums
+        # `once` key -> the total that its first `add` returned, or None if an earlier release stored the key without
+        # it.
+        self.counted: dict[Any, int | None] = {}
 
     def add(self, amount: int, once: Any) -> int:
-        """Add, unless that was done for ``once``: the sum after it."""
+        """Add ``amount`` and return the new total. For a ``once`` key seen before, only return that call's total."""
         if once is not None and once in self.counted:
-            told = self.counted[once]
-            return self.value if told is None else told
+            first_total = self.counted[once]
+            return self.value if first_total is None else first_total
         self.value += amount
         if once is not None:
             self.counted[once] = self.value
@@ -63,27 +85,41 @@ class Count:
 
     @read
     def get(self) -> int:
-        """The sum."""
+        """Return the current total."""
         return self.value
 
 
 class Counter(ReadyMade):
-    """A sum, to which each call adds exactly once."""
+    """A shared counter that starts at 0. Each call to `add` is applied exactly once.
+
+    Args:
+        name: the name under which other processes find the counter. It is created if the name is free. None creates a
+            new, unnamed counter.
+        namespace: the namespace of ``name``. None means this job's Ray namespace.
+        storage_path: the directory or bucket in which a named counter is stored. None uses the job's default (see
+            `rayrdma.init`), and an empty string turns storage off.
+        **options: ``pool``, ``ttl`` and the other `Options` that all primitives accept.
+    Raises:
+        UsageError: the name belongs to an actor of another class.
+    """
 
     _replicated = Count
     _messages: ClassVar = {"add": lambda amount=1, once=None: ("add", amount, once), "value": lambda: ("get",)}
 
     def add(self, amount: int = 1, once: Any = None) -> int:
-        """Add, and return the sum.
+        """Add to the counter, and return the new total.
 
-        A task that Ray runs again calls again: say by ``once`` what it is that is counted, as the number of the part
-        that the task works on, and it is counted once, whoever tells of it. Each time the answer is that of the first.
+        Args:
+            amount: the number to add. It may be negative.
+            once: an idempotency key, such as the id of the work item that is being counted. Pass one from a task that
+                Ray may retry. A later call with the same key, from any process, adds nothing and returns the same total
+                as the first. Keys must be hashable, and are kept until the counter is stopped. None counts every call.
         """
         total: int = self._ask("add", amount, once)
         return total
 
     def value(self) -> int:
-        """The sum."""
+        """Return the current total."""
         total: int = self._ask("get")
         return total
 
@@ -92,40 +128,40 @@ class Counter(ReadyMade):
 
 
 class Entries:
-    """The state of `Dict`."""
+    """The replicated state of a `Dict`."""
 
     def __init__(self) -> None:
         self.entries: dict[Any, Any] = {}
 
     @read
     def get(self, key: Any) -> Any:
-        """The value of a key."""
+        """Return the value of a key, or raise KeyError."""
         return self.entries[key]
 
     @read
     def copy(self) -> dict[Any, Any]:
-        """All of it."""
+        """Return all entries. The caller gets a copy, because results are serialized."""
         return self.entries
 
     @read
     def size(self) -> int:
-        """How many there are."""
+        """Return the number of entries."""
         return len(self.entries)
 
     def update(self, entries: dict[Any, Any]) -> None:
-        """Set several at once."""
+        """Set all of the given entries."""
         self.entries.update(entries)
 
     def setdefault(self, key: Any, value: Any) -> Any:
-        """The value of a key, set if there was none."""
+        """Return the value of a key, after setting it to ``value`` if the key was missing."""
         return self.entries.setdefault(key, value)
 
     def pop(self, key: Any) -> Any:
-        """Remove a key: its value."""
+        """Remove a key and return its value, or raise KeyError."""
         return self.entries.pop(key)
 
     def popitem(self) -> tuple[Any, Any]:
-        """Remove the last one."""
+        """Remove and return the most recently inserted entry, or raise KeyError."""
         return self.entries.popitem()
 
     def delete(self, key: Any) -> None:
@@ -141,12 +177,26 @@ class Entries:
         self.put_back(*item)
 
     def clear(self) -> None:
-        """Remove all."""
+        """Remove all entries."""
         self.entries.clear()
 
 
 class Dict(ReadyMade, MutableMapping[Any, Any]):
-    """A dict. Each of its methods is one step, that nobody sees half of."""
+    """A shared dictionary with the interface of `dict`. Each method is atomic.
+
+    Keys and values must be picklable. Values are returned as copies, so ``d["list"].append(1)`` does not change the
+    dictionary. Iteration, `items` and `values` fetch all entries.
+
+    Args:
+        name: the name under which other processes find the dictionary. It is created if the name is free. None creates
+            a new, unnamed dictionary.
+        namespace: the namespace of ``name``. None means this job's Ray namespace.
+        storage_path: the directory or bucket in which a named dictionary is stored. None uses the job's default (see
+            `rayrdma.init`), and an empty string turns storage off.
+        **options: ``pool``, ``ttl`` and the other `Options` that all primitives accept.
+    Raises:
+        UsageError: the name belongs to an actor of another class.
+    """
 
     _replicated = Entries
     _messages: ClassVar = {
@@ -174,20 +224,25 @@ class Dict(ReadyMade, MutableMapping[Any, Any]):
         return size
 
     def copy(self) -> dict[Any, Any]:
-        """All of it, as it is now."""
+        """Return a snapshot of all entries as a plain `dict`."""
         entries: dict[Any, Any] = self._ask("copy")
         return entries
 
     def items(self) -> ItemsView[Any, Any]:
-        """As they are now."""
+        """Return the ``(key, value)`` pairs of a snapshot. The view does not reflect later changes."""
         return self.copy().items()
 
     def values(self) -> ValuesView[Any]:
-        """As they are now."""
+        """Return the values of a snapshot. The view does not reflect later changes."""
         return self.copy().values()
 
     def update(self, *args: Any, **kwargs: Any) -> None:
-        """As that of a dict."""
+        """Set several entries atomically.
+
+        Args:
+            *args: at most one mapping or iterable of ``(key, value)`` pairs, as for `dict.update`.
+            **kwargs: further entries, with string keys.
+        """
         self._ask("update", dict(*args, **kwargs))
 
     def __or__(self, other: Mapping[Any, Any]) -> dict[Any, Any]:
@@ -201,11 +256,25 @@ class Dict(ReadyMade, MutableMapping[Any, Any]):
         return self
 
     def setdefault(self, key: Any, default: Any = None) -> Any:
-        """As that of a dict."""
+        """Return the value of a key. If the key is missing, atomically set it first.
+
+        Args:
+            key: the key to look up.
+            default: the value to set and return if the key is missing.
+        """
         return self._ask("setdefault", key, default)
 
     def pop(self, key: Any, *default: Any) -> Any:
-        """Remove a key and return its value. If the value does not reach the caller, the entry is put back."""
+        """Remove a key and return its value.
+
+        If the call is interrupted, or the value cannot be unpickled in this process, the entry is put back.
+
+        Args:
+            key: the key to remove.
+            *default: an optional value to return if the key is missing.
+        Raises:
+            KeyError: the key is missing and no default was given.
+        """
         try:
             return self._remove(lambda value: self._ask("put_back", key, value), "pop", key)
         except KeyError:
@@ -214,7 +283,13 @@ class Dict(ReadyMade, MutableMapping[Any, Any]):
             return default[0]
 
     def popitem(self) -> tuple[Any, Any]:
-        """Remove and return the last entry. If the entry does not reach the caller, it is put back."""
+        """Remove and return the most recently inserted ``(key, value)`` pair.
+
+        If the call is interrupted, or the pair cannot be unpickled in this process, the entry is put back.
+
+        Raises:
+            KeyError: the dictionary is empty.
+        """
         item: tuple[Any, Any] = self._remove(lambda item: self._ask("put_back_item", item), "popitem")
         return item
 
@@ -227,7 +302,7 @@ class Dict(ReadyMade, MutableMapping[Any, Any]):
             raise
 
     def clear(self) -> None:
-        """As that of a dict."""
+        """Remove all entries."""
         self._ask("clear")
 
     def _state(self) -> str:

@@ -1,4 +1,4 @@
-"""Queue items that have used up their attempts, as users see them."""
+"""`DeadLetter`, the public view of a queue item that has used up its attempts."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 
 @dataclass(frozen=True, repr=False)
 class DeadLetter:
-    """An item that failed as often as the ``max_attempts`` of `Queue.take` allows. `Queue.dead_letters` lists them.
+    """A queue item that has failed ``max_attempts`` times in `Queue.take`. `Queue.dead_letters` returns these.
 
     Attributes:
         id: identifies the letter within its queue.
@@ -43,10 +43,10 @@ class DeadLetter:
 
 
 def ids_of(letters: Iterable[DeadLetter | int] | None) -> list[int] | None:
-    """Return the ids of a selection of dead letters. None selects all.
+    """Convert dead letters, or their ids, into a list of ids. None, which selects all letters, is returned as is.
 
     Raises:
-        UsageError: the selection is not a collection of letters or ids.
+        UsageError: ``letters`` is not a collection of letters or ids.
     """
     if letters is None:
         return None

@@ -1,11 +1,12 @@
-"""Groups: actors, tasks or drivers of one's own are the processes that agree.
+"""Consensus groups whose processes are the user's own Ray actors, tasks or drivers.
 
     group = rayrdma.Group("trainers", processes=3)
-    me = group.join(rank)                                    # inside each of them
-    best = me.agree("best/7", checkpoint)                    # the same at all of them
-    decision = me.run(ProtectedMemoryPaxos, "my proposal")   # any protocol, also one's own
+    me = group.join(rank)                                    # in each participant
+    best = me.agree("best/7", checkpoint)                    # returns the same value to all of them
+    decision = me.run(ProtectedMemoryPaxos, "my proposal")   # runs any protocol, including your own
 
-They go on while one of them lives, and a majority of the memories.
+A group stays available while one participant and a majority of its memories survive. A *memory* is a passive server
+that holds a copy of the group's log and registers.
 """
 
 from __future__ import annotations
@@ -38,20 +39,27 @@ from rayrdma.model.regions import Region, Value
 
 
 class Group:
-    """Get the group of this name, or make it. It lasts until it is stopped.
+    """A consensus group that your own Ray actors, tasks or drivers `join` by rank.
+
+    The constructor finds the group with this name, or creates it. The group exists until it is stopped.
 
     Args:
-        processes: how many there are, of ranks 0 to ``processes`` - 1.
-        memories: of which a minority may crash.
-        regions: of registers of one's own on each memory, for `Membership.process`.
-        machines: that share the memories, as for `rayrdma.replicated`. If there are several, all that Ray has by then
-            can have processes; else the one where the group is made.
-        namespace: of the name; None: that of this job, if it has one.
-        storage_path: where what it agrees on outlives its Ray, as for `rayrdma.replicated`.
-        store_registers: whether its registers do, too. Each operation then takes as long as a call that is stored.
+        name: the name under which every participant finds the group.
+        processes: the number of participants. Their ranks are 0 to ``processes`` - 1.
+        memories: the number of memories, each of which holds a copy of the group's log and its own set of registers.
+            The group stays available while a majority of them survive.
+        regions: regions of registers to create on each memory, for use through `Membership.process`.
+        machines: the number of nodes to spread the memories over. None chooses as `rayrdma.replicated` does. With
+            several, participants can run on any node that the cluster has when the group is created. With one, they
+            must run on the node that creates the group.
+        namespace: the namespace of ``name``. None means this job's Ray namespace.
+        storage_path: the directory or bucket in which agreed values are stored, so that they outlive the cluster. None
+            uses the job's default (see `rayrdma.init`), and an empty string turns storage off.
+        store_registers: if True, the registers are stored too. Each register operation then takes as long as a call to
+            a stored actor.
     Raises:
-        UsageError: a region has a name that is taken; there is such a group, and it has other numbers; or there are too
-            few machines.
+        UsageError: a region's name is already in use; the group exists with a different number of processes or
+            memories; the cluster has too few nodes; or ``store_registers`` is set without a storage path.
     """
 
     def __init__(
@@ -67,15 +75,15 @@ class Group:
     ) -> None:
         expect_folder(storage_path)
         space, name = split(name, namespace)
-        places = choose(memories, machines)
-        if len(places) > 1:
-            places = tuple(dict.fromkeys((*places, *first_machines())))
-        ranks = Ranks(processes, len(places))
+        nodes = choose(memories, machines)
+        if len(nodes) > 1:
+            nodes = tuple(dict.fromkeys((*nodes, *first_machines())))
+        ranks = Ranks(processes, len(nodes))
         storage = storage_of(full_name(space, name), storage_path)
         state, methods = Agreements(), {"agree": False, "forget": False}
         if store_registers:
             if storage is None:
-                raise UsageError("registers are stored where the group is: give it a storage_path")
+                raise UsageError("store_registers=True needs a stored group. Pass storage_path=.")
             state, methods = StoredGroup(memories, tuple(regions)), methods | {"look": True, "operate": False}
         code = code_of(type(state), methods, state)
         spec = ObjectSpec(
@@ -85,8 +93,8 @@ class Group:
             replicas=0,
             memories=memories,
             shape=shape_for(NO_LIMIT),
-            machines=places,
-            processes=processes * len(places),
+            machines=nodes,
+            processes=processes * len(nodes),
             regions=() if store_registers else tuple(map(ranks.region, regions)),
             code=code,
             present=code,
@@ -97,27 +105,36 @@ class Group:
         self._ranks = Ranks(processes, len(self._info.spec.machines))
 
     def join(self, rank: int) -> Membership:
-        """Become a process of it. One that was killed comes back under its rank.
+        """Join the group as a participant, and return this process's `Membership`.
 
+        Args:
+            rank: the participant's number, from 0 to ``processes`` - 1. After a participant is killed, its replacement
+                joins with the same rank.
         Raises:
-            UsageError: there is no such rank.
-            EnvironmentProblem: another process that lives has it on this machine, or the group is not here.
+            UsageError: the rank is out of range.
+            EnvironmentProblem: a live process on this node already has the rank, or the group does not run on this
+                node.
         """
         if not 0 <= rank < self._ranks.count:
-            raise UsageError(f"there is no rank {rank} in a {self._info.spec.kind}")
+            raise UsageError(
+                f"there is no rank {rank} in a {self._info.spec.kind}. Use a rank from 0 to {self._ranks.count - 1}."
+            )
         return Membership(self._info, self._ranks, rank)
 
     def stop(self) -> None:
-        """End it for all, with everything that it has agreed on."""
+        """Stop the group for all participants, and delete everything that it has agreed on."""
         self._info.stop()
 
 
 class Membership:
-    """A process of a group, in the actor, task or driver that it was made in, as long as that lives.
+    """One participant's access to a group, returned by `Group.join`.
+
+    It is valid only in the process that joined, and lasts as long as that process.
 
     Attributes:
-        process: operations on registers, as a protocol's `Process` has them. Each has taken effect when it returns, and
-            returns its outcome.
+        rank: this participant's rank.
+        process: provides the register operations of `Process`, such as ``read`` and ``write``, as blocking methods.
+            Each returns its outcome after it has taken effect.
     """
 
     def __init__(self, info: ObjectInfo, ranks: Ranks, rank: int) -> None:
@@ -132,19 +149,37 @@ class Membership:
         self.process = in_log(self._joined, rank) if stored else on_memories(self._replica, ranks)
 
     def agree(self, name: str, value: Any) -> Any:
-        """Propose ``value``: what the group agrees on under this name. Any value that can be pickled will do."""
+        """Propose a value, and return the one that the group agrees on. All participants get the same result.
+
+        Args:
+            name: identifies the decision.
+            value: the proposal. It can be any picklable value.
+        """
         return self._joined.agree(name, value)
 
     def forget(self, name: str) -> None:
-        """Make room for more: nobody will ask for this name any more."""
+        """Delete an agreed value to free its memory. A later `agree` under this name starts a new decision.
+
+        Args:
+            name: identifies the decision. An unknown name is ignored.
+        """
         self._joined.forget(name)
 
     def leader(self) -> int:
-        """The rank that the failure detector Omega names: after some time the same at all, and of one that lives."""
+        """Return the rank of the current leader, according to the failure detector Omega.
+
+        Participants may disagree for a while, but eventually all of them get the same rank, and it is that of a live
+        participant.
+        """
         return self._ranks.of(self._replica.leader)
 
     def on_leader_change(self, callback: Callable[[int], None]) -> None:
-        """Have ``callback`` called with every new leader, on a thread that must not be kept long."""
+        """Register a callback for changes of the leader.
+
+        Args:
+            callback: receives the rank of each new leader. It runs on a background thread that the group needs, so it
+                must return quickly.
+        """
         self._watching.append(callback)
 
     def _elected(self, leader: int) -> None:
@@ -152,18 +187,23 @@ class Membership:
             callback(self._ranks.of(leader))
 
     def run(self, protocol: type[Protocol], value: Value, name: str = "", timeout: float = 60.0) -> Value:
-        """Run an agreement protocol with the others that do so, and return what it decides.
+        """Run a consensus protocol with the other participants that call `run`, and return the decided value.
 
         Args:
-            name: of this run; the same at all, and never used twice for the same protocol.
-            timeout: in seconds.
+            protocol: the `Protocol` subclass to run.
+            value: this participant's proposal.
+            name: identifies the run. All participants must pass the same name, and a name must not be reused with the
+                same protocol.
+            timeout: the maximum seconds to wait for a decision.
         Raises:
-            UsageError: the group is on several machines.
-            EnvironmentProblem: it has not decided by then; the message says what it waits for.
+            UsageError: the group spans several nodes.
+            EnvironmentProblem: there is no decision within ``timeout``. The message says what the protocol is waiting
+                for.
         """
         if self._ranks.machines > 1:
-            raise UsageError("a group on several machines runs no protocols yet; make it with machines=1")
-        from rayrdma.actors.laboratory.group_run import GroupRun  # the laboratory is loaded by who uses it
+            raise UsageError("run() does not support a group on several nodes. Create the group with machines=1.")
+        # Imported here, so that programs that never run a protocol do not load the laboratory.
+        from rayrdma.actors.laboratory.group_run import GroupRun
 
         count, memories = self._ranks.count, self._spec.memories
         return GroupRun(self._folder.path, count, memories, self.rank, protocol, name).decide(value, timeout)

@@ -1,4 +1,8 @@
-"""The registers of a group: on its memories, or in its log, where they outlive all of them."""
+"""Implements `Membership.process`, the register operations of a `Group`.
+
+Normally the registers live on the group's memories. With ``store_registers=True`` the memories are simulated in the
+group's replicated state instead, so that the registers are written to storage and outlive the cluster.
+"""
 
 from __future__ import annotations
 
@@ -18,10 +22,10 @@ from rayrdma.model.regions import Region
 
 
 class Registers:
-    """The operations of `rayrdma.Process` on one memory each, for code that does not await.
+    """Blocking versions of the single-memory operations of `rayrdma.Process`, such as ``read`` and ``write``.
 
     Args:
-        operate: carries out one, given its kind and arguments.
+        operate: executes one operation, given its `Kind` and its arguments.
     """
 
     def __init__(self, operate: Callable[..., Any]) -> None:
@@ -30,12 +34,15 @@ class Registers:
     def __getattr__(self, operation: str) -> Callable[..., Any]:
         names = [kind.name.lower() for kind in Kind]
         if operation not in names:
-            raise AttributeError(f"there is no operation {operation!r}; there are {', '.join(names)}")
+            raise AttributeError(f"there is no register operation {operation!r}. Use one of: {', '.join(names)}")
         return partial(self._operate, Kind[operation.upper()])
 
 
 def on_memories(replica: LocalReplica, ranks: Ranks) -> Registers:
-    """Those that the memories of the group hold."""
+    """Return a `Registers` that operates directly on the group's memories.
+
+    Permissions in the arguments are translated from ranks to process ids.
+    """
 
     def operate(kind: Kind, *arguments: Any) -> Any:
         *others, last = arguments
@@ -47,7 +54,7 @@ def on_memories(replica: LocalReplica, ranks: Ranks) -> Registers:
 
 
 def in_log(joined: Joined, rank: int) -> Registers:
-    """Those of a `StoredGroup`."""
+    """Return a `Registers` that executes each operation as a call to the group's `StoredGroup` state."""
 
     def operate(kind: Kind, *arguments: Any) -> Any:
         return (joined.look if kind in READS else joined.operate)(rank, kind, *arguments)
@@ -56,24 +63,28 @@ def in_log(joined: Joined, rank: int) -> Registers:
 
 
 class StoredGroup(Agreements):
-    """The state of a group whose registers are stored: its memories are part of it."""
+    """The replicated state of a group with ``store_registers=True``: the agreed values, plus simulated memories."""
 
     def __init__(self, memories: int, regions: tuple[Region, ...]) -> None:
         super().__init__()
         self.memories = [Memory(regions) for _ in range(memories)]
 
     def look(self, rank: int, kind: Kind, memory: int, region: str, *arguments: Any) -> Any:
-        """Read."""
+        """Execute a read operation. The group declares this method read-only, so unlike `operate` it skips the log."""
         return self.operate(rank, kind, memory, region, *arguments)
 
     def operate(self, rank: int, kind: Kind, memory: int, region: str, *arguments: Any) -> Any:
-        """Let an operation of a rank take effect."""
-        there = self.memories[memory].regions
-        if region not in there:
-            raise NoSuchRegister(f"there is no region {region!r}; the group has {', '.join(there) or 'none'}")
+        """Apply an operation to a region of one simulated memory on behalf of ``rank``, and return its outcome.
+
+        Raises:
+            NoSuchRegister: the region or a register does not exist.
+        """
+        regions = self.memories[memory].regions
+        if region not in regions:
+            raise NoSuchRegister(f"there is no region {region!r}; the group has {', '.join(regions) or 'none'}")
         first, *rest = (0, *arguments) if kind is CHANGE_PERMISSION else arguments or (0,)
         argument: Any = tuple(rest) if kind is COMPARE_AND_SWAP else rest[0] if rest else None
         count = argument if kind is READ_RANGE else len(argument) if kind is WRITE_RANGE else 1
         for register in first, first + count - 1:
-            there[region].region.check_register(register)
+            regions[region].region.check_register(register)
         return self.memories[memory].apply(rank, kind, region, first, argument)

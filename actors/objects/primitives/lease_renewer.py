@@ -30,7 +30,9 @@ class Renewal(NamedTuple):
     """A lease to renew.
 
     Attributes:
-        actor_id: of the primitive, under which failures are reported.
+        actor_id: the id of the primitive's actor, under which failed renewals are reported.
+        seconds: the duration of the lease.
+        renew: the function that renews it.
     """
 
     actor_id: str
@@ -40,7 +42,10 @@ class Renewal(NamedTuple):
 
 @lru_cache(maxsize=1024)
 def renewals_of(birth: str, kind: type) -> Renewals:
-    """Return the renewer for all primitives of one class in one log. A pool may have thousands of locks."""
+    """Return the renewer shared by all primitives with the state class ``kind`` in the log with instance id ``birth``.
+
+    Sharing keeps the number of threads low, because a pool may have thousands of locks.
+    """
     return Renewals()
 
 
@@ -63,20 +68,22 @@ class Renewals:
         self._wake.acquire()
         self._held: dict[str, Renewal] = {}
         self._due: deque[str] = deque()
-        self._pending: set[str] = set()  # Due or in flight.
+        self._pending: set[str] = set()  # The holders whose renewal is due or in flight.
         self._failing: set[str] = set()
-        self._shortest_s = math.inf  # The shortest lease when the scheduler went to sleep.
+        # The shortest lease held when the scheduler last went to sleep. A shorter new lease must wake it.
+        self._shortest_s = math.inf
         self._threads = self._completed = 0
         self._scheduling = False
 
     def begin(self, holder: str, renewal: Renewal) -> None:
-        """Renew a holder's lease from now on."""
+        """Start renewing a holder's lease periodically, until `end` is called or the lease is lost."""
         with self._lock:
             self._held[holder] = renewal
             if not self._scheduling:
                 self._scheduling = True
                 try:
-                    start_new_thread(self._schedule, ())  # Thread.start would wait until the thread runs.
+                    # Unlike Thread.start, this does not block until the thread runs.
+                    start_new_thread(self._schedule, ())
                 except RuntimeError:  # The process is out of threads.
                     self._scheduling = False
                     raise
@@ -106,7 +113,7 @@ class Renewals:
             self._dispatch()
 
     def _dispatch(self) -> None:
-        """Start threads until every renewal that is due has one."""
+        """Start worker threads until all due renewals are picked up. Add workers only while none makes progress."""
         completed, started = self._completed, 0
         while self._due:
             if completed == self._completed:
@@ -116,7 +123,8 @@ class Renewals:
                 for _ in range(count):
                     try:
                         start_new_thread(self._work, ())
-                    except RuntimeError:  # The process is out of threads, so this one renews.
+                    # The process cannot start more threads, so the scheduler thread does the renewals itself.
+                    except RuntimeError:
                         self._work()
                 started += count
             completed = self._completed
@@ -155,7 +163,7 @@ class Renewals:
                 self._held.pop(holder, None)
 
     def _resolve(self, holder: str, renewal: Renewal) -> None:
-        """Clear the primitive's failure, unless another of its leases still fails."""
+        """Mark a holder as no longer failing, and clear its primitive's failure unless another holder still fails."""
         self._failing.discard(holder)
         failing = (other.actor_id for other in map(self._held.get, self._failing.copy()) if other is not None)
         if renewal.actor_id not in failing:

@@ -1,4 +1,7 @@
-"""Locks, semaphores and elections. A holder renews its lease in the background, and loses the permit if it stops.
+"""Locks, semaphores and elections.
+
+Each holder has a *permit* under a lease, which its process renews in the background. The permit is lost if the renewals
+stop.
 
 A holder may lose its permit without noticing. Each grant therefore has a *fencing token* that is higher than all
 earlier ones. Writes made under the lock should carry the token, and their receiver should reject lower tokens.
@@ -28,14 +31,15 @@ from rayrdma.replication.state_machine.context import expect_no_step, lease_seco
 
 
 class Grant(NamedTuple):
-    """A permit that is held.
+    """The replicated record of a permit that is currently held.
 
     Attributes:
-        until: when its lease ends, by `now`, unless there is an outage.
-        since: when the holder got it.
-        says: the holder's description of itself.
-        seconds: the duration of its lease.
-        previous: the holder that it was taken over from, with that holder's grant.
+        token: the permit's fencing token.
+        until: the log time (see `now`) at which the lease expires. An outage of the actor extends it.
+        since: the log time at which the holder got the permit.
+        says: the holder's description of itself, such as its process id or the value passed to `Election.campaign`.
+        seconds: the duration of the lease.
+        previous: after `take_over`, the previous holder and its grant, so that the transfer can be undone.
     """
 
     token: int
@@ -47,15 +51,17 @@ class Grant(NamedTuple):
 
 
 class Leases:
-    """The state of `Lock`, `Semaphore` and `Election`.
+    """The replicated state of a `Lock`, `Semaphore` or `Election`.
 
-    Tokens count up by one. The first grant in each log raises the counter to the log's time in microseconds, which the
-    counter cannot overtake. So tokens keep rising when the state is an old backup, or has been created again.
+    Fencing tokens count up by one. The first grant in each new log (after a create, move or restore) raises the counter
+    to the log time in microseconds. Grants are rarer than one per microsecond, so that value is above all earlier
+    tokens. Tokens therefore keep rising even if the state comes from an old backup or was created again.
 
     Attributes:
-        last: the last token.
-        birth: the id of the log that issued it.
-        held: by holder.
+        permits: the maximum number of simultaneous holders.
+        last: the most recent token.
+        birth: the instance id of the log that issued that token.
+        held: the current grants, by holder id.
     """
 
     def __init__(self, permits: int) -> None:
@@ -74,11 +80,12 @@ class Leases:
         A stored actor acknowledges this command only once it is stored, whatever its ``flush_seconds``.
 
         Args:
-            birth: the id of the log that executes this command.
-            seen: the highest token that the caller has received under this name. It matters if the clock was set back.
+            birth: the instance id of the log that executes this command.
+            seen: the highest token that the caller has received from a primitive of this name. The new token exceeds it
+                even if the clock was set back.
         """
         self._expire()
-        if holder in self.held:  # The call is repeated after a restore.
+        if holder in self.held:  # The caller repeated this call after a restore, and the first call had succeeded.
             self.renew(holder, seconds)
             return self.held[holder].token, 0.0
         if birth != self.birth:
@@ -87,7 +94,12 @@ class Leases:
         return self.acquire(holder, seconds, says)
 
     def acquire(self, holder: str, seconds: float, says: Any) -> tuple[int, float]:
-        """Grant a permit for ``seconds``. Return its token, or else 0 and the seconds until a lease may expire."""
+        """Grant a permit for ``seconds``, if one is free.
+
+        Returns:
+            ``(token, 0.0)`` on success. Otherwise ``(0, wait)``, where ``wait`` is the seconds until the first lease
+            expires unless it is renewed.
+        """
         self._expire()
         if len(self.held) >= self.permits:
             return 0, min(lease_seconds_left(*lease) for lease in self._leases())
@@ -97,7 +109,7 @@ class Leases:
 
     @read
     def is_free(self) -> bool:
-        """Return whether a permit is free. A read has no time, so expired leases count as held."""
+        """Return whether a permit is free. Expired leases count as held, because a read cannot call `now`."""
         return len(self.held) < self.permits
 
     def renew(self, holder: str, seconds: float) -> bool:
@@ -132,7 +144,7 @@ class Leases:
             self.held[before] = grant._replace(until=now() + grant.seconds)
 
     def holders(self) -> list[tuple[float, Any]]:
-        """Return when each holder got its permit, and its description."""
+        """Return, for each current holder, the time at which it got its permit and its description of itself."""
         self._expire()
         return [(grant.since, grant.says) for grant in self.held.values()]
 
@@ -145,7 +157,7 @@ class Leases:
 
 @lru_cache(maxsize=4096)
 def _highest_token(name: str) -> list[int]:
-    """Return the cell with the highest token that this process has received under a name."""
+    """Return a mutable one-element list with the highest token that this process has received for an actor name."""
     return [0]
 
 
@@ -153,12 +165,12 @@ IS_FREE = until_true("is_free")
 
 
 class Permit(NamedTuple):
-    """One that this process holds.
+    """A permit that this process holds.
 
     Attributes:
-        holder: its name in `Leases`.
-        thread: that has acquired it.
-        renewals: that renew it.
+        holder: the permit's unique holder id, which is its key in `Leases.held`.
+        thread: the id of the thread that acquired it.
+        renewals: the background renewer that keeps its lease alive.
     """
 
     holder: str
@@ -167,10 +179,10 @@ class Permit(NamedTuple):
 
 
 class Leased(ReadyMade):
-    """What is held for ``lease`` seconds at a time.
+    """The base of `Semaphore`, `Lock` and `Election`, which hold permits under leases that this process renews.
 
     Attributes:
-        lease: so long after its last sign of life a holder loses it.
+        lease: the seconds after its last renewal at which a holder loses its permit.
     """
 
     _replicated = Leases
@@ -191,16 +203,17 @@ class Leased(ReadyMade):
         forks.tell(self)
 
     def forked(self) -> None:
-        """Hold nothing: what the parent holds is the parent's."""
+        """Forget all permits. Called in a forked child, because permits stay with the process that acquired them."""
         self._held: list[Permit] = []
-        self._changing = threading.RLock()  # A signal handler or a finalizer may release a permit meanwhile.
+        # Reentrant, because a signal handler or a finalizer may release a permit while this thread holds the lock.
+        self._changing = threading.RLock()
 
     def __getstate__(self) -> dict[str, Any]:
         return {name: value for name, value in vars(self).items() if name not in ("_held", "_changing")}
 
     def __setstate__(self, state: dict[str, Any]) -> None:
         vars(self).update(state)
-        self.forked()  # who gets a copy holds nothing
+        self.forked()  # an unpickled copy holds none of the original's permits
         forks.tell(self)
 
     def _ask(self, method: str, *args: Any) -> Any:
@@ -208,9 +221,9 @@ class Leased(ReadyMade):
         return super()._ask(method, *args)
 
     def _take(self, says: Any, timeout: float | None) -> int:
-        """Wait for a permit. Return its token, or 0 after the timeout."""
+        """Wait for a permit, and return its token, or 0 after the timeout. ``says`` describes this holder to others."""
         _check_outside()
-        permit, end, seen = self._new_permit(), end_of(timeout), _highest_token(self._actor._info.name)
+        permit, deadline, seen = self._new_permit(), end_of(timeout), _highest_token(self._actor._info.name)
         claim = Claim(
             self._actor, lambda _: self._ask("release", permit.holder), itemgetter(0), repeatable=True, with_birth=True
         )
@@ -218,8 +231,8 @@ class Leased(ReadyMade):
         token: int
         try:
             token, seconds = claim.call(*call)
-            while not token and time.monotonic() < end:
-                token, seconds = claim.call(*call, event=IS_FREE, until=min(end, time.monotonic() + seconds))
+            while not token and time.monotonic() < deadline:
+                token, seconds = claim.call(*call, event=IS_FREE, until=min(deadline, time.monotonic() + seconds))
             if token:
                 seen[0] = max(seen[0], token)
                 self._keep(permit)
@@ -233,7 +246,7 @@ class Leased(ReadyMade):
         return Permit(uuid.uuid4().hex, threading.get_ident(), self._renewals())
 
     def _keep(self, permit: Permit) -> None:
-        """Hold a permit until it is released or this process ends."""
+        """Record a permit as held, and renew its lease until it is released or this process ends."""
         permit.renewals.begin(permit.holder, self._renewal(self.lease))
         self._held.append(permit)
 
@@ -245,42 +258,58 @@ class Leased(ReadyMade):
                     self._held.remove(permit)
 
     def _give_back(self, count: int = 1) -> None:
-        mine: list[Permit] = []
+        releasing: list[Permit] = []
 
         def release() -> list[bool]:
-            self._forget(*mine)
-            return [self._ask("release", permit.holder) for permit in mine]
+            self._forget(*releasing)
+            return [self._ask("release", permit.holder) for permit in releasing]
 
         try:
             with self._changing:
                 if len(self._held) < count:
-                    raise RuntimeError(f"this process does not hold {'it' if count == 1 else f'{count} of them'}")
-                # Prefer this thread's permits: they may have expired while another thread acquired its own.
+                    permits = "this" if count == 1 else f"{count} permits of this"
+                    raise RuntimeError(f"this process does not hold {permits} {type(self).__name__}")
+                # Release this thread's own permits first. If they have expired and another thread has acquired one
+                # since, that thread's valid permit must not be released in their place.
                 for permit in sorted(self._held, key=lambda permit: permit.thread == threading.get_ident())[::-1]:
-                    mine.append(permit)
+                    releasing.append(permit)
                     try:
                         self._held.remove(permit)
                     except ValueError:  # A signal handler has just released it.
-                        mine.pop()
-                    if len(mine) == count:
+                        releasing.pop()
+                    if len(releasing) == count:
                         break
             held = release()
         except BaseException:
-            if mine:
+            if releasing:
                 Cleanup(self._actor, release).wait()
             raise
         if not all(held):
             raise RuntimeError(
-                f"it was taken over by another process, or taken back {self.lease:g} s after this process last renewed "
-                "its lease"
+                f"this process no longer holds this {type(self).__name__}: another process took it over, or its lease "
+                f"expired after {self.lease:g} s without a renewal"
             )
 
 
 class Semaphore(Leased):
-    """As `threading.Semaphore`, for all processes of a cluster.
+    """A semaphore for the processes of a cluster, with an interface like that of `threading.Semaphore`.
+
+    A permit is held under a lease, which a background thread renews. If the holder dies, the permit is freed when its
+    lease expires. Only the holder of a permit can release it. ``with semaphore as token:`` acquires and
+    releases one permit.
 
     Args:
-        value: how many may hold it at a time.
+        value: the number of permits, which is how many holders there can be at a time.
+        name: the name under which other processes find the semaphore. It is created if the name is free. None creates a
+            new, unnamed semaphore.
+        lease: the seconds after which a holder that has died or is paused loses its permit.
+        namespace: the namespace of ``name``. None means this job's Ray namespace.
+        storage_path: the directory or bucket in which a named semaphore is stored. None uses the job's default (see
+            `rayrdma.init`), and an empty string turns storage off.
+        **options: ``pool``, ``ttl`` and the other `Options` that all primitives accept.
+    Raises:
+        UsageError: ``value`` is not a positive integer; ``lease`` is not positive; or the name belongs to an actor of
+            another class or to a semaphore with a different ``value``.
     """
 
     def __init__(
@@ -292,33 +321,49 @@ class Semaphore(Leased):
         storage_path: str | Path | None = None,
         **options: Unpack[Options],
     ) -> None:
-        value = whole(value, "the value of a Semaphore, which comes before its name,")
+        value = whole(value, "the value of a Semaphore (its first argument)")
         if value < 1:
-            raise UsageError(f"a Semaphore is for 1 holder or more, not {value}: only who holds it can release it")
+            raise UsageError(
+                f"the value of a Semaphore must be at least 1, not {value}, because only a holder can release a permit"
+            )
         super().__init__(value, name, lease, namespace, storage_path, options)
         self.value = value
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> int:
-        """Acquire a permit and return its fencing token, or 0 if none is free within ``timeout`` seconds.
+        """Acquire a permit. A `Lock` has exactly one.
 
         If the call is interrupted by an exception, no permit stays acquired.
+
+        Args:
+            blocking: if False, return at once instead of waiting for a free permit.
+            timeout: the maximum seconds to wait. None or -1 waits indefinitely.
+        Returns:
+            A fencing token, which is a positive integer higher than all earlier ones, or 0 if no permit became free in
+            time.
+        Raises:
+            ValueError: ``timeout`` is negative and not -1, or is given with ``blocking=False``.
+            UsageError: called from a replicated method.
         """
         if not blocking and timeout not in (None, -1):
             raise ValueError("can't specify a timeout for a non-blocking call")
         return self._take(_this_process(), timeout if blocking else 0)
 
     def take_over(self, token: int) -> None:
-        """Hold what another process has acquired, and told this one the token of. That one does not hold it any more.
+        """Transfer a permit from another process to this one, which must then release it.
 
+        The previous holder loses the permit, and its `release` raises RuntimeError. The token stays the same.
+
+        Args:
+            token: the fencing token that `acquire` returned to the previous holder.
         Raises:
-            RuntimeError: nobody holds it with that token any more.
+            RuntimeError: no permit with this token is held, because it was released or its lease expired.
         """
         _check_outside()
         permit = self._new_permit()
         claim = Claim(self._actor, lambda _: self._ask("hand_back", permit.holder), bool)
         try:
             if not claim.call("take_over", token, permit.holder, self.lease, _this_process()):
-                raise RuntimeError(f"nobody holds it with the token {token} any more")
+                raise RuntimeError(f"cannot take over token {token}: it is not held. Call acquire() instead.")
             self._keep(permit)
         except BaseException:
             self._forget(permit)
@@ -326,10 +371,14 @@ class Semaphore(Leased):
             raise
 
     def release(self, n: int = 1) -> None:
-        """Give it back, as often as ``n`` says.
+        """Release permits that this process holds.
 
+        Args:
+            n: the number of permits to release.
         Raises:
-            RuntimeError: this process does not hold it so often, or not any more.
+            RuntimeError: this process holds fewer than ``n`` permits, or has lost one because its lease expired or
+                another process took it over.
+            ValueError: ``n`` is less than 1.
         """
         if n < 1:
             raise ValueError("n must be one or more")
@@ -347,7 +396,23 @@ class Semaphore(Leased):
 
 
 class Lock(Semaphore):
-    """As `threading.Lock`, for all processes of a cluster: ``with lock as token: ...``."""
+    """A lock for the processes of a cluster, with an interface like that of `threading.Lock`. It is not reentrant.
+
+    ``with lock as token:`` holds the lock and provides its fencing token, which is higher than all earlier ones. The
+    lock is held under a lease, which a background thread renews. A paused holder can lose the lock without noticing, so
+    send the token with each protected write, and have the receiver reject lower tokens than it has already seen.
+
+    Args:
+        name: the name under which other processes find the lock. It is created if the name is free. None creates a new,
+            unnamed lock.
+        lease: the seconds after which a holder that has died or is paused loses the lock.
+        namespace: the namespace of ``name``. None means this job's Ray namespace.
+        storage_path: the directory or bucket in which a named lock is stored. None uses the job's default (see
+            `rayrdma.init`), and an empty string turns storage off.
+        **options: ``pool``, ``ttl`` and the other `Options` that all primitives accept.
+    Raises:
+        UsageError: ``lease`` is not positive, or the name belongs to an actor of another class.
+    """
 
     def __init__(
         self,
@@ -360,7 +425,7 @@ class Lock(Semaphore):
         super().__init__(1, name, lease, namespace, storage_path, **options)
 
     def locked(self) -> bool:
-        """Whether somebody holds it."""
+        """Return whether any process holds the lock."""
         return bool(self._ask("holders"))
 
     def __repr__(self) -> str:
@@ -373,7 +438,21 @@ class Lock(Semaphore):
 
 
 class Election(Leased):
-    """One of many leads, and everybody can know who."""
+    """A leader election among your own processes: at most one leads at a time, and any process can ask which.
+
+    Leadership is held under a lease, which a background thread renews.
+
+    Args:
+        name: the name under which other processes find the election. It is created if the name is free. None creates a
+            new, unnamed election.
+        lease: the seconds after which a leader that has died or is paused loses its leadership.
+        namespace: the namespace of ``name``. None means this job's Ray namespace.
+        storage_path: the directory or bucket in which a named election is stored. None uses the job's default (see
+            `rayrdma.init`), and an empty string turns storage off.
+        **options: ``pool``, ``ttl`` and the other `Options` that all primitives accept.
+    Raises:
+        UsageError: ``lease`` is not positive, or the name belongs to an actor of another class.
+    """
 
     def __init__(
         self,
@@ -386,22 +465,29 @@ class Election(Leased):
         super().__init__(1, name, lease, namespace, storage_path, options)
 
     def campaign(self, says: Any, timeout: float | None = None) -> int:
-        """Wait to be elected: the fencing token, or 0 if another one leads after ``timeout`` seconds.
+        """Wait until this process is elected leader.
 
         Args:
-            says: what others are told by `leader`, as a name or an address.
+            says: the value that `leader` returns while this process leads, such as its name or address.
+            timeout: the maximum seconds to wait. None or -1 waits indefinitely.
+        Returns:
+            A fencing token, which is a positive integer higher than all earlier ones, or 0 if another process still
+            leads after ``timeout``.
+        Raises:
+            ValueError: ``timeout`` is negative and not -1.
+            UsageError: called from a replicated method.
         """
         return self._take(says, timeout)
 
     def leader(self) -> Any:
-        """What the leader says of itself; None: there is none."""
+        """Return the value that the current leader passed to `campaign`, or None if there is no leader."""
         return _leader(self._ask("holders"))
 
     def resign(self) -> None:
-        """Lead no more.
+        """Give up the leadership, so that another candidate can be elected.
 
         Raises:
-            RuntimeError: this process does not lead, or not any more.
+            RuntimeError: this process was not elected, or has lost the leadership because its lease expired.
         """
         self._give_back()
 
@@ -422,5 +508,5 @@ def _this_process() -> str:
 
 
 def _held_by(holders: list[tuple[float, Any]]) -> str:
-    told = (f"{who} since {datetime.fromtimestamp(since):%Y-%m-%d %H:%M:%S}" for since, who in holders)
-    return ", held by " + " and ".join(told) if holders else ""
+    descriptions = (f"{who} since {datetime.fromtimestamp(since):%Y-%m-%d %H:%M:%S}" for since, who in holders)
+    return ", held by " + " and ".join(descriptions) if holders else ""

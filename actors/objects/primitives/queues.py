@@ -1,4 +1,4 @@
-"""A replicated queue. An item that is being worked on returns to the queue if its worker fails."""
+"""`Queue`, a replicated FIFO queue. An item taken with `Queue.take` returns to the queue if its worker fails."""
 
 from __future__ import annotations
 
@@ -25,24 +25,25 @@ from rayrdma.replication.serde.calls import LACKING
 from rayrdma.replication.state_machine.context import expect_no_step, lease_seconds_left, now
 
 DECODE_ERRORS = *LACKING, EnvironmentProblem, RaySystemError
-"""What a call may raise if its result cannot be unpickled."""
+"""The exceptions that a call may raise if its result cannot be unpickled."""
 
 
 class Retried(NamedTuple):
-    """Stands in the queue for an item that has failed before."""
+    """A queue entry that wraps an item with the number of its failed attempts. Other items are queued unwrapped."""
 
     item: Any
     attempts: int
 
 
 class Loan(NamedTuple):
-    """An item that a worker has taken.
+    """An item that a worker holds under a lease, during a `Queue.take` block.
 
     Attributes:
-        until: when its lease ends, by `now`, unless there is an outage.
-        seconds: the duration of its lease.
-        attempts: that failed before this one.
-        max_attempts: after which it becomes a dead letter; 0 if there is no limit.
+        item: the queue item.
+        until: the log time (see `now`) at which the lease expires. An outage of the actor extends it.
+        seconds: the duration of the lease.
+        attempts: the number of earlier attempts that failed.
+        max_attempts: the number of failures after which the item becomes a dead letter; 0 means no limit.
     """
 
     item: Any
@@ -53,11 +54,13 @@ class Loan(NamedTuple):
 
 
 class Items:
-    """The state of `Queue`.
+    """The replicated state of a `Queue`.
 
     Attributes:
-        lent: by holder.
-        dead: the dead letters by id, oldest first: the item, its attempts, its last error and the time of that.
+        most: the queue's ``maxsize``; 0 or less means no limit.
+        items: the items that are waiting, oldest first.
+        lent: the items that workers currently hold, by holder id.
+        dead: the dead letters by id, oldest first. Each is ``(item, attempts, last error, time of that error)``.
     """
 
     def __init__(self, most: int) -> None:
@@ -80,7 +83,7 @@ class Items:
         return True
 
     def push(self, item: Any) -> None:
-        """Append the item of a message even if the queue is full, because its sender cannot wait."""
+        """Append an item even if the queue is full. Used by `send` and `transaction`, which cannot wait."""
         self.items.append(item)
 
     def get(self, count: int) -> list[Any]:
@@ -95,7 +98,7 @@ class Items:
     def lend(self, holder: str, seconds: float, max_attempts: int = 0) -> list[Any]:
         """Lend the first item for ``seconds``. Return a list with that item, or an empty one."""
         self._take_back()
-        if holder in self.lent:  # The call is repeated after a restore.
+        if holder in self.lent:  # The caller repeated this call after a restore, and the first call had succeeded.
             self.renew(holder, seconds)
         elif self.items:
             item, attempts = self._pop()
@@ -117,7 +120,11 @@ class Items:
         return holder in self.lent
 
     def done(self, holder: str, well: bool, error: str = "") -> bool:
-        """End a loan, and return whether it still existed. Unless it went ``well``, it counts as a failed attempt."""
+        """End a loan, and return whether it still existed.
+
+        If ``well`` is True, the item is consumed. Otherwise the attempt has failed with ``error``, and the item returns
+        to the queue or becomes a dead letter.
+        """
         self._take_back()
         if holder not in self.lent:
             return False
@@ -127,7 +134,7 @@ class Items:
         return True
 
     def first_back(self) -> float:
-        """Return the seconds until the first lease expires if nobody renews it."""
+        """Return the seconds until the earliest lease expires unless it is renewed, or infinity if nothing is lent."""
         return min((lease_seconds_left(*lease) for lease in self._leases()), default=math.inf)
 
     def list_dead(self, with_items: bool) -> list[tuple[Any, ...]]:
@@ -141,14 +148,17 @@ class Items:
         return [self.dead[id][0]] if id in self.dead else []
 
     def requeue_dead(self, ids: list[int] | None) -> int | None:
-        """Append these dead letters, or all. Return their number, or None and append none if they do not fit."""
+        """Move the dead letters with these ids (None means all) to the back of the queue, and return their number.
+
+        If they do not all fit, move none and return None.
+        """
         ids = self._dead_ids(ids)
         if ids and not self.put([self.dead[id][0] for id in ids]):
             return None
         return self.clear_dead(ids)
 
     def clear_dead(self, ids: list[int] | None) -> int:
-        """Delete these dead letters, or all, and return their number."""
+        """Delete the dead letters with these ids (None means all), and return their number."""
         return len([self.dead.pop(id) for id in self._dead_ids(ids)])
 
     def _dead_ids(self, ids: list[int] | None) -> list[int]:
@@ -176,13 +186,15 @@ class Items:
     def _take_back(self) -> None:
         if not self.lent:
             return
-        present = now()  # Outages only extend a lease, so one comparison rules out most loans.
-        late = [
+        # Outages only extend a lease, so a loan that ends after this time cannot have expired. That skips the full
+        # check for most loans.
+        log_time = now()
+        expired = [
             holder
             for holder, loan in self.lent.items()
-            if loan.until <= present and lease_seconds_left(loan.until, loan.seconds) <= 0
+            if loan.until <= log_time and lease_seconds_left(loan.until, loan.seconds) <= 0
         ]
-        for loan in map(self.lent.pop, reversed(late)):
+        for loan in map(self.lent.pop, reversed(expired)):
             self._fail(loan, f"the lease of {loan.seconds:g} s expired: the worker died or stopped renewing it")
 
     @read
@@ -192,7 +204,7 @@ class Items:
 
     @read
     def has_items_or_loans(self) -> bool:
-        """Return whether an item can be taken now, or when a lease expires."""
+        """Return whether an item is waiting, or is lent under a lease that may expire and so return it."""
         return bool(self.items) or any(until < math.inf for until, _ in self._leases())
 
     @read
@@ -211,7 +223,21 @@ HAS_ITEMS_OR_LOANS = until_true("has_items_or_loans")
 
 
 class Queue(ReadyMade):
-    """As `ray.util.queue.Queue`, but that what is in it outlives every process."""
+    """A FIFO queue with the interface of `ray.util.queue.Queue`, whose items survive the crash of any process.
+
+    Args:
+        maxsize: the maximum number of items, including those that workers hold through `take`. 0 or less means no
+            limit.
+        name: the name under which other processes find the queue. It is created if the name is free. None creates a
+            new, unnamed queue.
+        namespace: the namespace of ``name``. None means this job's Ray namespace.
+        storage_path: the directory or bucket in which a named queue is stored. None uses the job's default (see
+            `rayrdma.init`), and an empty string turns storage off.
+        **options: ``pool``, ``ttl`` and the other `Options` that all primitives accept.
+    Raises:
+        UsageError: ``maxsize`` is not an integer, or the name belongs to an actor of another class or to a queue with a
+            different ``maxsize``.
+    """
 
     _replicated = Items
     _messages: ClassVar = {"put": lambda item: ("push", item)}
@@ -224,14 +250,19 @@ class Queue(ReadyMade):
         storage_path: str | Path | None = None,
         **options: Unpack[Options],
     ) -> None:
-        self.maxsize = whole(maxsize, "the maxsize of a Queue, which comes before its name,")
+        self.maxsize = whole(maxsize, "the maxsize of a Queue (its first argument)")
         self._make(name, namespace, storage_path, options, self.maxsize)
 
     def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
-        """Add an item; wait up to ``timeout`` seconds for room, or for ever.
+        """Add an item to the back of the queue. If the queue is full, wait for a free slot.
 
+        Args:
+            item: any picklable value.
+            block: if False, do not wait, and ignore ``timeout``.
+            timeout: the maximum seconds to wait. None waits indefinitely.
         Raises:
-            Full: there is none.
+            Full: the queue is still full after ``timeout``, or is full and ``block`` is False.
+            ValueError: ``timeout`` is negative.
         """
         until = _end(block, timeout)
         if self._ask("put", [item]):
@@ -246,12 +277,17 @@ class Queue(ReadyMade):
             raise
 
     def get(self, block: bool = True, timeout: float | None = None) -> Any:
-        """Remove and return the first item. Wait up to ``timeout`` seconds for one, or indefinitely.
+        """Remove and return the first item. If the queue is empty, wait for one.
 
-        If the call is interrupted, or the item cannot be unpickled in this process, the item stays in the queue.
+        If the call is interrupted, or the item cannot be unpickled in this process, the item stays in the queue. If the
+        process is killed, the item may be lost: use `take` for work that must not be lost.
 
+        Args:
+            block: if False, do not wait, and ignore ``timeout``.
+            timeout: the maximum seconds to wait. None waits indefinitely.
         Raises:
-            Empty: there is no item.
+            Empty: no item arrived within ``timeout``, or there is none and ``block`` is False.
+            ValueError: ``timeout`` is negative.
         """
         until, claim = _end(block, timeout), self._claim_items()
         try:
@@ -264,19 +300,26 @@ class Queue(ReadyMade):
     def take(
         self, block: bool = True, timeout: float | None = None, lease: float = 10.0, max_attempts: int | None = None
     ) -> Iterator[Any]:
-        """Take the first item for a ``with`` block, and remove it when the block ends: ``with jobs.take() as job:``.
+        """Borrow the first item for a ``with`` block, as in ``with jobs.take() as job:``.
 
-        An attempt fails if the block raises, if the lease expires, or if the item cannot be unpickled in this process.
-        The item then returns to the front of the queue.
+        The item is removed only when the block completes. An attempt fails if the block raises, if the lease expires,
+        or if the item cannot be unpickled in this process. The item then returns to the front of the queue.
 
         Args:
-            lease: the seconds after which the item returns if this process dies. It is renewed while the block runs.
-            max_attempts: moves the item to the `dead_letters` instead, once it has failed this many times. Only
-                attempts that were made with a ``max_attempts`` count.
+            block: if False, do not wait for an item, and ignore ``timeout``.
+            timeout: the maximum seconds to wait for an item. None waits indefinitely.
+            lease: the seconds after which the item returns to the queue if this process dies. The lease is renewed
+                while the block runs.
+            max_attempts: the number of failed attempts after which the item moves to the `dead_letters` instead of
+                returning. Only attempts that were made with a ``max_attempts`` count. None retries without limit.
+        Yields:
+            The item.
         Raises:
-            Empty: there is no item.
+            Empty: no item arrived within ``timeout``, or there is none and ``block`` is False.
             RuntimeError: at the end of the block, if the lease has expired. Another worker may have the item.
-            UsageError: ``lease`` is not positive, or ``max_attempts`` is not a positive integer.
+            UsageError: ``lease`` is not positive, ``max_attempts`` is not a positive integer, or the caller is a
+                replicated method.
+            ValueError: ``timeout`` is negative.
         """
         expect_no_step("use a lease, which belongs to a process")
         expect_lease(lease)
@@ -315,11 +358,19 @@ class Queue(ReadyMade):
                 Cleanup(self._actor, finish).wait()
                 raise
         if not held:
-            raise RuntimeError(f"the item was taken back, {lease:g} s after this process last renewed its lease")
+            raise RuntimeError(
+                f"the item's lease expired after {lease:g} s without a renewal, so another worker may have it. "
+                "Pass a longer lease= to take()."
+            )
 
     def dead_letters(self) -> list[DeadLetter]:
-        """Return the items that have used up the ``max_attempts`` of `take`, oldest first, without removing them."""
-        with contextlib.suppress(*DECODE_ERRORS):  # The calls below find the item that is at fault, or fail as well.
+        """Return a `DeadLetter` for each item that has used up its ``max_attempts`` in `take`, oldest first.
+
+        The letters stay in the queue's state until they are requeued or cleared.
+        """
+        # Try a single call first. If an item cannot be unpickled, fetch the items one by one below, so that only its
+        # letter is affected.
+        with contextlib.suppress(*DECODE_ERRORS):
             return [DeadLetter(*letter) for letter in self._ask("list_dead", True)]
         letters = []
         for id, attempts, error, failed_at, _ in self._ask("list_dead", False):
@@ -332,12 +383,13 @@ class Queue(ReadyMade):
         return letters
 
     def requeue_dead_letters(self, letters: Iterable[DeadLetter | int] | None = None) -> int:
-        """Move dead letters to the back of the queue, with no attempts counted, and return how many were moved.
+        """Move dead letters to the back of the queue, reset their attempts, and return how many were moved.
 
         Args:
-            letters: the letters or their ids; all by default. Letters that no longer exist are skipped.
+            letters: the letters or their ids. None means all. Letters that no longer exist are skipped.
         Raises:
-            Full: they do not all fit, so none was moved.
+            Full: the letters do not all fit into ``maxsize``, so none was moved.
+            UsageError: ``letters`` is not a collection of letters or ids.
         """
         count: int | None = self._ask("requeue_dead", ids_of(letters))
         if count is None:
@@ -348,7 +400,9 @@ class Queue(ReadyMade):
         """Delete dead letters, and return how many were deleted.
 
         Args:
-            letters: the letters or their ids; all by default. Letters that no longer exist are skipped.
+            letters: the letters or their ids. None means all. Letters that no longer exist are skipped.
+        Raises:
+            UsageError: ``letters`` is not a collection of letters or ids.
         """
         count: int = self._ask("clear_dead", ids_of(letters))
         return count
@@ -365,7 +419,18 @@ class Queue(ReadyMade):
         return items[0]
 
     async def put_async(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
-        """Add an item as `put` does, without blocking the event loop. A cancelled call may or may not have added it."""
+        """Add an item to the back of the queue, without blocking the event loop.
+
+        A cancelled call may or may not have added the item.
+
+        Args:
+            item: any picklable value.
+            block: if False, do not wait for a free slot, and ignore ``timeout``.
+            timeout: the maximum seconds to wait. None waits indefinitely.
+        Raises:
+            Full: the queue is still full after ``timeout``, or is full and ``block`` is False.
+            ValueError: ``timeout`` is negative.
+        """
         until = _end(block, timeout)
         if await self._actor.put.call_async([item]):
             return
@@ -379,7 +444,15 @@ class Queue(ReadyMade):
             raise
 
     async def get_async(self, block: bool = True, timeout: float | None = None) -> Any:
-        """Get an item as `get` does, without blocking the event loop. A cancelled call takes no item."""
+        """Remove and return the first item, without blocking the event loop. A cancelled call takes no item.
+
+        Args:
+            block: if False, do not wait for an item, and ignore ``timeout``.
+            timeout: the maximum seconds to wait. None waits indefinitely.
+        Raises:
+            Empty: no item arrived within ``timeout``, or there is none and ``block`` is False.
+            ValueError: ``timeout`` is negative.
+        """
         until, claim = _end(block, timeout), self._claim_items()
         try:
             items = await claim.call_async("get", 1)
@@ -393,18 +466,31 @@ class Queue(ReadyMade):
             raise
 
     def put_nowait(self, item: Any) -> None:
-        """`put`, if there is room now."""
+        """Add an item to the back of the queue without waiting.
+
+        Args:
+            item: any picklable value.
+        Raises:
+            Full: the queue is full.
+        """
         self.put(item, block=False)
 
     def get_nowait(self) -> Any:
-        """`get`, if there is an item now."""
+        """Remove and return the first item without waiting.
+
+        Raises:
+            Empty: no item is available.
+        """
         return self.get(block=False)
 
     def put_nowait_batch(self, items: Iterable[Any]) -> None:
-        """Add all of them, or none.
+        """Add several items atomically, without waiting.
 
+        Args:
+            items: the items, in order.
         Raises:
-            Full: there is not so much room.
+            Full: the items do not all fit, so none was added.
+            TypeError: ``items`` is not iterable.
         """
         if not isinstance(items, Iterable):
             raise TypeError("Argument 'items' must be an Iterable")
@@ -412,10 +498,14 @@ class Queue(ReadyMade):
             raise Full
 
     def get_nowait_batch(self, num_items: int) -> list[Any]:
-        """Take so many, or none.
+        """Remove several items atomically, without waiting, and return them as a list.
 
+        Args:
+            num_items: the exact number of items to remove.
         Raises:
-            Empty: there are not so many.
+            Empty: fewer items are available, so none was removed.
+            TypeError: ``num_items`` is not an integer.
+            ValueError: ``num_items`` is negative.
         """
         if not isinstance(num_items, int):
             raise TypeError("Argument 'num_items' must be an int")
@@ -432,22 +522,27 @@ class Queue(ReadyMade):
             raise
 
     def qsize(self) -> int:
-        """How many items there are, with those that somebody has by `take`."""
+        """Return the number of items, including those that workers hold through `take`, but not dead letters."""
         size: int = self._ask("size")
         return size
 
     size = __len__ = qsize
 
     def empty(self) -> bool:
-        """Whether there is no item."""
+        """Return whether the queue has no items. Items that workers hold through `take` count as being in the queue."""
         return self.qsize() == 0
 
     def full(self) -> bool:
-        """Whether there is no room."""
+        """Return whether the queue has reached its ``maxsize``. An unlimited queue is never full."""
         return 0 < self.maxsize <= self.qsize()
 
     def shutdown(self, force: bool = False, grace_period_s: int = 5) -> None:
-        """`stop`, by the name that it has in Ray. Calls that are under way are over as soon as they come."""
+        """Stop the queue and delete its items. This is an alias of `stop`, for compatibility with Ray's queue.
+
+        Args:
+            force: ignored. The queue always stops without a grace period.
+            grace_period_s: ignored.
+        """
         self.stop()
 
     def _state(self) -> str:
@@ -455,9 +550,14 @@ class Queue(ReadyMade):
 
 
 def _wake_up(first_back_s: float, until: float) -> tuple[WaitCall, float]:
-    """Return the condition that a consumer waits for, and the time at which it tries again regardless.
+    """Return the condition that a blocked consumer waits for, and the time at which it retries regardless.
 
-    An expiring lease triggers no condition. A consumer that knows of no lease therefore also wakes for the first one.
+    The expiry of a lease does not wake any waiter, so a consumer sets its own timer for the earliest one. If nothing is
+    lent yet, the consumer also waits for a first loan, so that it can set that timer.
+
+    Args:
+        first_back_s: the seconds until the earliest lease expires, or infinity if nothing is lent.
+        until: the consumer's deadline on the monotonic clock.
     """
     if first_back_s == math.inf:
         return HAS_ITEMS_OR_LOANS, until
@@ -471,21 +571,21 @@ def _attempt_limit(max_attempts: Any) -> int:
 
 
 def _describe(error: BaseException) -> str:
-    """Return an exception as one line that can be encoded."""
+    """Describe an exception in one line, with characters that are invalid in UTF-8 escaped."""
     try:
         return describe(error).encode(errors="backslashreplace").decode()
-    except Exception:  # Its __str__ fails.
+    except Exception:  # The exception's own __str__ raised.
         return type(error).__name__
 
 
 def _end(block: bool, timeout: float | None) -> float:
-    """When a call gives up."""
+    """Return the monotonic deadline for a call's ``block`` and ``timeout`` arguments."""
     if block and timeout is not None and timeout < 0:
         raise ValueError("'timeout' must be a non-negative number")
     return end_of(timeout if block else 0)
 
 
 def expect_time(until: float, error: type[Exception]) -> None:
-    """Raise an error if a time is over."""
+    """Raise ``error`` if the monotonic deadline ``until`` has passed."""
     if time.monotonic() >= until:
         raise error

@@ -1,4 +1,8 @@
-"""The ranks of a group on several machines: on each of them a rank is a process of its own, of which one lives."""
+"""Maps the ranks of a `Group` to the process ids that its memories and permissions use.
+
+A participant may join on any of the group's nodes, so each rank has one process id per node. Only one of them is
+expected to be alive at a time.
+"""
 
 from __future__ import annotations
 
@@ -12,11 +16,11 @@ from rayrdma.model.regions import Region
 
 @dataclass(frozen=True)
 class Ranks:
-    """Those of a group. The processes of the first machine come first.
+    """The mapping between a group's ranks and process ids, where ``process = node index * count + rank``.
 
     Attributes:
-        count: how many.
-        machines: how many.
+        count: the number of ranks.
+        machines: the number of nodes on which participants can join.
     """
 
     count: int
@@ -26,11 +30,11 @@ class Ranks:
         whole(self.count, "the number of processes of a group", least=1)
 
     def of(self, process: int) -> int:
-        """The rank of a process."""
+        """Return the rank that a process id belongs to."""
         return process % self.count
 
     def permission(self, ranks: Permission) -> Permission:
-        """What these ranks may do, for their processes."""
+        """Translate a permission given in ranks into one for those ranks' process ids on all nodes."""
 
         def everywhere(some: Iterable[int]) -> list[int]:
             return [machine * self.count + rank for machine in range(self.machines) for rank in some]
@@ -38,7 +42,7 @@ class Ranks:
         return Permission(everywhere(ranks.read), everywhere(ranks.write), everywhere(ranks.readwrite))
 
     def region(self, region: Region) -> Region:
-        """The same region, with permissions for processes."""
+        """Return ``region`` with its permission and permission-change policy translated from ranks to process ids."""
         if self.machines == 1:
             return region
         policy = _ByRank(region.legal_change, self.count)
@@ -47,7 +51,7 @@ class Ranks:
 
 @dataclass(frozen=True)
 class _ByRank:
-    """A policy that is about ranks, for processes."""
+    """Adapts a permission-change policy written for ranks, so that memories can call it with process ids."""
 
     policy: LegalChange
     count: int

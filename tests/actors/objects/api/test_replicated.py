@@ -175,9 +175,7 @@ def test_who_calls_need_not_wait_for_ever(on_ray: str, tmp_path: Path) -> None:
         asyncio.run(slow.get.options(timeout=0.1).call_async())
     late.touch()
     assert slow.wait("/") == 3  # the call that nobody waited for was carried out once, and before this one
-    with pytest.raises(
-        UsageError, match=r"wait may change the object; only methods that say @rayrdma\.read can be stale"
-    ):
+    with pytest.raises(UsageError, match=r"stale=True needs a read-only method\. Mark wait with @rayrdma\.read"):
         slow.wait.options(stale=True)
     slow.stop()
 
@@ -316,7 +314,7 @@ def test_its_status_is_shown(tally: Handle, capsys: pytest.CaptureFixture[str]) 
     assert (status["memories"], sum(map(bool, status["replicas"].values())), status["may_lose"]) == (3, 3, 0)
     assert main(["status", "--wait", "whole"]) == 0  # the former name
     assert main(["status", "nobody"]) == 64
-    assert capsys.readouterr().err == "rayrdma: there is no object 'nobody'; there are tally\n"
+    assert capsys.readouterr().err == "rayrdma: no actor is named 'nobody'. Existing actors: tally\n"
 
 
 @pytest.mark.live
@@ -602,21 +600,24 @@ def test_what_can_not_be_replicated_is_said_at_once(kind: type, message: str) ->
     ("wrong", "message"),
     [
         (lambda: rayrdma.replicated(Stopping), r"^Stopping\.stop clashes with the stop\(\) method "),
-        (lambda: rayrdma.replicated(replicas="3"), r"^an object needs a replica and a memory, not '3' and 3; "),
+        (lambda: rayrdma.replicated(replicas="3"), r"^replicas and memories must be integers >= 1, not '3' and 3\. "),
         (lambda: rayrdma.replicated(state_bytes=0), r"^a log can not have state_bytes=0; give at least 1$"),
         (lambda: rayrdma.replicated(state_bytes="1 MB"), r"^state_bytes must be an integer, not '1 MB'$"),
         (lambda: rayrdma.replicated(machines=1.5), r"^the number of machines must be an integer >= 1, not 1\.5$"),
         (
             lambda: rayrdma.Queue(1.5),
-            r"^the maxsize of a Queue, which comes before its name, must be an integer, not 1\.5$",
+            r"^the maxsize of a Queue \(its first argument\) must be an integer, not 1\.5$",
         ),
-        (lambda: rayrdma.Semaphore("gpus"), r"^the value of a Semaphore, which .* must be an integer, not 'gpus'$"),
+        (lambda: rayrdma.Semaphore("gpus"), r"^the value of a Semaphore \(.*\) must be an integer, not 'gpus'$"),
         (lambda: rayrdma.Barrier(0), r"^the number of parties of a Barrier must be an integer >= 1, not 0$"),
         (lambda: rayrdma.get_actor(3), r"^the name of an object is a text, not 3$"),
         (lambda: rayrdma.get_actor("\ud800"), r"^the name '\\ud800' is not text in UTF-8, as Ray needs it$"),
         (lambda: rayrdma.Dict({"a": 1}), r"^the name of an object is a text, not \{'a': 1\}$"),
-        (lambda: rayrdma.Lock("upload", lease=-1), r"^a lease is a number of seconds above 0, not -1; 10 are usual$"),
-        (lambda: rayrdma.Lock("upload", lease="10"), r"^a lease is a number of seconds above 0, not '10'; "),
+        (
+            lambda: rayrdma.Lock("upload", lease=-1),
+            r"^lease must be a positive number of seconds, not -1\. The default is 10\.$",
+        ),
+        (lambda: rayrdma.Lock("upload", lease="10"), r"^lease must be a positive number of seconds, not '10'\. "),
     ],
 )
 def test_a_slip_is_said_in_one_line(wrong: Callable[[], Any], message: str) -> None:

@@ -107,7 +107,7 @@ def test_a_call_that_is_only_tried_sends_nothing():
 def test_messages_do_not_multiply_for_ever(monkeypatch):
     monkeypatch.setattr(messages, "MOST", 50)
     post = Post()
-    with pytest.raises(UsageError, match="50 messages of this object wait already"):
+    with pytest.raises(UsageError, match="this actor already has 50 pending messages"):
         post.call("do", lambda self: [rayrdma.send(self.note, each) for each in count()])
     assert len(post.after(0)) == 50
 
@@ -115,18 +115,18 @@ def test_messages_do_not_multiply_for_ever(monkeypatch):
 @pytest.mark.parametrize(
     ("wrong", "told"),
     [
-        (lambda self: rayrdma.send(self.note, after=-1), "after is a number of seconds from 0 to"),
-        (lambda self: rayrdma.send(self.note, after=float("nan")), "after is a number"),
-        (lambda self: rayrdma.send(self.note, every=0), "every is a number of seconds from 0.001"),
+        (lambda self: rayrdma.send(self.note, after=-1), "after must be a number of seconds from 0 to"),
+        (lambda self: rayrdma.send(self.note, after=float("nan")), "after must be a number"),
+        (lambda self: rayrdma.send(self.note, every=0), "every must be a number of seconds from 0.001"),
         (lambda self: rayrdma.send(self._hidden), "only public methods"),
-        (lambda self: rayrdma.send(self.note, then=print), "then is a method of this object"),
-        (lambda self: rayrdma.send("note"), "a str gets no messages"),
-        (lambda self: rayrdma.send(Diary().note), "a method gets no messages"),
-        (lambda self: rayrdma.send(ray.remote(lambda: 1)), "give it a last parameter 'number'"),
+        (lambda self: rayrdma.send(self.note, then=print), "then= must be a method of this actor"),
+        (lambda self: rayrdma.send("note"), "cannot send a message to this str"),
+        (lambda self: rayrdma.send(Diary().note), "cannot send a message to this method"),
+        (lambda self: rayrdma.send(ray.remote(lambda: 1)), "Give it a last parameter 'number'"),
         (lambda self: rayrdma.send(self.note, (each for each in ())), "the arguments can not be sent"),
         (lambda self: rayrdma.send(self.note, delay=5), "Diary.note does not take these arguments: .* 'delay'"),
-        (lambda self: rayrdma.send(self.note, then=partial(self.do, 1)), "the answer is the last: too many"),
-        (lambda self: rayrdma.cancel(None), "cancel takes what send has returned"),
+        (lambda self: rayrdma.send(self.note, then=partial(self.do, 1)), "by the message's result: too many"),
+        (lambda self: rayrdma.cancel(None), r"cancel\(\) takes the name that send\(\) returned"),
     ],
 )
 def test_what_can_not_be_sent_is_refused(wrong, told):

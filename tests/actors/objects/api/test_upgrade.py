@@ -68,15 +68,15 @@ def test_an_upgrade_that_can_not_be_changes_nothing(on_ray: str) -> None:
             tally.upgrade(Refusing)
         with pytest.raises(UsageError, match="can not call Ray"):
             tally.upgrade(Asking)
-        with pytest.raises(UsageError, match="upgrade takes the new version of the class, not 'Pairs'"):
+        with pytest.raises(UsageError, match=r"upgrade\(\) takes the new version of the class, not 'Pairs'"):
             tally.upgrade("Pairs")  # type: ignore[arg-type]
-        with pytest.raises(UsageError, match="object has no public method, so nobody could call"):
+        with pytest.raises(UsageError, match=r"object has no public method, so .* could no longer be called"):
             tally.upgrade(object)
-        with pytest.raises(EnvironmentProblem, match="can not do it: it has not ended after 5 seconds"):
+        with pytest.raises(EnvironmentProblem, match=r"dry run failed on .*: it has not ended after 5 seconds"):
             tally.upgrade(Looping, timeout=5)
-        with pytest.raises(EnvironmentProblem, match="can not do it: exit code 3"):
+        with pytest.raises(EnvironmentProblem, match=r"dry run failed on .*: exit code 3"):
             tally.upgrade(Ending)
-        with pytest.raises(UsageError, match="replicas make different states of one"):
+        with pytest.raises(UsageError, match="replicas converted the state differently"):
             tally.upgrade(Different)
         assert (tally.add("a"), tally.upgraded()) == (2, 0)
         tally.upgrade(Pairs)

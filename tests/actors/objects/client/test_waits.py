@@ -95,7 +95,7 @@ def test_a_program_is_told_of_changes_until_it_says_stop(on_ray: str) -> None:
         assert told.get(timeout=60) == number
     stop()
     inventory.add("apple", 1)
-    with pytest.raises(UsageError, match=r"add may change the object; on_change takes a method with @rayrdma\.read"):
+    with pytest.raises(UsageError, match=r"on_change needs a read-only method\. Mark add with @rayrdma\.read"):
         inventory.add.on_change(told.put, "apple", 1)
     assert told.empty()
     inventory.stop()

@@ -372,8 +372,8 @@ def test_a_deployment_changes_nothing_that_an_object_does(private: tuple[str, Pa
         "paid 123",
         "paid 124 owed -124",
         "paid 125 ",
-        "'payments' runs another version of Payments, or of its module, than this program; to change that, call "
-        "upgrade(Payments)",
+        "'payments' runs a different version of Payments, or of its module, than this program. To deploy this "
+        "version, call upgrade(Payments) on its handle.",
         "paid 126 for it has not the object's version of payments; give it that, or change the object's by its method "
         "upgrade",
         "owed -126",

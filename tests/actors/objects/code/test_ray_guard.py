@@ -81,7 +81,7 @@ def shelf(on_ray: str) -> Iterator[Handle]:
 
 
 def test_a_handle_has_no_attributes_of_the_object(shelf: Handle) -> None:
-    with pytest.raises(AttributeError, match="kept can not be set through a handle, only by a method of the object"):
+    with pytest.raises(AttributeError, match=r"cannot set kept through a handle\. Call a method of the actor"):
         shelf.kept = 1
 
 

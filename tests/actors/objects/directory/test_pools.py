@@ -105,7 +105,7 @@ def test_who_make_one_name_in_several_pools_at_once_get_one_object(on_ray):
             "^machines= applies only to a stand-alone actor",
         ),
         *(
-            (lambda ttl=ttl: rayrdma.Queue(ttl=ttl), "^ttl is a number of seconds above 0")
+            (lambda ttl=ttl: rayrdma.Queue(ttl=ttl), "^ttl must be a positive number of seconds")
             for ttl in (0, "1", float("nan"))
         ),
         (lambda: rayrdma.together(3), r"^transaction takes actor methods with their arguments, as in .*, not 3$"),
@@ -134,8 +134,8 @@ def test_a_step_over_several_is_all_or_nothing(on_ray):
         ),
         (UsageError, r"is not in the pool of this step: .* rayrdma\.send", lambda: a.call(apart.add)),
         (UsageError, "can not use a lease", lambda: a.call(lock.acquire)),
-        (UsageError, "can not wait for another object", lambda: a.call(receipts.put, 5)),
-        (UsageError, "can not stop an object", lambda: a.call(count.stop)),
+        (UsageError, "can not wait for another actor", lambda: a.call(receipts.put, 5)),
+        (UsageError, "can not stop an actor", lambda: a.call(count.stop)),
     ]:
         with pytest.raises(error, match=told):
             step()

@@ -577,7 +577,7 @@ READY_MADE = (
 
 @pytest.mark.parametrize("make", [rayrdma.replicated(storage_path="/tmp")(Shop).remote, *READY_MADE])
 def test_who_is_to_be_found_again_needs_a_name(make: Callable[..., object]) -> None:
-    with pytest.raises(UsageError, match="an object that is stored is found again by its name"):
+    with pytest.raises(UsageError, match="a stored actor needs a name"):
         make(**{"storage_path": "/tmp"} if make in READY_MADE else {})
 
 

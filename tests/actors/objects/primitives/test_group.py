@@ -118,7 +118,9 @@ def test_stored_registers_are_those_of_the_model() -> None:
 def test_what_can_not_be_is_said(trainers: list[Any]) -> None:
     ray.get([trainer.pid.remote() for trainer in trainers])
     group = rayrdma.Group("trainers", regions=[LAMP])
-    with pytest.raises(UsageError, match=r"^there is no rank 3 in a group of 3 processes and 3 memories$"):
+    with pytest.raises(
+        UsageError, match=r"^there is no rank 3 in a group of 3 processes and 3 memories\. Use a rank from 0 to 2\.$"
+    ):
         group.join(3)
     with pytest.raises(
         EnvironmentProblem, match=r"^process \d+ already has number 1 and is still alive; choose another number$"

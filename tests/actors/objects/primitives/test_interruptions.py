@@ -131,7 +131,7 @@ def test_an_interrupted_take_over_leaves_the_permit_with_its_holder(near: None) 
         assert [*first._actor.machine.value.held] == [first._held[0].holder]
         assert not second._held
     second.release()
-    with pytest.raises(RuntimeError, match="taken over"):
+    with pytest.raises(RuntimeError, match="took it over"):
         first.release()
 
 

@@ -86,7 +86,7 @@ def test_queue(on_ray: str) -> None:
     assert queue.empty()
     assert repr(queue) == "<rayrdma.Queue at 'jobs': items=0/2>"
     queue.shutdown()
-    assert repr(queue) == "<rayrdma.Queue at 'jobs': no answer>"
+    assert repr(queue) == "<rayrdma.Queue at 'jobs': no response>"
 
 
 @ray.remote(num_cpus=0, max_retries=1)
@@ -147,7 +147,7 @@ def test_a_lock_is_taken_back_from_who_is_dead(on_ray: str) -> None:
     ray.kill(holder)
     assert lock.acquire() > later
     lock.release()
-    with pytest.raises(RuntimeError, match="does not hold it"):
+    with pytest.raises(RuntimeError, match="does not hold this Lock"):
         lock.release()
     lock.stop()
 
@@ -170,9 +170,9 @@ def test_a_lock_is_handed_to_a_task(on_ray: str, tmp_path: Path) -> None:
     assert re.fullmatch(held, repr(lock))
     assert ray.get(finish.remote(lock, token, tmp_path / "killed"))
     assert repr(lock) == "<unlocked rayrdma.Lock object at 'upload'>"
-    with pytest.raises(RuntimeError, match=r"^it was taken over by another process, or taken back 10 s after"):
+    with pytest.raises(RuntimeError, match=r"Lock: another process took it over, or its lease expired after 10 s"):
         lock.release()
-    with pytest.raises(RuntimeError, match=f"nobody holds it with the token {token} any more"):
+    with pytest.raises(RuntimeError, match=f"cannot take over token {token}: it is not held"):
         lock.take_over(token)
     lock.stop()
     again = rayrdma.Lock("upload")
