@@ -196,7 +196,7 @@ class Method:
                 return await self._handle._router.call_async(self._name, args, kwargs, self._stale)
         except TimeoutError:
             if limit.expired():  # otherwise the TimeoutError came from the actor's method
-                raise GetTimeoutError(f"no response within {self._timeout} seconds") from None
+                raise GetTimeoutError(f"the actor did not respond within {self._timeout} seconds") from None
             raise
 
     def on_change(self, callback: Callable[[Any], None], *args: Any, **kwargs: Any) -> Callable[[], None]:
