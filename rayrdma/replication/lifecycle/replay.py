@@ -1,10 +1,10 @@
 """Stored batches: the leader records the outcome of each command, and a restore verifies its replay against them.
 
 Invariant:
-    V1  A replay that raises, returns or leaves something else than the acknowledged execution is reported.
+    V1  A replay is reported if its exception, result or resulting state differs from the acknowledged execution.
 
-Every result is checked. A state digest costs time in proportion to the state, so it is taken only of small states, and
-within a budget: after every call of an actor that is called now and then, and every few milliseconds under full load.
+Every result is checked. A state digest costs time in proportion to the state, so only small states get one, and only
+within a time budget: after every call if the actor is rarely called, and every few milliseconds under full load.
 """
 
 from __future__ import annotations
@@ -40,20 +40,20 @@ from rayrdma.replication.state_machine.outcomes import (
 
 MAX_DIGESTED_STATE_BYTES = 1 << 16
 DIGEST_TIME_DIVISOR = 50
-"""A leader spends at most one part in this many of its time on state digests."""
+"""A leader spends at most 1 / DIGEST_TIME_DIVISOR of its time on state digests."""
 MAX_DIGEST_BURST_NS = 20_000_000
-"""Unused budget accumulates up to this, so that every call of a short burst gets a digest."""
+"""The cap on unused digest time that can accumulate. It lets every call of a short burst get a digest."""
 TRANSACTIONS = ""
-"""In place of an actor id: the transactions of a pool, or a stand-alone actor."""
+"""The placeholder actor id for calls that address no single pooled actor: transactions, and stand-alone actors."""
 
 
 class StoredBatch(Record, frozen=True):
-    """A batch as it is stored. Up to 5ff93e9 the bare `Batch` was stored.
+    """A batch of commands with their outcomes, as it is stored. Releases up to 5ff93e9 stored the bare `Batch`.
 
     Attributes:
         batch: the encoded `Batch`.
-        outcomes: one for each command that was executed; None if it runs no code of an actor.
-        took_s: an upper bound on how long the batch took, in whole seconds.
+        outcomes: an entry for each executed command; None if the command ran no actor code.
+        took_s: an upper bound on how long the batch took to apply, in whole seconds.
     """
 
     batch: bytes
@@ -71,12 +71,12 @@ def read_stored_batch(data: bytes) -> tuple[Batch, StoredBatch | None]:
 
 
 class _Call(NamedTuple):
-    """A command that runs code of actors.
+    """A command that runs actor code, as opposed to a pool's bookkeeping or a refusal.
 
     Attributes:
-        actor_id: of the pooled actor that is called, or `TRANSACTIONS`.
-        method: without the actor's id.
-        members: the pooled actors that it names, each with the method that is called.
+        actor_id: the id of the pooled actor that is called, or `TRANSACTIONS`.
+        method: the method's name, without the ``@actor_id`` suffix.
+        members: the pooled actors that the command addresses, each with the method that is called.
     """
 
     actor_id: str
@@ -98,7 +98,7 @@ def _call_in(machine: ObjectMachine | Pool, method: str, arguments: bytes) -> _C
 
 
 def _digest(machine: ObjectMachine | Pool, call: _Call) -> int:
-    """Return the digest of the actors that a command names. Primitives are left out: they run no code of the user."""
+    """Return a digest of the actors that a command addresses, except pooled primitives, which run no user code."""
     if not isinstance(machine, Pool):
         return machine.digest()
     total = 0
@@ -119,8 +119,8 @@ class OutcomeRecorder:
     """Collects the outcomes of the commands that a replica executes.
 
     Args:
-        leads: returns whether the replica leads. Only a leader takes state digests.
-        clock: returns elapsed nanoseconds.
+        leads: returns whether the replica is the leader. Only a leader computes state digests.
+        clock: returns a monotonic time in nanoseconds.
     """
 
     def __init__(
@@ -128,12 +128,14 @@ class OutcomeRecorder:
     ) -> None:
         self._sessions, self._machine, self._leads, self._clock = sessions, machine, leads, clock
         self._outcomes: list[Outcome | None] = []
-        self._budget_from = -math.inf  # the budget is a part of the time since then
+        # The digest budget is a fixed share of the time since this instant. Each digest moves the instant forward.
+        self._budget_from = -math.inf
         sessions.on_executed = self._add
 
     def _add(self, method: str, arguments: bytes, result: bytes) -> None:
         call = _call_in(self._machine, method, arguments)
-        if call is None or any(record.deferred for record, _ in call.members):  # this replica could not execute it
+        # There is no outcome if the command ran no actor code, or if this replica deferred it instead of executing it.
+        if call is None or any(record.deferred for record, _ in call.members):
             self._outcomes.append(None)
         else:
             self._outcomes.append(outcome_of(call.method, result, self._sample(call)))
@@ -153,41 +155,43 @@ class OutcomeRecorder:
             awake, suspects = self._machine.awake, self._machine.notes.suspects
             runs_here = all(record.origin in awake and record.origin not in suspects for record, _ in call.members)
             return runs_here and sum(record.size for record, _ in call.members) < MAX_DIGESTED_STATE_BYTES
-        return not type(self._machine.value).__module__.startswith("rayrdma.")  # as `_digest` leaves out primitives
+        # Skip primitives, because they run no user code.
+        return not type(self._machine.value).__module__.startswith("rayrdma.")
 
     def _digest_if_small(self, call: _Call) -> int:
         machine, limit = self._machine, MAX_DIGESTED_STATE_BYTES
-        # The size is an estimate that grows with the arguments of every call, even if the state does not.
+        # ``sessions.size`` is an estimate that grows with every call's arguments, so measure before giving up.
         if isinstance(machine, ObjectMachine) and self._sessions.size >= limit and not is_smaller(machine.value, limit):
             return 0
         return _digest(machine, call)
 
     def stored_batch(self, batch: bytes, took_s: int) -> bytes:
-        """Return the batch that has just been applied, with the outcomes of its commands, as it is stored."""
+        """Return the batch that has just been applied, with its outcomes, as an encoded `StoredBatch`."""
         outcomes, self._outcomes = self._outcomes, []
         return ENCODE(StoredBatch(batch, outcomes, took_s))
 
 
 class Replay:
-    """Applies stored batches, and compares what their commands do with the stored outcomes.
+    """Applies stored batches, and compares each command's behaviour with its stored outcome.
 
-    A pooled actor may be unable to execute a command here. The pool then keeps the command in the actor's record, and
-    this adds the outcome, so that it is checked whenever the command is executed.
+    If a pooled actor cannot execute a command in this process, the pool defers the command in the actor's record. The
+    stored outcome is added to that record, so that it is checked when the command is finally executed.
 
     Attributes:
-        unverified: the first error of each method that has raised, in batches that have no outcomes.
+        unverified: by call name, the first error of each method that raised in an old batch without stored outcomes.
     """
 
     def __init__(self, sessions: Sessions, machine: ObjectMachine | Pool, kind: str) -> None:
         self._sessions, self._machine, self._kind = sessions, machine, kind
         self._comparisons: defaultdict[str, Comparison] = defaultdict(Comparison)
-        self._shared: set[str] = set()  # actors whose commands may have changed others
-        self._expected: list[Outcome | None] | None = None  # of the rest of the batch, the next one last
+        self._shared: set[str] = set()  # the ids of actors whose commands may have changed other actors
+        # The remaining stored outcomes of the current batch, in reverse order; None if the batch has no outcomes.
+        self._expected: list[Outcome | None] | None = None
         self.unverified: dict[str, str] = {}
         sessions.on_executed = self._compare
 
     def apply(self, slot: int, batch: Batch, stored: StoredBatch | None) -> None:
-        """Apply the next batch."""
+        """Apply the next batch, and compare its commands with the outcomes in ``stored``, if there are any."""
         self._expected = None if stored is None else [*reversed(stored.outcomes)]
         self._sessions.apply(slot, batch)
 
@@ -198,17 +202,17 @@ class Replay:
 
     @property
     def outages(self) -> Outages:
-        """The most recent outages up to that time."""
+        """The most recent periods in which the actor could not serve calls, as of the last batch."""
         return self._sessions.outages
 
     def describe(self, batch: Batch) -> str:
-        """Return the calls of a batch that is about to be applied, for an error message."""
+        """Return the names of up to three calls in a batch that is about to be applied, for an error message."""
         commands = (request for request in batch.requests if isinstance(request, Command))
         calls = filter(None, (_call_in(self._machine, each.method, each.arguments) for each in commands))
         return " or ".join([*dict.fromkeys(map(self._name, calls))][:3]) or "a call"
 
     def differences(self) -> dict[str, str]:
-        """Return the first difference of each actor that still has one, by actor id."""
+        """Return a description of each actor's first unresolved replay difference, by actor id."""
         alive = self._machine.records if isinstance(self._machine, Pool) else {}
         return {
             actor_id: comparison.difference

@@ -1,4 +1,4 @@
-"""A member of a pool and its class, as commands, snapshots and storages have them."""
+"""The serialized forms of a pool's member (a pooled actor) and of its class, for commands, snapshots and storage."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from rayrdma.replication.consensus.interface import Moment
 
 
 class PooledClass(Record, frozen=True):
-    """One version of a class. A pool has it once, however many objects it has.
+    """One version of a class. A pool holds it once, however many members use it.
 
     Attributes:
-        code: as `Load` takes it.
-        version: equal for equal code.
-        methods: its public methods, and whether they only read.
-        ready_made: whether it is of this package, so that its methods are known to be quick.
+        code: the encoded code bundle, from which a process loads the class.
+        version: a fingerprint that is equal for equal code.
+        methods: the public method names, each mapped to whether the method is read-only.
+        ready_made: whether the class is a built-in primitive, whose methods are known to be fast.
     """
 
     code: bytes
@@ -28,26 +28,29 @@ class PooledClass(Record, frozen=True):
 
 
 class MemberRecord(msgspec.Struct, array_like=True, gc=False):
-    """All of a member, as snapshots have it.
+    """Everything that a pool's snapshot holds about one member.
 
     Attributes:
-        name: its full name.
-        origin: what no other object has, also no later one of this name. Calls are addressed to it.
-        kind: the name of its class.
-        namespace, atomic, state_bytes: as `rayrdma.replicated` has them.
-        ttl: seconds after its last call at which it is gone; 0: never.
-        key: of its `PooledClass`.
-        watched: whether code of the user's may run when it is called.
-        state: its value, by `pack_state`.
-        social: whether it may have the handle of another member. Only then its commands may reach others.
-        mail: a snapshot of its `Mail`.
-        since: the calls that ``state`` lacks and ``mail`` has, pickled; there are some only if the value can not be.
-        deferred: commands that both lack, for they could not be carried out in this process.
-        used: the time of its last command, in nanoseconds.
-        changes: how many commands it has had.
-        leaves: why it is being moved to processes of its own; from then on it takes no calls here.
-        trouble: why that has not worked so far.
-        outcomes: the stored outcomes of the first ``deferred`` commands, which they must reproduce: see `outcomes`.
+        name: the actor's full name.
+        origin: the actor id, to which calls are addressed. It is never reused, even by a later actor of the same name.
+        kind: the name of the actor's class.
+        namespace, atomic, state_bytes: the actor's `rayrdma.replicated` options of these names.
+        ttl: the seconds after its last call at which the actor expires; 0 if it never does.
+        key: the key of the actor's `PooledClass` in the pool.
+        watched: whether calling the actor may run user code, so that its calls need a dry run and the watchdog.
+        state: the actor's instance, pickled by `pack_state`.
+        social: whether the actor may hold a handle to another member. Only then can its commands reach other members.
+        mail: a snapshot of the actor's outbox.
+        since: the pickled calls that ``mail`` reflects but ``state`` does not; empty unless the instance could not be
+            pickled after them.
+        deferred: the commands that neither ``state`` nor ``mail`` reflects, because this process could not execute
+            them.
+        used: the log time of the actor's last command, in nanoseconds.
+        changes: the number of commands that the actor has received.
+        leaves: why the actor is being moved out to become a stand-alone actor; empty if it is not. Once this is set,
+            the pool executes no more of its calls.
+        trouble: the last error of that move; empty if there was none.
+        outcomes: the encoded original outcomes of the first ``deferred`` commands, which executing them must reproduce.
     """
 
     name: str
@@ -72,7 +75,7 @@ class MemberRecord(msgspec.Struct, array_like=True, gc=False):
 
     @property
     def size(self) -> int:
-        """Its bytes, as it was last pickled."""
+        """The size of the state and the outbox in bytes, as of when they were last serialized."""
         return len(self.state) + len(self.mail)
 
 
@@ -81,5 +84,5 @@ read_record: Callable[[bytes], MemberRecord] = msgspec.msgpack.Decoder(MemberRec
 
 
 def key_of(pooled: bytes) -> str:
-    """What a pool knows an encoded `PooledClass` by."""
+    """Return the key under which a pool stores an encoded `PooledClass`: a hash of its bytes."""
     return blake2b(pooled, digest_size=8).hexdigest()

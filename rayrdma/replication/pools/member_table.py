@@ -1,4 +1,9 @@
-"""The members of a pool as one replica has them: it wakes and calls them, and lets them sleep. See `pool`."""
+"""One replica's table of a pool's members (pooled actors). It loads, calls and unloads them.
+
+Every member has a serialized record. A member is *loaded* while its instance is also in memory. ``origin`` is a
+member's actor id. A *suspect* is a member whose code has hung or killed a process, or is otherwise due to be moved out
+of the pool. The pool's claims and rules are in `pool_machine`.
+"""
 
 from __future__ import annotations
 
@@ -19,47 +24,52 @@ from rayrdma.replication.state_machine.outbox import Mail
 from rayrdma.replication.state_machine.outbox_records import MAIL
 from rayrdma.replication.state_machine.outcomes import Comparison, ReplayDiffers, call_name, read_outcomes
 
-QUICK, LONG, IMPORT = 0.4, 5.0, 60.0
-"""Seconds after which a process is ended that rehearses a call; that carries out a decided one; that loads a class."""
+QUICK = 0.4
+"""How long a dry run or a read may take before the watchdog kills the process."""
+LONG = 5.0
+"""How long executing a committed command, or pickling a state, may take before the watchdog kills the process."""
+IMPORT = 60.0
+"""How long loading a member's class or state may take before the watchdog kills the process."""
 IDLE = 60_000_000_000
-"""Nanoseconds after its last command at which a member is only a record again."""
+"""The time after its last command at which a member is unloaded, so that only its record remains."""
 AWAKE = 25_000
-"""With more members awake, they sleep by turns: else Python's garbage collector would have callers wait."""
+"""The limit on loaded members. Beyond it they are unloaded in turn, or Python's garbage collector would stall calls."""
 TIDY_EVERY = 16
-"""After so many calls one more member is looked at, which may have become idle."""
+"""The number of commands between two maintenance checks, each of which may pickle or unload one member."""
 TOUCHED = 1_024
-"""So many members are remembered to have changed; after that all may have."""
+"""The limit on changed members that are tracked individually. Beyond it, every member counts as changed."""
 
 
 class NotHere(RayrdmaError, RuntimeError):
-    """The object is not in this pool any more, so the call was not carried out. Exit code 69.
+    """The actor is no longer in this pool, so the call was not executed. Exit code 69.
 
     Attributes:
-        ticket: counts such calls of one session from 1, if it was moved: that is their order at its new place.
+        ticket: if the actor was moved, the call's position, from 1, among the calls of its session that were rejected
+            for that reason. They are forwarded to the stand-alone actor in this order. Otherwise 0.
     """
 
     exit_code = 69
 
     def __init__(self, ticket: int = 0) -> None:
-        super().__init__("the object is not in its pool any more")
+        super().__init__("the actor is no longer in its pool")
         self.ticket = ticket
 
 
 class Roster(Members):
-    """The members of a pool.
+    """The members of a pool, with their classes and outboxes.
 
     Args:
-        clock: gives the time in nanoseconds. What is answered does not depend on it.
+        clock: returns a monotonic time in nanoseconds. It only guides maintenance, so results never depend on it.
     Attributes:
-        records: of all members, by their origins.
-        classes: of all members, by their keys.
-        mails: of the members whose messages wait or have failed, by their origins.
-        news: grows whenever a courier has something else to do than before.
-        twins: that a leader has of those that are awake: see `rehearsal`.
-        packs: whether code of the user's may run to pickle a state. A restore must not end by that.
+        records: the record of every member, by actor id.
+        classes: the class versions that members use, by key.
+        mails: the outboxes that have pending or failed messages, by actor id.
+        news: a counter that grows whenever the outbox dispatcher's work changes.
+        twins: the leader's shadow copies of loaded members, by actor id. It uses them for dry runs.
+        packs: whether user code may run to pickle a state. It is False during a restore, which such code could crash.
         refused_reads: the number of reads that were refused because they changed the state in a dry run.
-        last: the origin of the member that was changed last.
-        touched: the origins of those that were changed since somebody emptied it; None: any may have been.
+        last: the id of the member that was changed most recently.
+        touched: the ids of the members that changed since this set was last reset; None if any member may have changed.
     """
 
     def __init__(self, load: Load, signalled: Callable[[], bool], notes: Notes, clock: Callable[[], int]) -> None:
@@ -70,7 +80,7 @@ class Roster(Members):
         self.begin_with([], {}, "")
 
     def begin_with(self, records: Sequence[MemberRecord], classes: dict[str, PooledClass], last: str) -> None:
-        """Have these members, and no others. This runs no code of theirs."""
+        """Replace all members with those in ``records``, without loading them or running any of their code."""
         self.records, self.classes, self.last = {record.origin: record for record in records}, classes, last
         self._origins = {record.name: record.origin for record in records}
         self._users = Counter(record.key for record in records)
@@ -78,26 +88,28 @@ class Roster(Members):
         self.twins.clear()
         self.touched: set[str] | None = None
         self.mails: dict[str, Mail] = {}
-        self._news: dict[str, int] = {}  # of each member's mail, as it was last seen
-        self._disputed: dict[str, str] = {}  # why members differ from their stored outcomes in this process
-        self._turns: deque[str] = deque()  # of those that are awake
+        self._news: dict[str, int] = {}  # the last seen change counter of each member's outbox
+        # Why a member's replay in this process differs from its stored outcomes, by actor id.
+        self._disputed: dict[str, str] = {}
+        self._turns: deque[str] = deque()  # the ids of loaded members, in the order of their next maintenance check
         for record in records:
             if record.mail and not record.leaves:
                 self._index(record.origin, Mail(record.mail))
         self.news += 1
 
     def named(self, name: str) -> MemberRecord | None:
-        """The member of this full name."""
+        """Return the record of the member with this full name, or None if there is none."""
         return self.records.get(self._origins.get(name, ""))
 
     def add(self, record: MemberRecord, pooled: PooledClass) -> None:
-        """Let there be one more member."""
+        """Add a new member, and register its class if the pool does not have it yet."""
         self._use(record.key, pooled)
         record.social |= has_pooled_handle(record.state) or has_pooled_handle(pooled.code)
         self.records[record.origin], self._origins[record.name] = record, record.origin
         self.size += record.size
         self._look_at_next(record.used)
-        if not record.watched and len(self.awake) < AWAKE:  # so its first call is as quick as any
+        # Loading this member runs no user code, so do it now to keep its first call fast.
+        if not record.watched and len(self.awake) < AWAKE:
             self._wake(record)
 
     def _use(self, key: str, pooled: PooledClass) -> None:
@@ -110,17 +122,17 @@ class Roster(Members):
             del self._users[key], self.classes[key]
 
     def remove(self, origin: str) -> None:
-        """Let a member be gone."""
+        """Remove a member and everything that is kept for it."""
         record = self.records.pop(origin)
         del self._origins[record.name]
         self._release(record.key)
         self.size -= record.size
         self._touch(origin)
-        for kept in self.awake, self.twins, self.mails, self._news, self._disputed:
-            kept.pop(origin, None)
+        for table in self.awake, self.twins, self.mails, self._news, self._disputed:
+            table.pop(origin, None)
 
     def freeze(self, record: MemberRecord, why: str) -> None:
-        """Let a member take no more calls, and keep all of it in its record."""
+        """Stop a member from taking calls, and save all of its state in its record, so that it can be moved out."""
         if (member := self.awake.pop(record.origin, None)) is not None:
             self.pack(member)
         record.leaves = why
@@ -129,7 +141,7 @@ class Roster(Members):
         self._touch(record.origin)
 
     def call_member(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bytes:
-        """Carry out a command of a member."""
+        """Execute a command on a member, and return the packed result or exception."""
         self._calls += 1
         if self._calls % TIDY_EVERY == 0 or len(self.awake) > AWAKE:
             self._look_at_next(moment.time_ns)
@@ -137,37 +149,43 @@ class Roster(Members):
             record.watched = True
             return self._call_watched(record, method, arguments, moment)
         member = self.awake.get(record.origin) or self._wake(record)
-        answer = member.call(method, arguments, moment)
+        result = member.call(method, arguments, moment)
         self._count(member, arguments, moment)
-        return answer
+        return result
 
     def _call_watched(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bytes:
-        """The same where code of the user's runs."""
+        """Execute a command that may run user code, under the watchdog. Defer it if this process cannot execute it."""
         if record.origin in self.notes.suspects and self._defer(record, method, arguments, moment):
-            return raised(EnvironmentProblem(f"the call was carried out, but {record.name!r} gives no answer here"))
-        key, began = record.key, self.clock()
+            message = f"the call was executed, but this replica cannot run {record.name!r} to return its result"
+            return raised(EnvironmentProblem(message))
+        key, started = record.key, self.clock()
         try:
             member = self.awake.get(record.origin) or self._wake(record)
             self.notes.note(record.origin, method, LONG, arguments)
             member.use_modules()
-            if method.startswith(MAIL) and member.try_arguments(method, arguments):  # else some would be carried out
-                raise OtherCode(f"a message for {record.name!r} can not be read here")
-            answer = member.call(method, arguments, moment)
-            if self.clock() > began + 1_000_000:  # a step that is taken back would repeat it
+            # Check the whole batch of messages first, or a load error could leave it half executed.
+            if method.startswith(MAIL) and member.try_arguments(method, arguments):
+                raise OtherCode(f"this process cannot load the arguments of a message for {record.name!r}")
+            result = member.call(method, arguments, moment)
+            # A rollback would have to replay this call, which took over 1 ms, so have the state pickled early.
+            if self.clock() > started + 1_000_000:
                 member.weight += KEPT_BYTES
             self._count(member, arguments, moment)
         except OtherCode as error:
             if not self._defer(record, method, arguments, moment):
                 raise
-            return raised(EnvironmentProblem(f"the call was carried out, but its answer is lost: {error}"))
+            return raised(EnvironmentProblem(f"the call was executed, but its result is lost: {error}"))
         finally:
             self.notes.clear()
         if method == UPGRADE:
             self._upgraded(member, key, load(arguments)[0][0])
-        return answer
+        return result
 
     def _defer(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bool:
-        """N3: keep a command for later, unless it may change more than its member. Return whether it was kept."""
+        """Keep a command in the member's record to execute it later (rule N3), and return whether that was possible.
+
+        An upgrade cannot be deferred, and neither can a command that may reach other members.
+        """
         if method == UPGRADE or record.social or has_pooled_handle(arguments):
             return False
         member = self.awake.get(record.origin)
@@ -180,12 +198,14 @@ class Roster(Members):
 
     def _upgraded(self, member: Member, before: str, version: bytes) -> None:
         if member.pooled != read_class(version):
-            raise OtherCode(f"{member.record.name!r} can not be upgraded in this process, as it was at the leader")
+            raise OtherCode(f"the upgrade of {member.record.name!r} succeeded on the leader, but fails in this process")
         self._use(member.record.key, member.pooled)
         self._release(before)
 
     def _count(self, member: Member, arguments: bytes, moment: Moment) -> None:
-        """A member has had a command. Its state is pickled when that takes as long as to repeat its calls."""
+        """Account for an executed command. Pickle the state once that is cheaper than replaying the calls since the
+        last pickle.
+        """
         self.changed(member, moment.time_ns)
         member.weight += CALL_BYTES + len(arguments)
         if member.weight > KEPT_BYTES and member.weight > member.record.size:
@@ -204,7 +224,7 @@ class Roster(Members):
     def _touch(self, origin: str) -> None:
         if self.touched is not None:
             self.touched.add(origin)
-            if len(self.touched) > TOUCHED:  # nobody looks
+            if len(self.touched) > TOUCHED:  # nothing is resetting the set, so stop it from growing
                 self.touched = None
 
     def _index(self, origin: str, mail: Mail) -> None:
@@ -213,14 +233,19 @@ class Roster(Members):
         else:
             self.mails.pop(origin, None)
 
-    def read_member(self, origin: str, called: str, arguments: bytes, tried: bool) -> bytes:
-        """The answer to a call that changes nothing; if it is to be ``tried``, a copy has to show that."""
+    def read_member(self, origin: str, called: str, arguments: bytes, dry_run: bool) -> bytes:
+        """Execute a read on a member, and return the packed result or exception.
+
+        Args:
+            called: the name of the read-only method.
+            dry_run: whether to check first, on a copy, that the method does not change the state.
+        """
         record = self.records.get(origin)
         if record is None or record.leaves or origin in self.notes.suspects:
             return raised(NotHere())
         pooled = self.classes[record.key]
         if called == CLASS_VERSION:
-            return dump(pooled.code, "the answer")
+            return dump(pooled.code, "the result")
         if len(self.awake) > AWAKE:
             self._look_at_next(0)
         if not (record.watched or may_import(arguments)):
@@ -231,13 +256,13 @@ class Roster(Members):
             member = self.awake.get(origin) or self._wake(record)
             self.notes.note(origin, called, QUICK, arguments)
             member.use_modules()
-            if tried and not pooled.ready_made and (refusal := member.try_read(called, arguments)):
+            if dry_run and not pooled.ready_made and (refusal := member.try_read(called, arguments)):
                 self.refused_reads += 1
                 return member.call(REFUSE, refusal, NEVER)
             return member.call(called, arguments, NEVER)
         except ReplayDiffers as error:
             return raised(EnvironmentProblem(str(error)))
-        except OtherCode:  # as a command it shows what is missing
+        except OtherCode:  # only a command reports what this process lacks, so make the caller look the member up
             return raised(NotHere())
         finally:
             self.notes.clear()
@@ -252,11 +277,12 @@ class Roster(Members):
             raise ReplayDiffers(record.name, self._disputed[origin])
         if record.watched and noted:
             self.notes.note(origin, "the loading of its state", IMPORT)
-        mail = None if record.outcomes else self.mails.get(origin)  # a replay that differs must leave no trace
+        # When verifying deferred commands, start from the record's outbox, so that a failed replay changes nothing.
+        mail = None if record.outcomes else self.mails.get(origin)
         member = Member(self, record, pooled, mail or Mail(record.mail))
         if any(member.try_arguments(method, arguments) for method, arguments, _ in record.deferred):
-            raise OtherCode(f"{record.name!r} has had calls whose arguments can not be read in its pool")
-        step, self.step, deferred = self.step, {}, len(record.deferred)
+            raise OtherCode(f"the pool cannot load the arguments of earlier calls to {record.name!r}")
+        transaction, self.step, deferred = self.step, {}, len(record.deferred)
         try:
             if deferred:
                 run_deferred(member)
@@ -264,7 +290,7 @@ class Roster(Members):
             self._disputed[origin] = error.reason
             raise
         finally:
-            self.step = step
+            self.step = transaction
         member.weight += deferred * CALL_BYTES
         self.news += deferred
         self.awake[origin] = member
@@ -273,12 +299,14 @@ class Roster(Members):
         return member
 
     def accept_replay(self, record: MemberRecord) -> None:
-        """Let a member's deferred calls be executed whatever their outcomes are."""
+        """Discard the stored outcomes of a member's deferred commands, so that any replay of them is accepted."""
         record.outcomes = b""
         self._disputed.pop(record.origin, None)
 
     def pack(self, member: Member) -> None:
-        """Bring a member's record up to date, whatever its state has in it."""
+        """Bring a member's record up to date. If its state cannot or must not be pickled, save its recent calls
+        instead.
+        """
         origin = member.record.origin
         if member.record.watched and (origin in self.notes.suspects or not self.packs):
             return member.save()
@@ -290,7 +318,7 @@ class Roster(Members):
             self.notes.clear()
 
     def _look_at_next(self, time: int) -> None:
-        """Let the calls that one member keeps not pile up, and let it sleep if it is idle."""
+        """Maintain the next loaded member in turn: pickle it if calls have piled up, and unload it if it is idle."""
         if not self._turns or (member := self.awake.get(origin := self._turns.popleft())) is None:
             return
         idle = time > member.record.used + IDLE or len(self.awake) > AWAKE
@@ -304,7 +332,7 @@ class Roster(Members):
             self._turns.append(origin)
 
     def is_over(self, record: MemberRecord, moment: Moment) -> bool:
-        """Return whether a member's ttl is over. Waiting messages, held leases and deferred calls keep it alive."""
+        """Return whether a member's ttl has expired. Pending messages, held leases and deferred calls keep it alive."""
         if not 0 < record.ttl * 1e9 <= moment.time_ns - record.used or record.ttl * 1e9 > moment.service_ns(
             record.used
         ):

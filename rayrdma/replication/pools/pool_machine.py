@@ -1,19 +1,23 @@
-"""Many objects in one log: a *pool* is a state machine whose state is its *members*.
+"""A *pool*: one state machine, and so one log, whose state is many actors, its *members*.
 
-A member is made, called and ended by commands, and has its own class and its own mail. All share the pool's processes,
-sessions and storage. A call of a member has the method ``add@origin``; a method without ``@`` is the pool's own.
+Commands create, call and stop members. Each member has its own class and outbox, and all share the pool's processes,
+sessions and storage. A call to a member has a method name such as ``add@origin``, where ``origin`` is the member's
+actor id. A method name without ``@`` addresses the pool itself. A member that is too large, too slow or harmful is
+*moved* out, and becomes a stand-alone actor. The *pool controller* performs moves and removes expired members.
 
 Claims:
-    P1  Each member answers as it would alone. A step over several members changes all of them, or none.
-    P2  A call that is answered with `NotHere` was not carried out, and no later one of that member is carried out here.
-    P3  Nothing that a member does, or lacks, keeps the others from being called, stored or restored.
+    P1  Each member returns the results that it would return alone. A transaction changes all its members, or none.
+    P2  A call that fails with `NotHere` was not executed, and the pool executes no later call to that member.
+    P3  No member's behaviour or missing dependency prevents the others from being called, stored or restored.
 
 Rules:
-    N1  A leader rehearses what runs the user's code, and notes that outside of its process. So a call that never ends,
-        or ends its process, does not enter the log. In its place the next leader proposes `MOVE`: see `rehearsal`.
-    N2  `MOVE` is a member's last command here. Its processes of its own begin with the state that it had then. Sessions
-        stay: who repeats a command hears from this log whether it was carried out, and only if not asks the other one.
-    N3  What a replica can not carry out it keeps in the member's record and goes on, unless that may reach others.
+    N1  The leader dry-runs every call that runs user code, and first records that outside its process. So a call that
+        hangs or kills its process never enters the log. The next leader proposes `MOVE` instead: see `dry_run`.
+    N2  `MOVE` is a member's last command in the pool. The stand-alone actor starts from the state at that point.
+        Sessions stay in the pool: a client that retries a command learns from the pool's log whether it was executed,
+        and sends it to the stand-alone actor only if it was not.
+    N3  If a replica cannot execute a command, it defers the command in the member's record and continues, unless the
+        command may reach other members.
 """
 
 from __future__ import annotations
@@ -37,36 +41,37 @@ from rayrdma.replication.serde.values import dump, load
 
 MAKE, STOP, EXPIRE, TOGETHER, WHERE = "make", "stop", "expire", "together", "where"
 MOVE, MOVED, STUCK, TIDY, CLOSE = "move out", "moved", "stuck", "tidy", "close"
-"""The pool's own commands; its methods of these names say what they do."""
+"""The method names of the pool's own commands, which `Pool` maps to its handlers. Stored logs contain them."""
 FIND, LIST, EXPORT, CHORES = "find", "list", "export", "chores"
 OWN_READS = FIND, LIST, EXPORT, CHORES, CLASS_VERSION
-"""The pool's own reads."""
+"""The method names of the pool's own reads."""
 
 MOST = 100_000
-"""Members of one pool. With more, its snapshots would have callers wait."""
+"""The maximum number of members in one pool. With more, taking a snapshot would stall calls."""
 AT_ONCE = 1_000
-"""So many members expire by one command."""
+"""The maximum number of expired members that one command removes."""
 SESSIONS = 1_024
-"""For so many callers a member that has moved counts the calls that came too late."""
+"""The maximum number of sessions for which a moved member numbers rejected calls, so that they are forwarded in order.
+"""
 
 
 class PoolFull(UsageError):
-    """A pool has as many members as there can be.
+    """A pool has reached its maximum number of members.
 
     Attributes:
-        seconds: after which one of them may be gone.
+        seconds: the time until the next member's ttl may expire, which would make room for a new member.
     """
 
     def __init__(self, seconds: float) -> None:
         super().__init__(
-            f"this pool has {MOST:,} objects, which are the most; stop some, give them a ttl, or give new ones other "
-            "shares"
+            f"this pool has reached its limit of {MOST:,} actors; create new ones with another pool=, or stop unused "
+            "ones, for example by giving them a ttl"
         )
         self.seconds = seconds
 
 
 class MemberFacts(Record, frozen=True):
-    """What callers know of a member: the fields are those of `MemberRecord` and `PooledClass`."""
+    """The metadata that clients get about a member. The fields come from its `MemberRecord` and `PooledClass`."""
 
     name: str
     origin: str
@@ -80,11 +85,11 @@ class MemberFacts(Record, frozen=True):
 
 
 class Departure(Record, frozen=True):
-    """A member that has processes of its own by now.
+    """A former member that has been moved out of the pool and is now a stand-alone actor.
 
     Attributes:
-        why: it was moved.
-        home: says to callers where it is.
+        why: the reason for the move.
+        home: the pickled reference to the stand-alone actor, with which clients find it.
     """
 
     name: str
@@ -93,15 +98,16 @@ class Departure(Record, frozen=True):
 
 
 class Chores(Record, frozen=True):
-    """What there is to do for a pool, by whoever keeps it.
+    """The maintenance work that a pool reports to its pool controller.
 
     Attributes:
-        members: how many there are.
-        expired: the origins of those whose time is over.
-        asked: the origins of those that need a command: it moves a suspect, and counts a neighbour's read as a call.
-        leaving: the origins of those that wait for processes of their own.
-        moved: the names of those that have them, by their origins.
-        seconds: no ttl is over within this many seconds.
+        members: the number of members.
+        expired: the ids of the members whose ttl has expired.
+        asked: the ids of the members that need a `WHERE` command. For a member that is suspected of harming the pool,
+            the leader turns it into a move. For one that another member has read, it renews the ttl.
+        leaving: the ids of the members that are waiting to become stand-alone actors.
+        moved: the names of the former members that are stand-alone actors now, by actor id.
+        seconds: a lower bound on the time until the next ttl expires.
     """
 
     members: int
@@ -113,11 +119,11 @@ class Chores(Record, frozen=True):
 
 
 class Pool(Roster):
-    """The state machine.
+    """The state machine of a pool: its member table, and the commands that create, move and remove members.
 
     Attributes:
-        moved: members that have left, by their origins.
-        caller: the session of the present command.
+        moved: the former members that are stand-alone actors now, by actor id.
+        caller: the session that sent the current command.
     """
 
     version = b""
@@ -132,7 +138,7 @@ class Pool(Roster):
     ) -> None:
         super().__init__(load, signalled, notes or Notes(), clock)
         self.caller = 0
-        self._expires = 0.0  # no member does before this time
+        self._expires = 0.0  # no member expires before this log time, in nanoseconds
         self._commands: dict[str, Callable[..., Any]] = {
             MAKE: self._make, STOP: self._stop, EXPIRE: self._expire, TOGETHER: self._together, WHERE: self._where,
             MOVE: self._move, MOVED: self._moved, STUCK: self._stuck, TIDY: self._tidy, CLOSE: self._close,
@@ -144,7 +150,7 @@ class Pool(Roster):
         self.restore(EMPTY)
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
-        """Carry out a command."""
+        """Execute a command of the pool or of a member, and return its packed result or exception."""
         called, addressed, origin = method.rpartition("@")
         if not addressed:
             return self._answer(self._commands, method, arguments, moment)
@@ -153,16 +159,20 @@ class Pool(Roster):
             return raised(self._not_here(origin))
         return self.call_member(record, called, arguments, moment)
 
-    def read(self, method: str, arguments: bytes, tried: bool) -> bytes:
-        """The answer to a call that changes nothing; if it is to be ``tried``, a copy has to show that."""
+    def read(self, method: str, arguments: bytes, dry_run: bool) -> bytes:
+        """Execute a read of the pool or of a member, and return its packed result or exception.
+
+        Args:
+            dry_run: whether to check first, on a copy, that a member's method does not change its state.
+        """
         called, addressed, origin = method.rpartition("@")
         if addressed:
-            return self.read_member(origin, called, arguments, tried)
+            return self.read_member(origin, called, arguments, dry_run)
         return self._answer(self._reads, method, arguments)
 
     def _answer(self, methods: dict[str, Callable[..., Any]], method: str, arguments: bytes, *first: Any) -> bytes:
         try:
-            return dump(methods[method](*first, *load(arguments)[0]), "the answer")
+            return dump(methods[method](*first, *load(arguments)[0]), "the result")
         except OtherCode:
             raise
         except BaseException as error:
@@ -171,7 +181,11 @@ class Pool(Roster):
             return raised(error)
 
     def _make(self, moment: Moment, data: bytes, pooled: bytes) -> bytes | None:
-        """The `MemberFacts` of this name, of a new member if there is none. None: the class has to be given."""
+        """Create a member unless its name is taken, and return the encoded `MemberFacts` of the member with that name.
+
+        Return None if ``pooled``, the encoded class, is empty and the pool does not have the class. The client must
+        then retry with it.
+        """
         record = read_record(data)
         if self._closed:
             raise NotHere
@@ -186,7 +200,11 @@ class Pool(Roster):
         return ENCODE(self.facts(self.records[self._origins[record.name]]))
 
     def _stop(self, moment: Moment, origin: str) -> None:
-        """End a member. One that is being moved has to be stopped where it comes to."""
+        """Remove a member.
+
+        Raise `NotHere` if it is unknown, or is being moved and the move has not failed. The client must then stop it at
+        its new location.
+        """
         record = self.records.get(origin)
         if record is None or (record.leaves and not record.trouble):
             raise NotHere
@@ -194,18 +212,22 @@ class Pool(Roster):
         self._tickets.pop(origin, None)
 
     def _expire(self, moment: Moment, origin: str) -> None:
-        """End a member in place of a call that has come after its ttl."""
+        """Remove a member and raise `NotHere`. The leader proposes this in place of a call after the ttl expired."""
         if origin in self.records and not self.records[origin].leaves:
             self.remove(origin)
         raise self._not_here(origin)
 
     def _together(self, moment: Moment, calls: Sequence[tuple[str, str, str, bytes]]) -> list[bytes]:
-        """A step over several members."""
+        """Execute calls to several members as one transaction, and return their packed results."""
         return self.together(calls, moment)
 
     def _where(self, moment: Moment, origin: str) -> bool | str | bytes:
-        """True: a member is here, and this counts as its call. False: it is gone. A text: it is being moved, and that
-        is why it has not worked so far, if anything. Bytes: its new home."""
+        """Return where a member is, and renew its ttl.
+
+        Returns:
+            True if it is in the pool, and False if it no longer exists. While it is being moved, a string: the move's
+            last error, or empty. After the move, bytes: the pickled reference to the stand-alone actor.
+        """
         if (record := self.records.get(origin)) is None:
             return origin in self.moved and self.moved[origin].home
         record.used = moment.time_ns
@@ -213,7 +235,7 @@ class Pool(Roster):
         return record.trouble if record.leaves else True
 
     def _move(self, moment: Moment, origin: str, why: str) -> None:
-        """N2: a member takes no more calls here. This stands in the place of the first of them."""
+        """Stop a member from taking calls in the pool (N2), and raise `NotHere` for the call that this one replaces."""
         if (record := self.records.get(origin)) is not None and not record.leaves:
             self.freeze(record, why)
             self._tickets[origin] = {}
@@ -228,22 +250,23 @@ class Pool(Roster):
         return NotHere(tickets[self.caller])
 
     def _moved(self, moment: Moment, origin: str, home: bytes) -> bool:
-        """A member has its own processes. False: it was stopped meanwhile."""
+        """Record that a member is now the stand-alone actor ``home``. Return False if it was stopped meanwhile."""
         if (record := self.records.get(origin)) is not None:
             self.moved[origin] = Departure(record.name, record.leaves, home)
             self.remove(origin)
         return origin in self.moved
 
     def _stuck(self, moment: Moment, origin: str, trouble: str) -> None:
-        """Say why a member has no processes of its own yet."""
+        """Record the error that has kept a member from being moved out so far, for its callers to see."""
         if origin in self.records:
             self.records[origin].trouble = trouble
 
     def _tidy(self, moment: Moment, expired: list[str], ended: list[str]) -> int:
-        """End these members, unless they were called meanwhile, and return how many that were.
+        """Remove expired members, unless they have been called since, and return how many were removed.
 
         Args:
-            ended: members that had moved, and have ended there.
+            expired: the ids of the members whose ttl had expired when the pool controller checked.
+            ended: the ids of moved members whose stand-alone actors have stopped. The pool forgets them.
         """
         before = len(self.records)
         for record in filter(None, map(self.records.get, expired)):
@@ -255,29 +278,32 @@ class Pool(Roster):
         return before - len(self.records)
 
     def _close(self, moment: Moment) -> bool:
-        """Take no more members if there are none, so that the processes can end. Return whether that is so."""
+        """Close the pool to new members if it is empty, so that it can shut down. Return whether it is closed."""
         self._closed = not (self.records or self.moved)
         return self._closed
 
     def facts(self, record: MemberRecord) -> MemberFacts:
-        """What callers know of a member."""
+        """Return the metadata that clients get about a member."""
         pooled = self.classes[record.key]
         known = record.name, record.origin, record.kind, record.namespace, record.state_bytes, record.ttl
         return MemberFacts(*known, record.size, pooled.version, pooled.methods)
 
     def _find(self, name: str, short: str) -> bytes | bool:
-        """The `MemberFacts` of a name, or of its ``short`` form if all namespaces have it; else whether it moved."""
+        """Look up a member by its full name, or by its ``short`` name if the member is visible in all namespaces.
+
+        Return its encoded `MemberFacts`. If there is no such member, return whether one of that name was moved out.
+        """
         record = self.named(name) or self.named(short)
         if record is not None and (record.name == name or record.namespace is None):
             return ENCODE(self.facts(record))
         return any(departure.name in (name, short) for departure in self.moved.values())
 
-    def _list(self, most: int) -> bytes:
-        """The `MemberFacts` of so many members."""
-        return ENCODE([*map(self.facts, islice(self.records.values(), most))])
+    def _list(self, limit: int) -> bytes:
+        """Return the encoded `MemberFacts` of up to ``limit`` members."""
+        return ENCODE([*map(self.facts, islice(self.records.values(), limit))])
 
     def _export(self, origin: str) -> bytes | None:
-        """A member's record and its class."""
+        """Return a member's up-to-date record and its class, encoded for a move; None if there is no such member."""
         if (record := self.records.get(origin)) is None:
             return None
         if (member := self.awake.get(origin)) is not None:
@@ -285,7 +311,7 @@ class Pool(Roster):
         return ENCODE((record, self.classes[record.key]))
 
     def chores(self, moment: Moment) -> bytes:
-        """Return the result of the read `CHORES` at the leader's present moment."""
+        """Execute the read `CHORES`: return the packed maintenance work that is due at the leader's log time."""
         return self._answer({CHORES: self._chores}, CHORES, NO_ARGUMENTS, moment)
 
     def _chores(self, moment: Moment) -> bytes:
@@ -296,14 +322,14 @@ class Pool(Roster):
             due = (record for record in self.records.values() if 0 < record.ttl * 1e9 <= time - record.used)
             expired = [*islice((record.origin for record in due if self.is_over(record, moment)), AT_ONCE)]
         self.read_lately &= self.records.keys()
-        asked = [origin for origin in (*self.notes.suspects, *self.read_lately) if origin in self.records]
+        needs_command = [origin for origin in (*self.notes.suspects, *self.read_lately) if origin in self.records]
         leaving = [origin for origin in self._tickets if origin in self.records]
         moved = {origin: departure.name for origin, departure in self.moved.items()}
-        asked, seconds = sorted({*asked} - {*leaving}), (self._expires - time) / 1e9
-        return ENCODE(Chores(len(self.records), expired, asked, leaving, moved, seconds))
+        needs_command, seconds = sorted({*needs_command} - {*leaving}), (self._expires - time) / 1e9
+        return ENCODE(Chores(len(self.records), expired, needs_command, leaving, moved, seconds))
 
     def _next_end(self, moment: Moment) -> float:
-        """Return the log time at which the next ttl is over, unless there is another outage."""
+        """Return the log time at which the next ttl expires, barring further outages; infinity if none will."""
         first = math.inf
         for record in self.records.values():
             if record.ttl and not record.deferred and (end := record.used + record.ttl * 1e9) < first:
@@ -311,7 +337,11 @@ class Pool(Roster):
         return first
 
     def digest(self) -> int:
-        """Of the member that was changed last: to go through all would have callers wait. Raises UsageError."""
+        """Return a hash of the member count and of the last changed member. Hashing all members would stall calls.
+
+        Raises:
+            UsageError: that member cannot be loaded or copied.
+        """
         try:
             member = self.wake(self.last) if self.last not in self.notes.suspects else None
             return len(self.records) ^ (0 if member is None else member.digest())
@@ -319,18 +349,18 @@ class Pool(Roster):
             raise UsageError(str(error)) from None
 
     def snapshot(self) -> bytes:
-        """The whole state."""
+        """Return the state of the pool and all its members, serialized."""
         for member in self.awake.values():
             if member.weight:
                 self.pack(member)
         return ENCODE(([*self.records.values()], self.classes, self.moved, self._tickets, self.last, self._closed))
 
     def pieces(self) -> Sequence[bytes]:
-        """The same as one piece."""
+        """Return the snapshot as a single piece."""
         return (self.snapshot(),)
 
     def restore(self, data: bytes) -> None:
-        """Go on from a snapshot. This runs no code of any member."""
+        """Replace the pool's state with a snapshot's. No member's code runs, because members are loaded lazily."""
         records, classes, self.moved, self._tickets, last, self._closed = _decode(data)
         self.begin_with(records, classes, last)
         self._expires = 0.0
@@ -338,7 +368,7 @@ class Pool(Roster):
 
 read_list: Callable[[bytes], list[MemberFacts]] = msgspec.msgpack.Decoder(list[MemberFacts]).decode
 EMPTY = ENCODE(([], {}, {}, {}, "", False))
-"""The snapshot of a new pool."""
+"""The snapshot of a new, empty pool."""
 _decode = msgspec.msgpack.Decoder(
     tuple[list[MemberRecord], dict[str, PooledClass], dict[str, Departure], dict[str, dict[int, int]], str, bool]
 ).decode

@@ -1,4 +1,8 @@
-"""The sessions of a pool: what its leader proposes, and who answers its reads."""
+"""The client sessions of a pool, which also decide what its leader proposes and which replicas serve its reads.
+
+A call to a member (a pooled actor) has the method name ``method@origin``, where ``origin`` is the member's actor id. In
+a member's record, ``watched`` means that its calls may run user code, and ``social`` that it may call other members.
+"""
 
 from __future__ import annotations
 
@@ -16,28 +20,39 @@ from rayrdma.replication.serde.calls import may_import, pack
 from rayrdma.replication.serde.values import load
 
 ROOM = 256 << 20
-"""Bytes that a pool must have room for if a large member is to get processes of its own."""
+"""Large members are moved out only if the pool's size limit exceeds this, which shows that the node has memory to
+spare.
+"""
 COMPARED = 1 << 16
-"""Bytes of a member up to which replicas compare it."""
+"""The size below which replicas compare a member's digest to detect divergence."""
+
+
+MAX_DRY_RUN_READ_STATE_BYTES = 1 << 16
+"""The size below which a member's reads get occasional dry runs, to check that they do not change its state."""
 
 
 class PoolSessions(Sessions):
-    """The sessions of a pool. Its leader rehearses calls where that of a single object tries them on a copy."""
+    """The sessions of a pool. Its leader dry-runs calls on long-lived shadow copies of the members.
+
+    The leader of a stand-alone actor makes a new copy for each dry run instead.
+    """
 
     def __init__(self, pool: Pool, most: int, memories: MemorySet, room: int, tidy: int) -> None:
         super().__init__(pool, most, memories, room, tidy)  # type: ignore[arg-type]
         self._pool, self._twins = pool, Twins(pool)
 
     def begin_term(self) -> None:
-        self._pool.notes.look()  # N1: the last leader may have ended in a rehearsal
+        # The previous leader may have died in a dry run. Find the member at fault, so that it is not run again (rule
+        # N1).
+        self._pool.notes.look()
         self._twins = Twins(self._pool)
 
     def _command(self, request: Command, slot: int, moment: Moment) -> Any:
         pool = self._pool
         pool.caller = request.session
-        answer = Sessions._command(self, request, slot, moment)
+        result = Sessions._command(self, request, slot, moment)
         self.size = pool.size
-        return answer
+        return result
 
     def read(self, method: str, arguments: bytes) -> bytes:
         called, _, origin = method.rpartition("@")
@@ -47,15 +62,15 @@ class PoolSessions(Sessions):
         if record is None or not record.watched:
             return self._pool.read(method, arguments, False)
         calls = self._reads[record.key + called] = self._reads.get(record.key + called, 0) + 1
-        tried = calls & (calls - 1) == 0 and record.size < COMPARED
+        dry_run = calls & (calls - 1) == 0 and record.size < MAX_DRY_RUN_READ_STATE_BYTES
         refused_before = self._pool.refused_reads
-        answer = self._pool.read(method, arguments, tried)
+        result = self._pool.read(method, arguments, dry_run)
         if self._pool.refused_reads > refused_before:  # restart the count, so that the next call gets a dry run too
             self._reads[record.key + called] = 0
-        return answer
+        return result
 
     def reads_anywhere(self, method: str) -> bool:
-        # A read that never ends must not hold up more than one replica.
+        # Only one replica serves reads that run user code, so that a read that hangs cannot block them all.
         record = self._pool.records.get(method.rpartition("@")[2])
         return method not in OWN_READS and (record is None or not record.watched)
 
@@ -67,7 +82,7 @@ class PoolSessions(Sessions):
             if touched is None or origin in touched:
                 return True
             record = self._pool.records.get(origin)
-            return record is not None and record.social  # it may read its neighbours
+            return record is not None and record.social  # its reads may depend on other members that have changed
 
         return may_differ
 
@@ -86,18 +101,18 @@ class PoolSessions(Sessions):
         if len(requests) == 1 and type(request := requests[0]) is Command:
             record = pool.records.get(request.method.rpartition("@")[2])
             if record is not None and self._is_plain(record, request.arguments, most):
-                return (request,)  # as nearly all
+                return (request,)  # the fast path, which nearly all calls take
         proposed, numbers, outages = [], dict[int, int](), self.outages_at(time, outage_ns)
-        steps = len(requests) > 1 and any(map(self._may_be_step, requests))
-        for place, each in enumerate(requests, slot * POSITIONS):
-            instead = None
+        in_transaction = len(requests) > 1 and any(map(self._may_be_step, requests))
+        for position, each in enumerate(requests, slot * POSITIONS):
+            replacement = None
             if isinstance(each, Command | CommandPart):
                 follows = type(each) is Command and numbers.get(each.session) == each.number - 1
                 if call := (each.method, each.arguments) if follows else self.call_of(each):  # type: ignore[union-attr]
                     numbers[each.session] = each.number
-                    instead = self._instead(*call, Moment(time, place, outages, False), most, steps)
-                if instead is not None:
-                    each = Command(each.session, each.number, each.done_below, *instead)
+                    replacement = self._instead(*call, Moment(time, position, outages, False), most, in_transaction)
+                if replacement is not None:
+                    each = Command(each.session, each.number, each.done_below, *replacement)
             proposed.append(each)
         return tuple(proposed)
 
@@ -110,16 +125,20 @@ class PoolSessions(Sessions):
         )
 
     def _is_plain(self, record: MemberRecord, arguments: bytes, most: int) -> bool:
-        """Whether a call runs no code of the user's, and nothing else can speak against it."""
+        """Return whether a call needs no checks: it runs no user code, and no ttl, suspicion or size limit applies."""
         if record.watched or record.ttl or may_import(arguments) or self._pool.notes.suspects.get(record.origin):
             return False
         return len(record.state) + len(arguments) <= LARGE and 2 * (self._pool.size + len(arguments)) <= most
 
-    def _instead(self, method: str, arguments: bytes, moment: Moment, most: int, steps: bool) -> Instead | None:
-        """What to propose in place of a call that will be carried out; None: the call itself.
+    def _instead(
+        self, method: str, arguments: bytes, moment: Moment, most: int, in_transaction: bool
+    ) -> Instead | None:
+        """Return the command to propose instead of a call that is about to be executed, or None to propose the call.
 
         Args:
-            steps: whether the slot may have a step, whose twins have to have all calls that come before it.
+            most: the pool's size limit in bytes.
+            in_transaction: whether this slot may contain a transaction. If so, every call gets a dry run, so that the
+                transaction's shadow copies reflect all calls before it.
         """
         pool = self._pool
         _, addressed, origin = method.rpartition("@")
@@ -131,23 +150,23 @@ class PoolSessions(Sessions):
         for record in records:
             if pool.is_over(record, moment):
                 return EXPIRE, pack((record.origin,))
-            if why := pool.notes.suspects.get(record.origin):
-                return MOVE, pack((record.origin, why))
+            if reason := pool.notes.suspects.get(record.origin):
+                return MOVE, pack((record.origin, reason))
             if addressed and most > ROOM and record.size + len(arguments) > LARGE:
                 return _outgrown(record.origin)
         full = StateTooLarge(pool.size + len(arguments), most) if pool.size + len(arguments) > most else None
-        if addressed and not (records and (steps or full or records[0].watched or may_import(arguments))):
+        if addressed and not (records and (in_transaction or full or records[0].watched or may_import(arguments))):
             return None
-        if (instead := self._twins.rehearse(method, arguments, moment, full)) is None and most > ROOM:
+        if (replacement := self._twins.rehearse(method, arguments, moment, full)) is None and most > ROOM:
             if (large := self._twins.outgrown()) == origin:
                 return _outgrown(origin)
             if large:
                 pool.notes.accuse(large, OUTGROWN)
-        return instead
+        return replacement
 
 
 def sessions_of(machine: StateMachine | Pool, most: int, memories: MemorySet, room: int, tidy: int) -> Sessions:
-    """`Sessions` for a state machine of either kind."""
+    """Return new sessions for a state machine: `PoolSessions` for a pool, and `Sessions` for a stand-alone actor."""
     if isinstance(machine, Pool):
         return PoolSessions(machine, most, memories, room, tidy)
     return Sessions(machine, most, memories, room, tidy)

@@ -1,7 +1,7 @@
-"""Arguments, answers and exceptions of calls, as the log has them.
+"""Packs the arguments, results and exceptions of calls into the bytes that the log holds.
 
-Those that are more than plain numbers and texts are pickled, as Ray does it: whoever may write to the log may run code
-on its replicas.
+Anything other than plain numbers and strings is pickled, as in Ray. Anyone who can write to the log can therefore run
+code on its replicas.
 """
 
 from __future__ import annotations
@@ -20,23 +20,25 @@ from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.serde.values import CHANGEABLE, PICKLED, PLAIN, dump, load
 
 NO_ARGUMENTS = ENCODE(((), {}))
-"""Those of a call that has none. Others begin like that, if they are plain."""
+"""The packed form of an empty argument list. All arguments that are packed as MessagePack share its first byte."""
 may_have_large = re.compile(b"[\xcd-\xcf]").search
-"""Looks for how MessagePack begins numbers from 256 on; texts may have these bytes, too."""
+"""Search bytes for the MessagePack prefix of an integer of 256 or more. Strings can cause false positives."""
 SHORT = 100
-"""Bytes at the beginning of arguments in which large numbers are looked for. Longer ones are large themselves."""
+"""How much of the packed arguments is scanned for large integers. Longer arguments are large in themselves."""
+RAISED_TAG_SCAN_BYTES = 100
+"""How much of a packed result is scanned for the class name of a `Raised` record."""
 LONGEST = 1 << 48
-"""Bytes of anything in memory: what is larger is a time in nanoseconds, or the like."""
+"""An upper bound on any size in memory. A larger integer argument is not a size, but for example a timestamp."""
 LACKING = ImportError, AttributeError
-"""What pickle raises where a module or a class is missing."""
+"""The exceptions that pickle raises if a module or a class is missing."""
 
 
 class Raised(Record, frozen=True):
-    """What is packed into the answer to a call that raised an exception.
+    """The result of a call that raised an exception.
 
     Attributes:
-        text: type and message, for people.
-        error: the exception, pickled; empty if it can not be.
+        text: ``"ClassName: message"``, for display.
+        error: the pickled exception; empty if it cannot be pickled or is too large.
     """
 
     text: str
@@ -44,16 +46,16 @@ class Raised(Record, frozen=True):
 
 
 class MethodError(RayrdmaError, RuntimeError):
-    """A replicated method raised an exception that can not travel; this one has its text. Exit code 65."""
+    """Stands in for an exception of a replicated method that cannot be pickled, and has its text. Exit code 65."""
 
     exit_code = 65
 
 
 def pack(args: Sequence[Any] = (), kwargs: dict[str, Any] | None = None) -> bytes:
-    """The arguments of a call as they go into the log.
+    """Serialize the arguments of a call for the log.
 
     Raises:
-        UsageError: one of them can not be pickled.
+        UsageError: an argument cannot be pickled.
     """
     kwargs = kwargs or {}
     types = {*map(type, args), *map(type, kwargs.values())}
@@ -61,7 +63,10 @@ def pack(args: Sequence[Any] = (), kwargs: dict[str, Any] | None = None) -> byte
 
 
 def largest_number(arguments: bytes) -> int:
-    """The largest whole number among plain arguments, by which a method may make something large; 0: it is small."""
+    """Return the largest integer argument, which a method might use as the size of an allocation.
+
+    Return 0 without decoding if the arguments are pickled, or if a quick scan finds no integer of 256 or more.
+    """
     if arguments[:1] != NO_ARGUMENTS[:1] or may_have_large(arguments, 0, SHORT) is None:
         return 0
     args, kwargs = load(arguments)
@@ -69,52 +74,52 @@ def largest_number(arguments: bytes) -> int:
 
 
 def unpack(answer: bytes) -> Any:
-    """What the method returned. What it raised is raised here.
+    """Return the value in a packed result, or raise the exception in it.
 
-    Equal answers need not be equal bytes: a set, for one, is packed in the order that it has in that process.
+    Equal results need not have equal bytes. For example, a set is packed in the order that it has in that process.
     """
     try:
-        said = load(answer)
-    except Exception as lacking:
-        raise unreadable(lacking)(
-            f"the call was carried out, but its answer can not be read here: {lacking}; install that here, or have the "
-            "method return plain values"
+        value = load(answer)
+    except Exception as error:
+        raise unreadable(error)(
+            f"the call was executed, but this process cannot load its result: {error}; install the result's classes "
+            "here, or make the method return plain values"
         ) from None
-    if isinstance(said, Raised):
-        raise _exception(said)
-    return said
+    if isinstance(value, Raised):
+        raise _exception(value)
+    return value
 
 
-def _exception(said: Raised) -> Exception:
+def _exception(record: Raised) -> Exception:
     try:
-        error = pickle.loads(said.error)
-    except Exception:  # many exceptions can be pickled, but not made anew from that
+        error = pickle.loads(record.error)
+    except Exception:  # many exceptions can be pickled but not unpickled
         error = None
-    return error if isinstance(error, Exception) else MethodError(said.text)
+    return error if isinstance(error, Exception) else MethodError(record.text)
 
 
 def make_portable(error: BaseException) -> None:
-    """Make an exception that is about to be raised to Ray survive Ray's pickler, as it survives ours."""
-    with suppress(UsageError):  # Ray reports that it cannot be pickled
+    """Make Ray pickle an exception with rayrdma's pickler, so that one with a custom ``__init__`` arrives intact."""
+    with suppress(UsageError):  # if we cannot pickle it either, let Ray report the problem
         data = dump(error, "it")
         vars(error)["__reduce_ex__"] = lambda protocol: (load, (data,))
 
 
 def may_import(data: bytes) -> bool:
-    """Whether it may take a module to load something."""
+    """Return whether loading ``data`` may import a module, because it is a pickle that may name a class or function."""
     return data[:1] == PICKLED and data.find(pickle.STACK_GLOBAL) >= 0
 
 
-def with_answer(arguments: tuple[Sequence[Any], dict[str, Any]], said: Any) -> bytes:
-    """Arguments, packed with one more: what another call has returned, or the exception that it has `Raised`."""
+def with_answer(arguments: tuple[Sequence[Any], dict[str, Any]], result: Any) -> bytes:
+    """Pack a ``then`` callback's arguments, with an earlier call's result or exception as the last positional one."""
     args, kwargs = arguments
-    return pack((*args, _exception(said) if isinstance(said, Raised) else said), kwargs)
+    return pack((*args, _exception(result) if isinstance(result, Raised) else result), kwargs)
 
 
 def _raised_record(answer: bytes) -> Raised | None:
     """Return the `Raised` record in a packed result, or None if the call returned a value."""
     with suppress(Exception):  # a result that cannot be loaded is a user's value, because a `Raised` always loads
-        if answer.find(b"Raised", 0, SHORT) >= 0 and isinstance(record := load(answer), Raised):
+        if answer.find(b"Raised", 0, RAISED_TAG_SCAN_BYTES) >= 0 and isinstance(record := load(answer), Raised):
             return record
     return None
 
@@ -122,7 +127,7 @@ def _raised_record(answer: bytes) -> Raised | None:
 def error_in(answer: bytes) -> str:
     """Return ``"ClassName: message"`` of the exception in a packed result, or an empty string if the call returned.
 
-    The text is for people. To find out which exception was raised, use `raised_in`.
+    The text is for display. To find out which exception was raised, use `raised_in`.
     """
     return "" if (record := _raised_record(answer)) is None else record.text
 
@@ -146,28 +151,36 @@ def raised_in(answer: bytes, error_type: type[Exception]) -> bool:
 
 
 def unreadable(error: Exception) -> type[Exception]:
-    """What to raise: an error of a class that has another version there looks as if the method had raised it."""
+    """Return the exception class with which to report that loading a call's arguments or result raised ``error``.
+
+    A missing module or class keeps its exception class. Any other error, for example from another version of a class,
+    becomes an EnvironmentProblem, because it would otherwise look as if the method had raised it.
+    """
     return type(error) if isinstance(error, LACKING) else EnvironmentProblem
 
 
 def _is_own(frame: FrameType) -> bool:
-    # Generated code, as that of attrs, may have no module.
+    # Generated code, such as that of attrs, may have no module name.
     return str(frame.f_globals.get("__name__")).startswith("rayrdma.")
 
 
-def raised(error: BaseException, most: int | None = None) -> bytes:
-    """The answer to a call that raised an exception, in at most so many bytes."""
+def raised(error: BaseException, max_bytes: int | None = None) -> bytes:
+    """Return the packed result of a call that raised ``error``.
+
+    If the exception is larger than ``max_bytes``, only the start of its text is kept.
+    """
     try:
         text = f"{type(error).__name__}: {error}".encode(errors="backslashreplace").decode()
     except Exception:
         text = type(error).__name__
-    own = [line for line in walk_tb(error.__traceback__) if not _is_own(line[0])]
-    if own and not hasattr(error, "__notes__"):  # whoever called sees no other trace of the class
-        error.add_note(f"A replica raised it at {place(own)}")
+    user_frames = [line for line in walk_tb(error.__traceback__) if not _is_own(line[0])]
+    # The caller gets no traceback from the replica, so add the location in the user's code.
+    if user_frames and not hasattr(error, "__notes__"):
+        error.add_note(f"A replica raised it at {place(user_frames)}")
     try:
         packed = dump(error, text)
     except UsageError:
         packed = b""
-    if most is not None and len(text) + len(packed) > most:
-        text, packed = text[: most // 4], b""
+    if max_bytes is not None and len(text) + len(packed) > max_bytes:
+        text, packed = text[: max_bytes // 4], b""
     return dump(Raised(text, packed), text)

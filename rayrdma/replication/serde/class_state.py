@@ -1,4 +1,4 @@
-"""What belongs to a class, and looks like the state of its objects: no replica that begins anew would have it."""
+"""Detects methods that keep state in class attributes. Snapshots omit those, so a restarted replica would lose it."""
 
 from __future__ import annotations
 
@@ -13,30 +13,33 @@ from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import PLAIN
 
 HOLDS = (*PLAIN, dict, list, set, deque, bytearray)
-"""Types of attributes of a class that may be meant as state."""
+"""The types of class attributes that a user might mistake for instance state."""
 
 
 def of_class(kind: type) -> list[tuple[type, str, Any]]:
-    """Attributes of the class that a method could take for those of its object, and what they hold now."""
-    found, members = [], ((owner, *its) for owner in kind.__mro__ for its in vars(owner).items())
+    """Return the owning class, the name and a deep copy of each class attribute that might be used as state.
+
+    Inherited attributes are included. Names that start with two underscores or contain "cache" are not.
+    """
+    copies, members = [], ((owner, *item) for owner in kind.__mro__ for item in vars(owner).items())
     for owner, name, value in members:
         if name[:2] != "__" and isinstance(value, HOLDS) and "cache" not in name.lower():
-            with suppress(Exception):  # what can not be copied, as a lock, holds no state
-                found.append((owner, name, deepcopy(value)))
-    return found
+            with suppress(Exception):  # a value that cannot be copied, such as a lock, is not state
+                copies.append((owner, name, deepcopy(value)))
+    return copies
 
 
 def expect_same(shared: list[tuple[type, str, Any]]) -> None:
-    """See that a method has left them alone: no replica that begins anew would have what it did.
+    """Raise UsageError if a method has changed one of the class attributes that `of_class` copied, and reset it.
 
-    Those with an underscore may be caches, which do no harm.
+    An attribute whose name starts with an underscore may be a harmless cache, so changing it only causes a warning.
     """
     for owner, name, value in shared:
-        now = getattr(owner, name)
-        if now is not value and digest(now) != digest(value):
+        current = getattr(owner, name)
+        if current is not value and digest(current) != digest(value):
             setattr(owner, name, value)
-            why = f"{owner.__name__}.{name} belongs to the class, and is not kept; make it in __init__"
+            message = f"{owner.__name__}.{name} is a class attribute, which is not replicated; set it in __init__"
             if not name.startswith("_"):
-                raise UsageError(why)
-            with suppress(UserWarning):  # which is an error where somebody wants that, but never a replica's
-                warn(f"{why}, or if it is a cache, say so in its name", stacklevel=2)
+                raise UsageError(message)
+            with suppress(UserWarning):  # a filter may turn warnings into errors, which must not affect a replica
+                warn(f"{message}, or put 'cache' in its name if it is a cache", stacklevel=2)

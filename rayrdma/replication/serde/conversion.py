@@ -1,7 +1,7 @@
-"""An object of one version of a class made into one of another version.
+"""Converts an instance from one version of its class to another, for upgrades.
 
-What pickle writes of it while the old modules are there is read while the new ones are. So all of its parts, as enums
-and dataclasses, are of the new version, too.
+The instance is pickled while the old modules are loaded, and unpickled while the new ones are. So all values in it,
+such as enums and dataclasses, get the new versions of their classes too.
 """
 
 from __future__ import annotations
@@ -21,11 +21,12 @@ from rayrdma.replication.serde.pickling import CloudPickler
 
 
 class TakenApart:
-    """An object, as long as its present version is loaded.
+    """An instance that has been serialized for conversion. Create this while the old class version is loaded.
 
     Args:
-        kind: the other version of its class. If that has a class method ``migrate``, this is given the old state, as
-            ``__getstate__`` returns it, and returns the object. Else the object is made as pickle does it.
+        value: the instance of the old version.
+        kind: the new version of the class. If it has a class method ``migrate``, that gets the old state, as
+            ``__getstate__`` returns it, and must return the new instance. Otherwise the instance is simply unpickled.
     """
 
     def __init__(self, value: Any, kind: type) -> None:
@@ -33,36 +34,44 @@ class TakenApart:
         has_migrate = isinstance(getattr_static(kind, "migrate", None), classmethod)
         self._migrates = has_migrate and kind not in _ALREADY_MIGRATED
         if self._migrates and isinstance(value, dict | list | set):
-            raise UsageError(f"{kind.__name__} has more than attributes: give it __setstate__ instead of migrate")
+            raise UsageError(
+                f"{kind.__name__} is a dict, list or set, whose items migrate would lose; define __setstate__ instead"
+            )
         writer = _Writer(type(value))
         writer.dump(value.__getstate__() or {} if self._migrates else value)
         self._classes, self._parts = writer.classes, writer.parts
 
     def made_anew(self) -> Any:
-        """The object, as soon as the other version is loaded."""
+        """Return an instance of the new class version. Call this after that version's modules have been loaded."""
         value = _read(self._parts, self._kind, self._classes[1:])
         if self._migrates:
             value = self._kind.migrate(value)  # type: ignore[attr-defined]
         if type(value) is not self._kind:
-            raise UsageError(f"{self._kind.__name__}.migrate returned a {type(value).__name__}; return the object")
+            raise UsageError(
+                f"{self._kind.__name__}.migrate returned a {type(value).__name__}; return the new instance"
+            )
         return value
 
 
 def with_classes_of(kind: type, value: Any) -> Any:
-    """Return a copy of a value in which each class that no module has is the one of that name that ``kind`` uses."""
+    """Return a copy of a value, with each non-importable class replaced by the same-named class that ``kind`` uses."""
     writer = _Writer(kind)
     writer.dump(value)
     return _read(writer.parts, kind, writer.classes[1:])
 
 
 def _read(parts: list[bytes], kind: type, others: list[type]) -> Any:
-    """Load what a `_Writer` wrote, with ``kind`` as its first class and the counterparts of the others."""
+    """Load a pickle that a `_Writer` wrote, substituting classes.
+
+    ``kind`` replaces the writer's first class, and each class in ``others`` is replaced by the same-named class that
+    ``kind`` uses.
+    """
     named = dict(_named(kind))
-    before = _CLASSES.set([kind, *(_counterpart(named, each) for each in others)])
+    token = _CLASSES.set([kind, *(_counterpart(named, each) for each in others)])
     try:
         return pickle.loads(b"".join(parts))
     finally:
-        _CLASSES.reset(before)
+        _CLASSES.reset(token)
 
 
 def set_migrates(kind: type, migrates: bool) -> None:
@@ -71,11 +80,11 @@ def set_migrates(kind: type, migrates: bool) -> None:
 
 
 _ALREADY_MIGRATED: WeakSet[type] = WeakSet()
-_CLASSES: ContextVar[list[type]] = ContextVar("classes that no module has, in the version that is made")
+_CLASSES: ContextVar[list[type]] = ContextVar("the new version's non-importable classes")
 
 
 class _Writer(CloudPickler):
-    """Writes classes that no module has by their place in a list. The first is that of the object."""
+    """A pickler that writes non-importable classes as indexes into ``classes``. Index 0 is the actor's class."""
 
     def __init__(self, kind: type) -> None:
         self.classes = [kind]
@@ -95,7 +104,7 @@ def _class(place: int) -> type:
 
 
 def has_module(kind: type | FunctionType) -> bool:
-    """Whether a class or function is found by its name, so that no copy of it has to travel."""
+    """Return whether a class or function can be imported by its name, so that it need not be pickled by value."""
     found: Any = sys.modules.get(kind.__module__) if kind.__module__ != "__main__" else None
     for name in kind.__qualname__.split("."):
         found = getattr(found, name, None)
@@ -103,17 +112,17 @@ def has_module(kind: type | FunctionType) -> bool:
 
 
 def _named(kind: type) -> Iterator[tuple[str, Any]]:
-    """What a class and its methods know by name."""
+    """Yield the name and value of each global and closure variable that a class's methods use, and of the class."""
     for value in vars(kind).values():
         value = value.__func__ if isinstance(value, classmethod | staticmethod) else value
         if isinstance(value, FunctionType):
-            known = getclosurevars(value)
-            yield from (*known.globals.items(), *known.nonlocals.items())
+            variables = getclosurevars(value)
+            yield from (*variables.globals.items(), *variables.nonlocals.items())
     yield kind.__name__, kind
 
 
 def _counterpart(named: dict[str, Any], kind: type) -> type:
-    """The class of this name in the other version; if that does not use it, it stays as it is."""
+    """Return the class in ``named`` with the same name as ``kind``, or ``kind`` itself if there is none."""
     first, *others = kind.__qualname__.rpartition("<locals>.")[2].split(".")
     found = named.get(first)
     for name in others:
@@ -122,26 +131,29 @@ def _counterpart(named: dict[str, Any], kind: type) -> type:
 
 
 def lacking_field(value: Any) -> str:
-    """Which dataclass in an object that was made anew lacks a field, and what to do about that; empty: none does."""
+    """Return an error message if a dataclass instance inside ``value`` lacks a field, and otherwise an empty string."""
     search = _LackingFields(SimpleNamespace(write=len))
     search.dump(value)
     return search.found
 
 
 class _LackingFields(CloudPickler):
-    """Looks in an object for dataclasses without one of their fields, as pickle makes them from an older version's."""
+    """A pickler that only searches for dataclass instances with a missing field.
+
+    Unpickling creates such instances if the new version of a dataclass has added a field.
+    """
 
     found = ""
 
     def reducer_override(self, part: Any) -> Any:
-        if isinstance(part, type | FunctionType):  # which may be in no module
+        if isinstance(part, type | FunctionType):  # skip classes and functions, which may not be importable
             return len, ("",)
         if is_dataclass(part):
             for field in fields(part):
                 if field.init and not hasattr(part, field.name):
                     kind = type(part).__name__
                     self.found = (
-                        f"{kind}.{field.name} is new, and would be missing in each {kind} that there is; give it a "
-                        f"plain default instead of a default_factory, or {kind} a __setstate__ that sets it"
+                        f"{kind}.{field.name} is a new field, which existing {kind} instances would lack; give it a "
+                        f"plain default (not a default_factory), or set it in {kind}.__setstate__"
                     )
         return super().reducer_override(part)

@@ -1,16 +1,17 @@
-"""A digest of any Python value: 64 bits that are equal in all processes that hold an equal value.
+"""A 64-bit hash of any Python value, which is equal in all processes that hold an equal value.
 
-Equal is what a program can not tell apart by looking. The order of a dict counts, for a loop over it shows it; that is
-how the order of a set, another in every process, gets into a state. What does not count: the order within a set, where
-objects lie in memory, whether two equal parts are one object, and what `functools.cached_property` keeps. An object is
-what pickle sees of it, so its digest survives a copy.
+Two values count as equal if a program cannot distinguish them by their content. The order of a dict matters, because
+iteration reveals it; this also catches a set's per-process order when it leaks into the state. These do not matter: the
+order within a set, memory addresses, whether two equal parts are the same object, and the values that
+`functools.cached_property` stores. An instance is hashed by what pickle sees of it, so a copy has the same digest.
 
 Digests are stored, and a later release compares them when it restores an actor. They therefore ignore what a release
 may change freely: the names of rayrdma's own classes and functions, the messages of its own exceptions, and the notes
 that it adds to any exception.
 
-Objects may lead back to each other, so this is colour refinement: a part's first colour is its own plain content; then
-its colour comes from those of the parts in it, again and again, until that tells no more parts from each other.
+Values may contain cycles, so the algorithm is colour refinement. Each *part* (a container or instance inside the value)
+starts with a colour that hashes its own scalar content. Every round then mixes in the colours of the parts that it
+contains, until the number of distinct colours stops growing.
 """
 
 from __future__ import annotations
@@ -26,61 +27,62 @@ from types import FunctionType, ModuleType
 from typing import Any
 
 PLAIN = frozenset({int, float, complex, str, bytes, bool, type(None)})
-"""Types whose values marshal writes alike in every process."""
+"""The scalar types, which marshal serializes to the same bytes in every process."""
 NAMED = (type, FunctionType)
 MANY = 100
-"""So many things are written at a time: all of them together would take as much memory again."""
+"""The number of items that are serialized at a time. Serializing a whole container would double its memory use."""
 FORMAT = 2
-"""Of marshal: the last one that does not write whether two parts are one object."""
+"""The last marshal version whose output does not depend on whether two equal values are the same object."""
 
 
 def digest(value: Any, opener: Callable[[Any], tuple[str, Any]] | None = None) -> int:
-    """64 bits, equal for equal values, whatever PYTHONHASHSEED is.
+    """Return a 64-bit hash that is equal for equal values, regardless of PYTHONHASHSEED.
 
     Args:
-        opener: replaces `open_part`.
+        opener: a replacement for `open_part`, which returns a part's type tag and contents.
     Raises:
-        TypeError: a part can not be pickled.
+        TypeError: a part of the value cannot be pickled.
     """
     opener = opener or open_part
-    found: list[Any] = [[value]]  # the parts that are not plain; those that pickle makes up for its view are kept alive
-    places = {id(found[0]): 0}
+    # All non-scalar parts. The list also keeps the temporaries from ``__reduce_ex__`` alive, so their ids stay unique.
+    found: list[Any] = [[value]]
+    indexes = {id(found[0]): 0}
     parts: list[tuple[int, list[int], bool]] = []
-    for part in found:  # which grows on the way
-        kind, content = opener(part)
+    for part in found:  # breadth-first: the loop appends to the list
+        tag, content = opener(part)
         inner: list[Any] = []
         if not PLAIN.issuperset(map(type, content)):
             inner = [each for each in content if type(each) not in PLAIN]
             content = [each if type(each) in PLAIN else ... for each in content]
             for each in inner:
-                if places.setdefault(id(each), len(found)) == len(found):
+                if indexes.setdefault(id(each), len(found)) == len(found):
                     found.append(each)
         own = blake2b(digest_size=8)
         for start in range(0, len(content) or 1, MANY):
-            own.update(dumps((kind, content[start : start + MANY]), FORMAT))
-        parts.append((int.from_bytes(own.digest(), "big"), [places[id(each)] for each in inner], kind == "set"))
+            own.update(dumps((tag, content[start : start + MANY]), FORMAT))
+        parts.append((int.from_bytes(own.digest(), "big"), [indexes[id(each)] for each in inner], tag == "set"))
 
     colours = [own for own, _, _ in parts]
-    told_apart, before = len(set(colours)), 0
-    while told_apart > before:
-        # The hash of numbers, unlike that of text, is the same everywhere.
+    distinct, distinct_before = len(set(colours)), 0
+    while distinct > distinct_before:
+        # hash() of integers, unlike that of strings, is the same in every process.
         colours = [
             hash((own, *(sorted if unordered else iter)([colours[i] for i in inner]))) if inner else own
             for own, inner, unordered in parts
         ]
-        told_apart, before = len(set(colours)), told_apart
+        distinct, distinct_before = len(set(colours)), distinct
     return hash((colours[0], sum(set(colours)))) & 0xFFFF_FFFF_FFFF_FFFF
 
 
 @cache
 def cached_names(kind: type) -> frozenset[str]:
-    """The attributes that `functools.cached_property` makes, in whichever copies somebody looks at them."""
+    """Return the names of a class's ``cached_property`` attributes, which exist only on copies that have read them."""
     members = (member for each in kind.__mro__ for member in vars(each).values())
     return frozenset(str(member.attrname) for member in members if isinstance(member, cached_property))
 
 
 def open_part(part: Any) -> tuple[str, Any]:
-    """Return what kind of thing a part is, and what is in it."""
+    """Return a type tag for a non-scalar value, and the list of values that it contains."""
     kind: type = type(part)
     if kind is dict:
         return "dict", [*part, *part.values()]
@@ -94,13 +96,14 @@ def open_part(part: Any) -> tuple[str, Any]:
     if isinstance(part, ModuleType):
         return "name", [part.__name__]
     numpy = sys.modules.get("numpy")
-    if numpy and kind is numpy.ndarray:  # its layout in memory changes with a copy
+    if numpy and kind is numpy.ndarray:  # Hash an array by its elements, because a copy may have another memory layout.
         return "array", [part.dtype, part.shape, _elements(part)]
     reduced = dispatch_table[kind](part) if kind in dispatch_table else part.__reduce_ex__(4)
     if isinstance(reduced, str):
         return "name", [reduced]
     function, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
-    if isinstance(part, set | frozenset) and arguments == ([*part],):  # a subclass, with its items in hash order
+    # A subclass of set reduces to a list in hash order, which differs between processes.
+    if isinstance(part, set | frozenset) and arguments == ([*part],):
         arguments = (frozenset(part),)
     if type(state) is dict and not (cached := cached_names(kind)).isdisjoint(state):
         state = {name: value for name, value in state.items() if name not in cached}
@@ -138,4 +141,5 @@ def _elements(array: Any) -> Any:
         return array.tolist()
     if dtype.names:
         return [array[name] for name in dtype.names]
-    return (array.astype(str) if dtype.char in "gG" else array).tobytes()  # long doubles
+    # Long doubles ("g" and "G") contain padding bytes, so convert them to text.
+    return (array.astype(str) if dtype.char in "gG" else array).tobytes()

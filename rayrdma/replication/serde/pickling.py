@@ -34,14 +34,14 @@ def _reduce_exception(error: BaseException) -> Any:
 
 
 class Pickler(pickle.Pickler):
-    """Refers to classes and functions by name, as pickle does."""
+    """A standard pickler, which refers to classes and functions by name, that keeps exceptions intact."""
 
     def reducer_override(self, part: Any) -> Any:
         return _reduce_exception(part) if isinstance(part, BaseException) else NotImplemented
 
 
 class CloudPickler(cloudpickle.CloudPickler):  # type: ignore[misc]
-    """Includes classes and functions that no module has, as cloudpickle does."""
+    """A cloudpickle pickler, which includes non-importable classes and functions, that keeps exceptions intact."""
 
     def reducer_override(self, part: Any) -> Any:
         return _reduce_exception(part) if isinstance(part, BaseException) else super().reducer_override(part)
@@ -64,7 +64,7 @@ class _Measure(Pickler):
 
 
 def is_smaller(value: Any, max_bytes: int) -> bool:
-    """Return whether a value pickles to less than this, not counting code. The cost does not grow beyond the limit."""
+    """Return whether a value pickles to fewer than ``max_bytes``, not counting code. Pickling stops at the limit."""
     size = 0
 
     def write(piece: Any) -> None:
@@ -81,7 +81,7 @@ def is_smaller(value: Any, max_bytes: int) -> bool:
 
 
 def load_repairing(data: bytes) -> Any:
-    """Load a pickle with exceptions that was written without these picklers. This is slow, so it is a fallback."""
+    """Load a pickle whose exceptions were written by a standard pickler and fail to load. This is a slow fallback."""
     return _RepairingUnpickler(BytesIO(data)).load()
 
 

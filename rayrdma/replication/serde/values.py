@@ -1,4 +1,4 @@
-"""Copies of Python values for other processes, and why something can not be copied."""
+"""Serializes Python values for other processes, and finds the attribute at fault if a value cannot be copied."""
 
 from __future__ import annotations
 
@@ -19,29 +19,32 @@ from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.pickling import Pickler, dumps, load_repairing, recreate_exception
 
 PLAIN = frozenset({type(None), bool, int, float, str, bytes})
-"""Types whose values MessagePack copies as well as pickle, in a quarter of the time."""
+"""The types that MessagePack copies as faithfully as pickle does, in a quarter of the time."""
 PICKLED = pickle.dumps(None, pickle.HIGHEST_PROTOCOL)[:1]
-"""The first byte of what pickle wrote, and of nothing else that `dump` gives."""
+"""The first byte of a pickle. No MessagePack output of `dump` starts with it, so it identifies the encoding."""
 CHANGEABLE = 4
-"""Pickle's protocol whose arrays can all be changed. After the next one those can not that could not before, as those
-that come out of Ray's object store."""
+"""The pickle protocol under which NumPy arrays always load as writable.
+
+Protocol 5 keeps read-only arrays read-only, such as those that come from Ray's object store.
+"""
 SEARCHED = 100
-"""Parts that are taken apart to find the one that can not be copied; a state may be nested without end."""
+"""The maximum number of nested values to inspect for the one that cannot be copied. Nesting may be unbounded."""
 
 
-if sys.version_info < (3, 12):  # there it has a lock, with which no class of a script can be sent
+# Before Python 3.12, a cached_property holds a lock, so a script's class that has one could not be pickled.
+if sys.version_info < (3, 12):
 
-    def _reduced(made: cached_property[Any]) -> tuple[Any, ...]:
-        return cached_property, (made.func,), {"attrname": made.attrname, "__doc__": made.__doc__}
+    def _reduced(wrapper: cached_property[Any]) -> tuple[Any, ...]:
+        return cached_property, (wrapper.func,), {"attrname": wrapper.attrname, "__doc__": wrapper.__doc__}
 
     copyreg.pickle(cached_property, _reduced)
 
 
-def _reduced_cache(made: Any) -> Any:
-    """As a name, or if only a script has that, as the function, with an empty cache."""
-    if has_module(made) and made.__module__ not in cloudpickle.list_registry_pickle_by_value():
-        return made.__reduce__()
-    return _cache, (made.__wrapped__, made.cache_parameters())
+def _reduced_cache(wrapper: Any) -> Any:
+    """Reduce an ``lru_cache`` function for pickling: by name if it is importable, else by value with an empty cache."""
+    if has_module(wrapper) and wrapper.__module__ not in cloudpickle.list_registry_pickle_by_value():
+        return wrapper.__reduce__()
+    return _cache, (wrapper.__wrapped__, wrapper.cache_parameters())
 
 
 def _cache(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
@@ -51,39 +54,42 @@ def _cache(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
 cloudpickle.CloudPickler.dispatch_table[_lru_cache_wrapper] = _reduced_cache
 
 _exception = recreate_exception
-"""The name that pickles of 5ff93e9 have for it."""
+"""The name by which pickles of release 5ff93e9 refer to `recreate_exception`."""
 
 
 def dump(value: Any, what: str, plain: bool = False, protocol: int = pickle.HIGHEST_PROTOCOL) -> bytes:
-    """A value for other processes: by pickle, or where that does not do, as for classes of a script, by cloudpickle.
+    """Serialize a value for other processes.
+
+    Scalars use MessagePack. Other values use pickle, or cloudpickle if pickle is not enough, as for a script's classes.
 
     Args:
-        what: its name, for the error.
-        plain: all parts of it are plain, and it may come back with lists for tuples.
+        what: a name for the value, for the error message.
+        plain: whether the value holds only scalars, so that MessagePack can be used. Tuples then load as lists.
     Raises:
-        UsageError: it can not be pickled.
+        UsageError: the value cannot be pickled.
     """
     try:
         if plain or type(value) in PLAIN:
             return ENCODE(value)
         data = dumps(value, protocol, Pickler)
-        if data.find(b"__main__") < 0:  # a third of the time that "in" takes
+        # Other processes cannot import __main__. find() takes a third of the time of the "in" operator.
+        if data.find(b"__main__") < 0:
             return data
-    except Exception:  # whatever it was, cloudpickle says it again
+    except Exception:  # if cloudpickle fails too, its error is reported below
         pass
     try:
         return dumps(value, protocol)
     except Exception as error:
-        raise UsageError(f"{what} can not be sent to other processes: {error}") from error
+        raise UsageError(f"{what} cannot be sent to other processes: {error}") from error
 
 
 def load(data: bytes) -> Any:
-    """Return the value that `dump` was given."""
+    """Deserialize a value that `dump` has serialized."""
     return pickle.loads(data) if data[:1] == PICKLED else _decode(data)
 
 
 def load_snapshot(data: bytes) -> Any:
-    """Load the state in a snapshot, also if 5ff93e9 wrote an exception into it that pickle cannot recreate."""
+    """Load the state in a snapshot, even if release 5ff93e9 wrote an exception into it that pickle cannot recreate."""
     try:
         return load(data)
     except TypeError:
@@ -96,29 +102,29 @@ def check_loads(value: Any, data: bytes) -> None:
         load(data)
     except Exception as error:
         expect_copies(value)
-        raise UsageError(f"{type(value).__name__} can not be copied to other replicas: {error}") from error
+        raise UsageError(f"{type(value).__name__} cannot be copied to other replicas: {error}") from error
 
 
 def expect_copies(value: Any) -> None:
-    """Raise UsageError, which names the attribute, if a copy of ``value`` can not be made or differs."""
+    """Raise UsageError if ``value`` cannot be copied, or if its copy differs. The message names the attribute."""
     if (problem := _problem(value)) is None:
         return
     name = type(value).__name__
     found = [(name, value, problem)]
     seen = {id(value)}
-    for where, part, why in found:  # which grows on the way
-        problems = [(*inner, _problem(inner[1])) for inner in parts(where, part)]
-        stuck = [(name, value, said) for name, value, said in problems if said is not None]
-        if not stuck:
-            name, problem = where, why
+    for path, part, why in found:  # breadth-first: the loop appends to the list
+        problems = [(*inner, _problem(inner[1])) for inner in parts(path, part)]
+        failing = [(name, value, reason) for name, value, reason in problems if reason is not None]
+        if not failing:
+            name, problem = path, why
             break
         if len(found) > SEARCHED:
             break
-        found += [each for each in stuck if id(each[1]) not in seen]
-        seen |= {id(each[1]) for each in stuck}
+        found += [each for each in failing if id(each[1]) not in seen]
+        seen |= {id(each[1]) for each in failing}
     raise UsageError(
-        f"{name} can not be copied to other replicas: {problem}; make it in the method that uses it, "
-        "or leave it out of the state by __getstate__"
+        f"{name} cannot be copied to other replicas: {problem}; create it in the method that uses it, "
+        "or exclude it from the state with __getstate__"
     )
 
 
@@ -132,12 +138,12 @@ def _problem(value: Any) -> str | None:
 
 
 def parts(name: str, value: Any) -> Iterator[tuple[str, Any]]:
-    """The parts of a value that a program can name, with their names."""
+    """Yield each item and attribute of a value, with a path such as ``name['key']`` or ``name.attribute``."""
     if isinstance(value, dict):
         yield from ((f"{name}[{key!r}]", part) for key, part in value.items())
     if isinstance(value, list | tuple):
-        yield from ((f"{name}[{place}]", part) for place, part in enumerate(value))
-    slots = (slot for kind in type(value).__mro__ for slot in getattr(kind, "__slots__", ()))
+        yield from ((f"{name}[{index}]", part) for index, part in enumerate(value))
+    slots = (slot for cls in type(value).__mro__ for slot in getattr(cls, "__slots__", ()))
     for attribute in [*slots, *getattr(value, "__dict__", ())]:
         if hasattr(value, attribute):
             yield f"{name}.{attribute}", getattr(value, attribute)

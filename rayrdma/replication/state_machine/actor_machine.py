@@ -1,7 +1,7 @@
-"""Any deterministic Python object as the state machine of a replicated log.
+"""The state machine of one replicated actor: a deterministic Python object whose methods are the log's commands.
 
-Every replica has a copy of the object and calls the same methods in the same order, so all copies stay equal, if what a
-method does depends on nothing but the object and the arguments. Time and random numbers come out of the log, too:
+Every replica holds its own copy of the instance and calls the same methods in the same order. The copies stay equal as
+long as each method depends only on the instance and its arguments. Time and random numbers come from the log:
 
     class Locks:
         def __init__(self) -> None:
@@ -12,6 +12,9 @@ method does depends on nothing but the object and the arguments. Time and random
                 return False
             self.held[name] = now() + seconds
             return True
+
+A call's *moment* is its log timestamp and random seed. Reads are not logged, and have the special moment `NEVER`. A
+*refusal* is a packed exception that the leader logs in place of a call whose dry run has failed.
 """
 
 from __future__ import annotations
@@ -55,24 +58,26 @@ from rayrdma.replication.state_machine.upgrade import VersionLoader, convert_sta
 
 
 class ObjectMachine:
-    """Lets any object be replicated: its public methods are the commands.
+    """A state machine whose state is an instance of the user's class, and whose commands are its public methods.
 
-    Exceptions are answers. Only SystemExit and KeyboardInterrupt go through where they may come from signals: the
-    replica ends, where it might otherwise go on with half a command.
+    An exception in a method becomes the call's result. SystemExit and KeyboardInterrupt propagate instead if a signal
+    may have caused them, so that the replica exits and does not continue with a half-executed command.
 
     Args:
-        value: the object in its first state, equal on all replicas. It belongs to the machine from now on.
-        signalled: whether a signal can interrupt who calls now.
-        load: has this process run a version of the class from now on, as `UPGRADE` got it, and returns it; given
-            nothing, that of the object in its first state.
-        version: of the class, as the last upgrade was given it; `NO_STATE` if the machine begins with a snapshot.
+        value: the instance in its initial state, which must be equal on all replicas. The state machine takes
+            ownership.
+        signalled: returns whether a signal, such as Ctrl-C, can interrupt the calling thread.
+        load: switches this process to a class version and returns the class. None if the actor cannot be upgraded.
+        version: the argument of the last `UPGRADE` command; empty if there was none; `NO_STATE` if the state machine
+            has no state until it restores a snapshot.
     Attributes:
-        failure: the exception of an upgrade that could not be carried out here.
-        vetted: whether a leader has seen by `try_arguments` that the arguments of each command can be read.
-        mail: the object's messages; ``waiting`` is how many there were as the present method began.
-        outgoing: what that method has sent and cancelled so far.
+        failure: the error text of a logged upgrade that failed in this process; empty if none has.
+        vetted: whether a leader has checked, with `try_arguments`, that each logged command's arguments can be loaded.
+        mail: the actor's outbox.
+        waiting: the number of messages that were in the outbox when the running method started.
+        outgoing: the messages that the running method has sent or cancelled so far.
     Raises:
-        UsageError: a part of it can not be copied to other replicas; the message names the attribute.
+        UsageError: part of ``value`` cannot be copied to other replicas. The message names the attribute.
     """
 
     def __init__(
@@ -94,9 +99,10 @@ class ObjectMachine:
 
     def _become(self, value: Any, version: bytes) -> None:
         self.value, self.version = value, version
-        self._tried: tuple[bytes, Any] | None = None  # an upgrade, and what it makes of the present state
-        kind: type = type(value)
-        self._can_cache = cached_names(kind)
+        # The class version and converted state of the last upgrade dry run, which the real upgrade reuses.
+        self._tried: tuple[bytes, Any] | None = None
+        cls: type = type(value)
+        self._can_cache = cached_names(cls)
         self._note_cached()
         self._methods: dict[str, Callable[..., Any]] = {}
         self.moment = Moment(0, 0)
@@ -105,7 +111,7 @@ class ObjectMachine:
         self.generator: Random | None = None
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
-        """Call a method of the object with what `pack` made; `unpack` gives what it returned or raised."""
+        """Execute a command or read with packed arguments. Return its result or exception, packed for `unpack`."""
         if method.startswith(MAIL):
             return self._call_mail(arguments, moment)
         self.moment, self.waiting = moment, self.mail.waiting
@@ -113,7 +119,7 @@ class ObjectMachine:
             self._tried = None
         if self._can_cache and moment is not NEVER:
             self._forget_reads()
-        before = enter_context(self)
+        token = enter_context(self)
         try:
             return self.carry_out(method, arguments)
         except BaseException as error:
@@ -123,7 +129,7 @@ class ObjectMachine:
                 raise
             return raised(error)
         finally:
-            leave_context(before)
+            leave_context(token)
             if self._can_cache and moment is not NEVER:
                 self._note_cached()
             if self.outgoing:
@@ -132,53 +138,58 @@ class ObjectMachine:
 
     @contextmanager
     def inside(self, moment: Moment) -> Iterator[None]:
-        """Have what runs in this block count as a method of the object, at this moment."""
-        self.moment, self.waiting, before = moment, self.mail.waiting, enter_context(self)
+        """Run the ``with`` block as if it were a method of this actor that was called at ``moment``."""
+        self.moment, self.waiting, token = moment, self.mail.waiting, enter_context(self)
         if moment is not NEVER:
             self._forget_reads()
         try:
             yield
         finally:
-            leave_context(before)
+            leave_context(token)
             if moment is not NEVER:
                 self._note_cached()
 
     def call_neighbour(self, name: str, origin: str, method: str, arguments: bytes) -> bytes:
-        """Raise UsageError: an object that has processes of its own has no neighbours."""
+        """Raise UsageError, because only pooled actors can call other actors from inside a method.
+
+        Args:
+            name: the called actor's full name.
+            origin: the called actor's id if it is pooled, and otherwise empty.
+        """
         if origin:
             raise UsageError(
-                f"{name!r} is in a pool, and this {type(self.value).__name__} is not: it has no shares, or was moved, "
-                "as its status() says; say rayrdma.send(other.method, ...)"
+                f"this {type(self.value).__name__} cannot call the pooled actor {name!r}, because it was created "
+                "without pool= or has been moved out of its pool (see status()); use rayrdma.send(other.method, ...)"
             )
         raise forbidden_call_error(self, "replicated actors")
 
     @property
     def mails(self) -> dict[str, Mail]:
-        """Its mail, as a pool has those of its members."""
+        """The outboxes by actor id, in the form that a pool has them. The only one here has the empty id."""
         return {"": self.mail}
 
     @property
     def news(self) -> int:
-        """As that of its mail; 0: no message waits."""
+        """A counter that grows whenever the outbox has new work for the dispatcher; 0 while the outbox is empty."""
         return self.mail.news if self.mail.waiting else 0
 
     def _call_mail(self, arguments: bytes, moment: Moment) -> bytes:
-        """Carry out a courier's command."""
+        """Execute a command from an outbox dispatcher, which collects, delivers or acknowledges messages."""
         command = read_command(load(arguments)[0][0])
-        answer: Sequence[Message | Receipt] | None = ()
+        result: Sequence[Message | Receipt] | None = ()
         if isinstance(command, Receive):
-            # Each message has a moment of its own, which no command has.
+            # Give each message in the batch its own random seed, in a range that no command's seed reaches.
             first = (1 << 72) + moment.seed * TOGETHER
-            moments = (msgspec.structs.replace(moment, seed=first + place) for place in range(TOGETHER))
+            moments = (msgspec.structs.replace(moment, seed=first + index) for index in range(TOGETHER))
             is_own = not command.sender
-            answer = self.mail.receive(command, lambda message: self._receive(message, next(moments), is_own))
+            result = self.mail.receive(command, lambda message: self._receive(message, next(moments), is_own))
         elif isinstance(command, Collect):
-            answer = self.mail.collect(command, moment.time_ns)
+            result = self.mail.collect(command, moment.time_ns)
         elif isinstance(command, Forget):
             self.mail.forget(command)
         else:
             self.mail.fall_due(moment.time_ns)
-        return dump(ENCODE(answer), "the answer")
+        return dump(ENCODE(result), "the result")
 
     def _receive(self, message: Message, moment: Moment, is_own: bool) -> Receipt:
         if is_own and not moment.legacy:
@@ -190,42 +201,47 @@ class ObjectMachine:
         except OtherCode:
             raise
         except Exception as error:
-            answer = raised(error)
+            result = raised(error)
         else:
-            answer = self.call(message.method, arguments, moment)
-        return Receipt(message.number, answer if message.then else b"", error_in(answer))
+            result = self.call(message.method, arguments, moment)
+        return Receipt(message.number, result if message.then else b"", error_in(result))
 
     def _note_cached(self) -> None:
-        """All replicas have in their caches what is there now."""
+        """Record which ``cached_property`` values are set after a command. All replicas have those values."""
         self._cached = self._can_cache and self._can_cache & getattr(self.value, "__dict__", {}).keys()
 
     def _forget_reads(self) -> None:
-        """Drop what reads have cached since then, before other methods use it: other replicas need not have it."""
+        """Drop the ``cached_property`` values that reads have set since the last command.
+
+        A read runs on one replica only, so a command that used such a value could diverge from the other replicas.
+        """
         for name in self._can_cache - self._cached:
             getattr(self.value, "__dict__", {}).pop(name, None)
 
     def carry_out(self, method: str, arguments: bytes) -> bytes:
-        """What a method returns, packed. What it raises is raised."""
+        """Call a method of the instance and return its packed result. Unlike `call`, let exceptions propagate."""
         args, kwargs = self._read(arguments, self.vetted and self.moment is not NEVER)
         if self.version and self.moment is NEVER:
             check_read_only(self.value, method)
-        return dump((self._methods.get(method) or self._find(method))(*args, **kwargs), "the answer")
+        return dump((self._methods.get(method) or self._find(method))(*args, **kwargs), "the result")
 
     def _read(self, arguments: bytes, vetted: bool) -> Any:
         try:
             return load(arguments)
         except Exception as error:
-            if vetted and isinstance(error, LACKING):  # to go on without the call would take back its answer
+            # Other replicas execute this call, and its result may have been acknowledged, so we must not skip it.
+            if vetted and isinstance(error, LACKING):
                 raise OtherCode(
-                    f"the arguments of a call that was carried out can not be read here: {error}; install that again"
+                    f"this process cannot load the arguments of a call that was already executed: {error}; "
+                    "reinstall the missing module or class"
                 ) from None
             raise unreadable(error)(
-                f"the call was not carried out, for replicas can not read its arguments: {error}; import that where "
-                "the class is written, and upgrade the object"
+                f"the call was not executed, because the replicas cannot load its arguments: {error}; import their "
+                "classes in the module that defines the actor's class, and upgrade the actor"
             ) from None
 
     def try_arguments(self, method: str, arguments: bytes) -> bytes:
-        """Why the arguments of a call can not be read here: a module or a class is missing."""
+        """Return a refusal if this process lacks a module or class that a call's arguments need, else empty bytes."""
         packed = [arguments]
         if method.startswith(MAIL) and isinstance(command := read_command(load(arguments)[0][0]), Receive):
             packed = [data for message in command.messages for data in (message.arguments, message.answer)]
@@ -236,47 +252,47 @@ class ObjectMachine:
             except LACKING as error:
                 return pack_refusal(error)
             except (Exception, SystemExit):
-                pass  # each replica answers with that
+                pass  # any other error occurs on every replica, and becomes the call's result
         return b""
 
     def _find(self, method: str) -> Callable[..., Any]:
         if method in (UPGRADE, REFUSE, CLASS_VERSION):
             return self._upgrade if method == UPGRADE else unpack if method == REFUSE else lambda: self.version
-        # That of the class: if the object has put another one in its place, replicas would call that from then on only
-        # if they began with a later snapshot.
-        kind: type = type(self.value)
-        found = self._methods[method] = find_method(kind, method).__get__(self.value, kind)
+        # Look the method up on the class, not on the instance. Methods are cached, so if the instance shadowed one
+        # later, only replicas that started from a later snapshot would see the replacement.
+        cls: type = type(self.value)
+        found = self._methods[method] = find_method(cls, method).__get__(self.value, cls)
         return found  # type: ignore[no-any-return]
 
     def try_call(self, call: Call, max_bytes: int) -> int | bytes:
-        """Return by how many bytes a command would grow the state, or a refusal: see `dry_run_command`."""
+        """Execute a command on a copy of the actor. Return by how many bytes the state grew, or a refusal."""
         return dry_run_command(self, call, max_bytes)
 
     def try_read(self, method: str, arguments: bytes) -> bytes:
-        """Return a refusal if a read would change the state, and otherwise empty bytes: see `dry_run_read`."""
+        """Execute a read on a copy of the actor. Return a refusal if it changed the state, and else empty bytes."""
         return dry_run_read(self, method, arguments)
 
     def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
-        """What the command `UPGRADE` would do now: the digest of the object that it makes, or its exception."""
+        """Dry-run an `UPGRADE` command. Return the digest of the converted state, or a refusal if conversion fails."""
         self.moment = moment
         self._forget_reads()
-        before = enter_context(self)
+        token = enter_context(self)
         try:
             (version,), _ = load(arguments)
             value = self._converted(version, trial=True)
             self._tried = version, value
             return digest(value) ^ self.mail.digest()
-        except OtherCode:  # another process may have it
+        except OtherCode:  # only this process cannot load the code, which is no reason to refuse the upgrade
             raise
         except Exception as error:
             return pack_refusal(error)
         finally:
-            leave_context(before)
+            leave_context(token)
 
     def _upgrade(self, version: bytes) -> None:
-        tried, value = self._tried or (None, None)
+        tried_version, value = self._tried or (None, None)
         try:
-            value = value if tried == version else self._converted(version)
+            value = value if tried_version == version else self._converted(version)
         except Exception as error:
             self.failure = f"{type(error).__name__}: {error}"
             raise
@@ -284,7 +300,11 @@ class ObjectMachine:
         self._become(value, version)
 
     def _converted(self, version: bytes, trial: bool = False) -> Any:
-        """Return a copy of the state, converted to another class version. With ``trial``, check the outbox too."""
+        """Return a copy of the state, converted to another class version.
+
+        Args:
+            trial: whether this is a dry run, which also checks that pending messages work with the new version.
+        """
         return convert_state(self, self._load, self.version, version, trial)
 
     def keep_alive_seconds(self, moment: Moment) -> float:
@@ -292,10 +312,10 @@ class ObjectMachine:
         return math.inf if self.mail.waiting else lease_seconds_held(self.value, moment)
 
     def digest(self) -> int:
-        """64 bits, equal on all replicas whose object is equal: see `rayrdma.replication.serde.digest`.
+        """Return a 64-bit hash of the state and the outbox, which is equal on replicas whose states are equal.
 
         Raises:
-            UsageError: a method put something into the object that can not be copied; the message names the attribute.
+            UsageError: a method has stored a value that cannot be copied. The message names the attribute.
         """
         try:
             return digest(self.value) ^ self.mail.digest()
@@ -304,7 +324,7 @@ class ObjectMachine:
             raise
 
     def snapshot(self) -> bytes:
-        """The object, pickled, with its version and its mail. Raises UsageError as `digest` does."""
+        """Return the class version, state and outbox, serialized. Raise UsageError if the state cannot be pickled."""
         return join_snapshot(self.version, self.packed(), self.mail.snapshot())
 
     def pieces(self) -> Sequence[bytes]:
@@ -318,10 +338,10 @@ class ObjectMachine:
         return pickle_state(self.value)
 
     def restore(self, data: bytes) -> None:
-        """Go on with the object of a snapshot.
+        """Replace the class version, state and outbox with those of a snapshot.
 
         Raises:
-            UsageError: it can not be read, or is of another class.
+            UsageError: the snapshot cannot be loaded, or holds an instance of another class.
         """
         name = type(self.value).__name__
         try:
@@ -333,10 +353,11 @@ class ObjectMachine:
             value = load_snapshot(data)
         except Exception as error:
             raise UsageError(
-                f"the snapshot of {name} can not be read: {error}; use the code that wrote it, or restore another one"
+                f"the snapshot of {name} cannot be loaded: {error}; use the code that wrote it, or another snapshot"
             ) from error
-        if type(value).__name__ != name:  # a class that was sent by value is another one in each process
-            raise UsageError(f"the snapshot holds a {type(value).__name__}, not a {name}; restore one of this log")
+        # Compare names, because a class that was pickled by value is a different object in each process.
+        if type(value).__name__ != name:
+            raise UsageError(f"the snapshot holds a {type(value).__name__}, not a {name}; use a snapshot of this actor")
         self._become(value, version)
         self.mail = Mail(mail)
 

@@ -40,7 +40,7 @@ class MethodContext(Protocol):
     drawn_at: Moment | None
 
     def call_neighbour(self, name: str, origin: str, method: str, arguments: bytes) -> bytes:
-        """Call another actor of the same pool, as described for `call_inside`."""
+        """Call another actor of the same pool, given its full name and actor id, and return the packed result."""
 
 
 _CONTEXT: ContextVar[MethodContext] = ContextVar("the context of the running replicated method")
@@ -65,7 +65,7 @@ def running(what: str) -> MethodContext | None:
     """
     context = _CONTEXT.get(None)
     if context is not None and context.moment is NEVER:
-        raise UsageError(f"{what} needs a place in the log, which a method with @rayrdma.read has not; leave that out")
+        raise UsageError(f"a read-only method cannot call {what}; remove @rayrdma.read from the method")
     return context
 
 
@@ -140,12 +140,12 @@ def expect_no_step(what: str) -> None:
         what: the operation as a verb phrase, for the error message.
     """
     if (context := _CONTEXT.get(None)) is not None:
-        raise UsageError(f"a method of {type(context.value).__name__} can not {what}; have its caller do that")
+        raise UsageError(f"a method of {type(context.value).__name__} cannot {what}; do that in the caller instead")
 
 
 def forbidden_call_error(context: MethodContext, what: str) -> UsageError:
     """Return the error for a replicated method that tries to call ``what`` directly instead of sending a message."""
     return UsageError(
-        f"a method of {type(context.value).__name__} can not call {what}, for each replica would; "
-        "say rayrdma.send(other.method, ...), or return what is to be done, and have the caller do it"
+        f"a method of {type(context.value).__name__} cannot call {what}, because every replica would repeat the call; "
+        "use rayrdma.send(other.method, ...), or return a value and let the caller make the call"
     )

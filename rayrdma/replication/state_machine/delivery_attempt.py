@@ -1,6 +1,8 @@
 """The sequence of commands with which a dispatcher delivers an outbox's messages to one receiver. It does no I/O.
 
-The rules M1 to M7 are defined in `rayrdma.replication.state_machine.outbox`.
+The dispatcher alternates `Collect`, which fetches messages from the sender and settles earlier receipts, and `Receive`,
+which executes them on the receiver. A final `Forget` lets the receiver drop its receipts. The rules M1 to M7 are
+defined in `rayrdma.replication.state_machine.outbox`.
 """
 
 from __future__ import annotations
@@ -45,7 +47,8 @@ def carry(
         limits: how many messages to take at once, by method. The caller may change it between commands.
         stored: whether the sender is stored, so that a backup of it may still hold these messages.
     """
-    # An actor can be addressed by name and by handle. Those messages may overtake each other, so each has its own key.
+    # An actor can be addressed by name and by handle. Messages sent to the two addresses may overtake each other, so
+    # the receiver must filter duplicates under a separate key for each address.
     known_as = f"{sender} to {receiver.name} {receiver.origin} {receiver.storage_path}"
     outcome, settled = Outcome(()), 0
     while messages := (yield Collect(receiver, outcome.receipts, attempt, limits, outcome.last)):

@@ -1,4 +1,4 @@
-"""Replicas differ: which method is not deterministic?"""
+"""Finds the non-deterministic method after replicas have diverged, by replaying their recent commands."""
 
 from __future__ import annotations
 
@@ -14,42 +14,45 @@ from rayrdma.replication.state_machine.outbox_records import MAIL
 
 
 def retrace(machine: ObjectMachine, before: bytes, commands: Sequence[Call]) -> list[int]:
-    """What each of ``commands`` does: a digest of its answer and of the state that it leaves.
+    """Replay commands on a copy of the actor, and return for each a digest of its result and of the state after it.
 
-    They run on a copy that begins with the snapshot ``before``. Replicas compare these lists by `blame`.
+    The copy starts from the snapshot ``before``. `blame` compares these lists to find the first command that differs.
     """
     machine = copy(machine)
     machine.restore(before)
     trace = []
     for command in commands:
-        said = load(machine.call(*command))
-        if isinstance(said, Raised):  # its type counts only: messages often have addresses of objects in them
-            said = error_class_name(said.text)
-        trace.append(digest((said, machine.value)) ^ machine.mail.digest())
+        result = load(machine.call(*command))
+        # Compare only the exception's class, because messages often contain memory addresses.
+        if isinstance(result, Raised):
+            result = error_class_name(result.text)
+        trace.append(digest((result, machine.value)) ^ machine.mail.digest())
     return trace
 
 
 def blame(machine: ObjectMachine, before: bytes, commands: Sequence[Call], theirs: Sequence[int] | None = None) -> str:
-    """Why replicas differ that were equal at the snapshot ``before``: one line that names the method.
+    """Return a one-line error that explains why replicas have diverged, and names the method if it can be found.
 
     Args:
-        commands: those since then, with the moments that they had.
-        theirs: what `retrace` gave on a replica that differs; it shows what differs between processes only.
+        before: a snapshot at which the replicas were still equal.
+        commands: the commands since that snapshot, with their original timestamps and seeds.
+        theirs: the result of `retrace` on a diverged replica, if available. It reveals methods that are repeatable
+            within one process but differ between processes.
     """
     ours, name = retrace(machine, before, commands), type(machine.value).__name__
     if method := _first_difference(commands, ours, retrace(machine, before, commands)):
         return (
-            f"{name}.{method} is not deterministic: on equal states, with equal arguments, it does two things; "
-            "take time and random numbers from rayrdma.now() and rayrdma.random()"
+            f"{name}.{method} is not deterministic: two runs with the same state and arguments differ; "
+            "use rayrdma.now() for the time and rayrdma.random() for random numbers"
         )
     if theirs is not None and (method := _first_difference(commands, ours, theirs)):
         return (
-            f"{name}.{method} differs between processes: it may depend on the order of a set (sort it first), "
-            "on a global variable, or on the machine it runs on"
+            f"{name}.{method} differs between processes: check whether it depends on the order of a set (sort it "
+            "first), on a global variable, or on the node that it runs on"
         )
     return (
-        f"replicas of {name} differ, but no method that was called since the last snapshot explains it: look for "
-        "time, random numbers, id(), hash() or the order of a set in those that were called before"
+        f"the replicas of {name} have diverged, but no call since the last snapshot explains it; check the methods "
+        "that were called earlier for uses of the time, random numbers, id(), hash() or the order of a set"
     )
 
 

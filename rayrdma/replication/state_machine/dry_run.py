@@ -1,4 +1,7 @@
-"""Dry runs of a call on a copy of an actor, which check the size of its state and that its reads change nothing."""
+"""Dry runs of a call on a copy of an actor, which check the size of its state and that its reads change nothing.
+
+A failed dry run returns a *refusal*: a packed exception that the leader logs in place of the call.
+"""
 
 from __future__ import annotations
 
@@ -14,7 +17,7 @@ from rayrdma.replication.serde.values import load, parts
 from rayrdma.replication.state_machine.outbox_records import MAIL, read_command
 
 MAX_REFUSAL_BYTES = 1_000
-"""The size limit of an exception in a refusal. Of a larger exception, only the start of its message is logged."""
+"""The size limit of an exception in a refusal. If an exception is larger, only the start of its message is logged."""
 
 
 class CopyableMachine(StateMachine, Protocol):
@@ -39,10 +42,12 @@ def dry_run_command(machine: CopyableMachine, call: Call, max_bytes: int) -> int
     or leaves a state that cannot be copied.
     """
     method, arguments, _ = call
-    if method == MAIL:  # outbox bookkeeping runs no user code, and is how a full actor gets rid of its messages
+    # Outbox bookkeeping runs no user code, and an actor at its size limit needs it to drain its outbox.
+    if method == MAIL:
         return 0
     if method.startswith(MAIL) and getattr(read_command(load(arguments)[0][0]), "sender", None) == "":
-        max_bytes += len(arguments)  # the actor's messages to itself are part of its state, but are about to leave it
+        # Allow for the actor's messages to itself: they count towards its state now, but are about to be removed.
+        max_bytes += len(arguments)
     shadow = copy(machine)
     try:
         shadow.restore(machine.snapshot())
@@ -52,7 +57,7 @@ def dry_run_command(machine: CopyableMachine, call: Call, max_bytes: int) -> int
         expect_same(class_attributes)
         size_after = sum(map(len, shadow.pieces()))  # the host may lack the memory for a snapshot in one piece
     except UsageError as error:
-        return pack_refusal(UsageError(f"{type(machine.value).__name__}.{method} was not carried out, for {error}"))
+        return pack_refusal(UsageError(f"{type(machine.value).__name__}.{method} was not executed, because {error}"))
     if raised_in(result, MemoryError):
         return pack((result,))  # the call might succeed on a host with more memory, and the replicas would diverge
     if size_after > max(size_before, max_bytes):
@@ -65,17 +70,17 @@ def dry_run_read(machine: CopyableMachine, method: str, arguments: bytes) -> byt
     shadow = copy(machine)
     try:
         snapshot = machine.snapshot()
-        # Comparing snapshots is faster, but equal states may pickle differently, so the digest has the last word.
+        # Comparing snapshots is faster, but equal states may pickle differently. If they differ, compare the digests.
         for fingerprint in shadow.snapshot, shadow.digest:
             shadow.restore(snapshot)
             before = fingerprint()
             shadow.call(method, arguments, NEVER)
             if fingerprint() == before:
                 return b""
-    except UsageError:  # the state cannot be copied, which is reported to the callers of commands instead
+    except UsageError:  # the state cannot be copied; commands report that error, so let the read proceed
         return b""
     name = type(machine.value).__name__
     original = dict(parts(name, machine.value))
     changed = (part for part, value in parts(name, shadow.value) if digest(value) != digest(original.get(part, ...)))
-    message = f"{name}.{method} changes {next(changed, name)}; leave out its @rayrdma.read"
+    message = f"{name}.{method} is read-only but changes {next(changed, name)}; remove @rayrdma.read from it"
     return pack((raised(UsageError(message)),))

@@ -1,6 +1,8 @@
 """The receiver's side of message delivery, which filters out duplicates.
 
-The rules M1 to M7 are defined in `rayrdma.replication.state_machine.outbox`.
+A dispatcher may deliver a message more than once. The receiver keeps a *receipt* (the number and result) for each
+recent message, and returns that instead of executing the message again. A message is *in doubt* if an earlier delivery
+attempt may still deliver it. The rules M1 to M7 are defined in `rayrdma.replication.state_machine.outbox`.
 """
 
 from __future__ import annotations
@@ -17,7 +19,7 @@ from rayrdma.replication.state_machine.outbox_records import (
 )
 
 MAX_IDLE_SENDERS = 1_000
-"""Stored senders that a receiver remembers after `Forget`, in case one is restored from a backup."""
+"""The maximum number of stored senders to remember after `Forget`, in case one is restored from a backup."""
 
 
 class Inbox:
@@ -40,9 +42,10 @@ class Inbox:
     def receive(self, command: Receive, execute: Callable[[list[Message]], list[Receipt]]) -> list[Receipt]:
         """Pass the messages that are not duplicates to ``execute``, and return a receipt for every message."""
         sender = command.sender
-        kept, last = self.receipts.get(sender, []), self.last_number(sender)  # M2
+        # A number up to `last` marks a duplicate (M2).
+        kept, last = self.receipts.get(sender, []), self.last_number(sender)
         if any(message.in_doubt for message in command.messages):
-            self.pinned[sender] = None  # M7
+            self.pinned[sender] = None  # a duplicate may arrive at any time, so never forget this sender (M7)
             self.idle.pop(sender, None)
         if new := execute([message for message in command.messages if message.number > last]):
             first = command.messages[0].number  # the sender has durably processed all earlier receipts (M4)
@@ -54,7 +57,8 @@ class Inbox:
     def forget(self, command: Forget) -> None:
         """Drop a sender's receipts if no duplicate can arrive. A stored sender is only marked as idle."""
         sender = command.sender
-        if sender in self.pinned or self.last_number(sender) != command.number:  # M7
+        # Keep the receipts if a duplicate may still arrive, or if newer messages have overtaken this command (M7).
+        if sender in self.pinned or self.last_number(sender) != command.number:
             return
         if not command.stored:
             del self.receipts[sender]
@@ -66,7 +70,10 @@ class Inbox:
 
 
 def _forgotten(message: Message) -> Receipt:
-    """Return the receipt for a dispatcher that is late, or a sender that was restored from a backup."""
+    """Return a substitute receipt for a duplicate message whose original receipt has been dropped.
+
+    Such a duplicate comes from a late dispatcher, or from a sender that was restored from a backup.
+    """
     if message.then is None:
         return Receipt(message.number)
-    return failure(message, EnvironmentProblem("the message was carried out before, and its answer is not kept"))
+    return failure(message, EnvironmentProblem("the message was already executed, but its result is no longer kept"))

@@ -21,7 +21,7 @@ class NoRead(RayrdmaError, RuntimeError):
     exit_code = 65
 
     def __init__(self, method: str) -> None:
-        super().__init__(f"{method} may change the object since that was upgraded; get the handle anew")
+        super().__init__(f"{method} is no longer read-only after an upgrade; get a new handle with rayrdma.get_actor()")
 
 
 def is_command(member: Any) -> bool:
@@ -36,7 +36,7 @@ def find_method(cls: type, method: str) -> Any:
         available = [name for name in dir(cls) if not name.startswith("_") and is_command(getattr(cls, name))]
         raise AttributeError(
             f"{cls.__name__} has no method {method!r} that can be replicated; it has "
-            f"{', '.join(available) or 'none'} (public ones, neither async nor generators)"
+            f"{', '.join(available) or 'none'} (a method must be public, and neither async nor a generator)"
         )
     return inspect.getattr_static(cls, method)
 

@@ -1,29 +1,32 @@
-"""Messages: calls that a replicated method wants to be made elsewhere, or later.
+"""The outbox: messages, which are calls that a replicated method schedules on another actor or for a later time.
 
-They are part of the sender's state, so they survive whatever that survives. A *dispatcher* delivers them. It keeps no
-state of its own: it may die at any step, and several may run at once. One run of `carry` is an *attempt*.
+Messages are part of the sender's state, so they survive every failure that the state survives. A *dispatcher* delivers
+them. It keeps no state of its own: it may die at any point, and several may run at once. One run of `carry` is an
+*attempt*. A message is a *timer* until its time comes, and is *due* from then on. The receiver returns a *receipt* for
+each message, which the sender *settles* by removing the message.
 
 This module is the sender's side. `inbox` is the receiver's, `delivery_attempt` is the dispatcher's, and
 `outbox_records` defines what they exchange.
 
 Claims:
-    E1  An actor executes each message at most once, and those of one sender in the order in which they fell due.
-    E2  A message leaves its sender only when it was executed or cancelled, or its receiver is gone for ever.
-    E3  The sender's method ``then`` gets each result exactly once.
+    E1  An actor executes each message at most once, and one sender's messages in the order in which they became due.
+    E2  A message leaves its sender only if it was executed or cancelled, or its receiver is permanently gone.
+    E3  The sender's ``then`` callback gets each result exactly once.
     E4  If `Mail.cancel` returns True, no receiver completes the message. If it returns False, E1 to E3 still hold.
-    E5  A receiver keeps nothing of a sender whose messages were all delivered without a failure.
+    E5  A receiver keeps no state for a sender whose messages were all delivered without a failure.
 
 Rules:
-    M1  A message gets its number when it falls due, not when it is sent. Else a late one would pass for a duplicate.
-    M2  A receiver keeps each sender's last number in its state, because sessions expire. Both are known by their
-        origin, not by their name alone: an actor that was stopped and recreated is another one.
-    M3  One command removes a message and sends its result to ``then``.
-    M4  A dispatcher gets the result of a command only when that is stored, whatever ``flush_seconds`` says.
+    M1  A message is numbered when it becomes due, not when it is sent. Otherwise a delayed message would be mistaken
+        for a duplicate.
+    M2  A receiver keeps each sender's last number in its state, because sessions expire. Both are identified by actor
+        id, not by name alone: an actor that was stopped and recreated is a different actor.
+    M3  A single command removes a message and enqueues its result for the ``then`` callback.
+    M4  A dispatcher gets a command's result only after the command is stored, regardless of ``flush_seconds``.
     M5  The sender records which messages an attempt holds. When another attempt takes over they are *in doubt*: the
         first may still deliver them, at any time. Only messages that are neither held nor in doubt can be cancelled.
     M6  Messages to the sender itself need no such record, because one log orders their execution and cancellation.
-    M7  A receiver may forget a sender whose receipts are all settled, unless it got a message that was in doubt. So
-        that it learns of each of those, the sender accepts receipts only from the latest attempt.
+    M7  A receiver may forget a sender whose receipts are all settled, unless it got a message that was in doubt. The
+        sender accepts receipts only from the latest attempt, so that the receiver sees every such message as in doubt.
 """
 
 from __future__ import annotations
@@ -54,19 +57,21 @@ from rayrdma.replication.state_machine.outbox_records import (
 )
 
 MOST = 100_000
-"""Messages of one object that may wait. With more, a chain of messages that multiply would fill the machine."""
-TOGETHER, TOGETHER_BYTES = 100, 1 << 15
-"""The most messages that a courier takes at once, and the most bytes of them unless it is a single one."""
+"""The limit on pending messages per actor. Without it, messages that each send more could exhaust the node's memory."""
+TOGETHER = 100
+"""The maximum number of messages that a dispatcher takes at once. Replayed messages derive their seeds from it."""
+TOGETHER_BYTES = 1 << 15
+"""The maximum total size of the messages that a dispatcher takes at once. A single message may be larger."""
 FAILURES = 5
-"""So many of the last failures are kept for the status."""
+"""The number of recent delivery failures that are kept for ``status()``."""
 
 
 class Checkout(msgspec.Struct, array_like=True, gc=False):
-    """The messages for one receiver that dispatchers may be delivering (M5).
+    """The sender's record of which messages for one receiver a dispatcher may be delivering (M5).
 
     Attributes:
-        attempt: the latest one.
-        held: the number of the last message that it holds.
+        attempt: the id of the latest delivery attempt.
+        held: the number of the last message that this attempt holds.
         in_doubt: the number of the last message that an earlier attempt held.
     """
 
@@ -76,23 +81,24 @@ class Checkout(msgspec.Struct, array_like=True, gc=False):
 
 
 def removed_positions(outgoing: Sequence[Outgoing]) -> tuple[int, ...]:
-    """Return the positions of a method's successful cancellations, which `Mail.repeating` needs to repeat it."""
+    """Return the indexes of a method's successful cancellations, which a rollback needs to replay the method."""
     return tuple(position for position, each in enumerate(outgoing) if type(each) is Cancellation and each.removed)
 
 
 class Mail:
-    """The messages of one object, and what it knows of those that it got.
+    """One actor's pending messages and timers, and its receipts for the messages that it has received.
 
     Args:
-        snapshot: to begin with.
+        snapshot: the serialized outbox to start from; empty for a new one.
     Attributes:
-        due: the messages that wait for each receiver, in their order.
-        timers: by their names.
-        waiting: how many there are of both.
-        failed: how many messages raised an exception that no ``then`` heard of; ``failures`` tells of the last ones.
-        news: grows whenever a courier has something else to do than before.
-        repeating: set while an earlier call is repeated to roll the state back: its `removed_positions`. The messages
-            have changed since, so its cancellations must return what they returned then.
+        due: the due messages for each receiver, in delivery order.
+        timers: the messages that are not due yet, by name.
+        waiting: the total number of due messages and timers.
+        failed: the number of messages that raised an exception and had no ``then`` callback to receive it.
+        failures: the error texts of the most recent of those failures.
+        news: a counter that grows whenever the dispatcher's work changes.
+        repeating: None, except while a rollback replays an earlier call. Then it holds that call's `removed_positions`,
+            so that `cancel` returns what it returned originally, although the outbox has changed since.
     """
 
     def __init__(self, snapshot: bytes = b"") -> None:
@@ -103,18 +109,19 @@ class Mail:
         self.timers = {timer.name: timer for timer in state.timers}
         self.waiting = self.news = len(self.timers) + sum(map(len, self.due.values()))
         self.repeating: Collection[int] | None = None
-        if state.checkouts is None:  # format 3 did not record them
+        # Format 3 did not record checkouts, so any due message may be in flight: treat all as in doubt.
+        if state.checkouts is None:
             self._checkouts = {receiver: Checkout(in_doubt=self._last) for receiver in self.due if receiver != ITSELF}
             state.names = {timer.message.number: timer.name for timer in state.timers}
         else:
             self._checkouts = dict(state.checkouts)
-        self._names: dict[int, str] = {}  # of the due messages, by number
+        self._names: dict[int, str] = {}  # the name of each due message, by message number
         self._due_by_name: dict[str, tuple[Receiver, int]] = {}
         for receiver, messages in state.due:
             for message in messages:
                 if message.number in state.names:
                     self._name(state.names[message.number], receiver, message.number)
-        self._running = 0  # the number of the message to the actor itself that a `Receive` is executing
+        self._running = 0  # the number of the message to the actor itself that is executing now; 0 if none is
         self._staged = _Staged()
         self._sort()
 
@@ -122,13 +129,14 @@ class Mail:
         self._names[number], self._due_by_name[name] = name, (receiver, number)
 
     def _sort(self) -> None:
-        self._times = [(timer.due, name) for name, timer in self.timers.items()]  # cancelled ones stay for a while
+        # A heap of (due time, name). Entries of cancelled timers stay in it until they are popped or it is rebuilt.
+        self._times = [(timer.due, name) for name, timer in self.timers.items()]
         heapify(self._times)
 
     def cancel(self, name: str, outgoing: list[Outgoing]) -> bool:
-        """Add a cancellation to what the running method has sent so far, and return whether it succeeds (E4).
+        """Append a cancellation to the running method's ``outgoing`` list, and return whether it succeeds (E4).
 
-        It takes effect in `post`, so a method that is rolled back cancels nothing.
+        The cancellation takes effect in `post`, so a method that is rolled back cancels nothing.
         """
         if self.repeating is not None:
             removed = len(outgoing) in self.repeating
@@ -138,7 +146,8 @@ class Mail:
             removed = name in self.timers
         else:
             receiver, number = self._due_by_name[name]
-            # Of a repeating timer, an occurrence that is known to have run does not matter: the later ones are removed.
+            # Cancelling a repeating timer to the actor itself succeeds even if its due occurrence has already run,
+            # because all later occurrences are removed.
             removed = self._is_removable(receiver, number) or (receiver == ITSELF and name in self.timers)
         outgoing.append(Cancellation(name, removed))
         return removed
@@ -151,7 +160,7 @@ class Mail:
         return checkout is None or number > max(checkout.held, checkout.in_doubt)  # M5
 
     def _withdraw(self, name: str) -> None:
-        """Remove a timer, and its due message if that is removable."""
+        """Remove the timer with this name, and its due message if that is certain not to be executed."""
         self.waiting -= self.timers.pop(name, None) is not None
         if name not in self._due_by_name:
             return
@@ -180,7 +189,7 @@ class Mail:
             self._checkouts.pop(receiver, None)
 
     def post(self, outgoing: Iterable[Outgoing], time: int) -> None:
-        """Apply what a method has sent and cancelled."""
+        """Apply the sends and cancellations of a method that has ended, at the log time ``time`` in nanoseconds."""
         self._staged.clear()
         for timer in outgoing:
             if isinstance(timer, Cancellation):
@@ -205,18 +214,18 @@ class Mail:
 
     @property
     def next_time(self) -> int | None:
-        """No timer falls due before this time; None: there is no timer."""
+        """A lower bound on the log time at which the next timer is due, in nanoseconds; None if there are no timers."""
         return self._times[0][0] if self._times else None
 
     @property
     def next_to_itself(self) -> int:
-        """The number of the first message that is due for the object itself; 0: there is none."""
+        """The number of the first due message that the actor has sent to itself; 0 if there is none."""
         return self.due[ITSELF][0].number if ITSELF in self.due else 0
 
     def is_cancelled(self, receiver: Receiver, number: int) -> bool:
-        """Return whether the first due message of a receiver has this number and is marked as cancelled.
+        """Return whether a receiver's first due message has this number and is marked as cancelled.
 
-        Any thread may call this.
+        This method is safe to call from any thread.
         """
         try:
             first = self.due[receiver][0]
@@ -226,8 +235,8 @@ class Mail:
 
     def pending_calls(self) -> Iterator[tuple[Receiver, Message]]:
         """Yield every call that is yet to be made, with its receiver. A callback is a message to the actor itself."""
-        heard = self._inbox.receipts.get("", [])
-        answers = {receipt.number: receipt.answer for receipt in heard}
+        receipts = self._inbox.receipts.get("", [])
+        answers = {receipt.number: receipt.answer for receipt in receipts}
         waiting = [(receiver, message) for receiver, messages in self.due.items() for message in messages]
         waiting += [(timer.receiver, replace(timer.message, number=0)) for timer in self.timers.values()]
         for receiver, message in waiting:
@@ -237,14 +246,17 @@ class Mail:
                 yield ITSELF, Message(*message.then, answer=answers.get(message.number) or _UNKNOWN_ANSWER)
 
     def fall_due(self, time: int) -> None:
-        """Carry out `FallDue`."""
+        """Turn every timer that has expired by the log time ``time`` into a due message. This executes `FallDue`."""
         while self._times and self._times[0][0] <= time:
             if (timer := self.timers.pop(heappop(self._times)[1], None)) is not None:
                 self.waiting -= 1
                 self._ring(timer, time)
 
     def _ring(self, timer: Timer, time: int) -> None:
-        """Let a timer fall due. One that repeats does not make up for times that it or its receiver has missed."""
+        """Enqueue a timer's message, and reschedule the timer if it repeats.
+
+        A repeating timer skips missed periods, and enqueues nothing while its previous message is still undelivered.
+        """
         message, due = timer.message, self.due.get(timer.receiver)
         if not due or due[0].number > message.number:
             message = self._enqueue(timer.receiver, message, time)
@@ -253,7 +265,8 @@ class Mail:
             self._set(replace(timer, due=time + timer.every - (time - timer.due) % timer.every, message=message))
 
     def _enqueue(self, receiver: Receiver, message: Message, time: int) -> Message:
-        # M1. With the time in it the number is new also after the sender was put back to a backup.
+        # Number the message now that it is due (M1). Numbers follow the clock, so that they are not reused after the
+        # sender is restored from an older backup.
         self._last = max(self._last + 1, time // 1_000)
         message = replace(message, number=self._last)
         self.news += receiver not in self.due
@@ -262,22 +275,27 @@ class Mail:
         return message
 
     def collect(self, command: Collect, time: int) -> list[Message] | None:
-        """Execute `Collect`. The messages are of one method, so that their receiver can try that on a copy."""
+        """Settle an attempt's receipts, and return its next messages, or None if another attempt has taken over.
+
+        All returned messages call the same method, so that the receiver can dry-run them as one call.
+        """
         receiver = command.receiver
         checkout = Checkout() if receiver == ITSELF else self._checkouts.setdefault(receiver, Checkout())
         if receiver != ITSELF and (checkout.attempt != command.attempt or not command.attempt):
-            if command.attempt and (command.receipts or command.last):  # M7
+            # A superseded attempt must not settle messages (M7).
+            if command.attempt and (command.receipts or command.last):
                 self._drop_if_empty(receiver)
                 return None
-            checkout.attempt, checkout.in_doubt = command.attempt, max(checkout.in_doubt, checkout.held)  # M5
+            # A new attempt takes over, so the messages that the previous one held are now in doubt (M5).
+            checkout.attempt, checkout.in_doubt = command.attempt, max(checkout.in_doubt, checkout.held)
         due = self.due.get(receiver, deque())
         for receipt in command.receipts:
             if due and due[0].number == receipt.number:  # else it was cancelled, or another dispatcher was quicker
                 self._settle(receiver, self._remove(due, 0), receipt, time)
         self._drop_if_empty(receiver)
-        taken = [] if command.last or not due else _next_batch(due, command)
-        checkout.held = taken[-1].number if taken else 0
-        return [replace(each, in_doubt=True) if each.number <= checkout.in_doubt else each for each in taken]
+        batch = [] if command.last or not due else _next_batch(due, command)
+        checkout.held = batch[-1].number if batch else 0
+        return [replace(each, in_doubt=True) if each.number <= checkout.in_doubt else each for each in batch]
 
     def _settle(self, receiver: Receiver, message: Message, receipt: Receipt, time: int) -> None:
         if message.then is not None:
@@ -285,8 +303,8 @@ class Mail:
         elif receipt.error:
             called = ".".join(filter(None, (receiver.name or "self", message.method)))
             self.failed += 1
-            told = f"{called}: {receipt.error[:300]}"
-            self.failures = [*(other for other in self.failures if other != told), told][-FAILURES:]
+            text = f"{called}: {receipt.error[:300]}"
+            self.failures = [*(other for other in self.failures if other != text), text][-FAILURES:]
 
     def receive(self, command: Receive, call: Callable[[Message], Receipt]) -> list[Receipt]:
         """Execute `Receive`, and return a receipt for each of its messages. ``call`` executes one message."""
@@ -295,7 +313,10 @@ class Mail:
         return self._inbox.receive(command, lambda messages: self._receive_own(messages, call))
 
     def _receive_own(self, messages: list[Message], call: Callable[[Message], Receipt]) -> list[Receipt]:
-        """Execute those messages to the actor itself that were not cancelled, not even by an earlier one (M6)."""
+        """Execute the actor's messages to itself, skipping cancelled ones (M6).
+
+        A message may also be cancelled by an earlier message of the same batch.
+        """
         receipts = []
         try:
             for message in messages:
@@ -312,11 +333,11 @@ class Mail:
         return position < len(due) and due[position].number == number
 
     def forget(self, command: Forget) -> None:
-        """Execute `Forget`."""
+        """Execute `Forget`: let this actor, as a receiver, drop the receipts that a sender has settled."""
         self._inbox.forget(command)
 
     def snapshot(self) -> bytes:
-        """Return the whole state, or nothing if there never was a message."""
+        """Return the outbox and inbox, serialized; empty bytes if both are still unused."""
         receipts = self._inbox.receipts
         if not (self._last or self._sent or self.timers or receipts):
             return b""
@@ -327,7 +348,7 @@ class Mail:
         return ENCODE(state)
 
     def digest(self) -> int:
-        """Equal on replicas that have sent the same in the same order; 0: they have sent nothing."""
+        """Return a hash that is equal on replicas that sent the same messages in the same order; 0 if none was sent."""
         return self._sent + self._last + self.waiting
 
 
@@ -343,7 +364,10 @@ class _Staged:
         self._latest: dict[str, Timer | Cancellation] = {}
 
     def find(self, name: str, outgoing: list[Outgoing]) -> Timer | Cancellation | None:
-        """Return the last entry with this name. A list only grows: a rollback replaces it with another."""
+        """Return the last entry of ``outgoing`` with this name, or None.
+
+        Only new entries are indexed. That is safe because the list only grows: a rollback replaces it with a new list.
+        """
         if outgoing is not self._outgoing:
             self.clear()
             self._outgoing = outgoing
@@ -355,24 +379,26 @@ class _Staged:
 def _next_batch(due: deque[Message], command: Collect) -> list[Message]:
     """Return the first due messages, as many as may be delivered by one command."""
     limit = TOGETHER if command.limits is None else min(TOGETHER, command.limits.get(due[0].method, 1))
-    taken: list[Message] = []
+    batch: list[Message] = []
     size = 0
     for message in islice(due, limit):
         size += len(message.arguments) + len(message.answer) + len(message.callee)
-        if taken and (size > TOGETHER_BYTES or message.method != taken[0].method or command.receiver.plain):
+        if batch and (size > TOGETHER_BYTES or message.method != batch[0].method or command.receiver.plain):
             break
-        taken.append(message)
-    return taken
+        batch.append(message)
+    return batch
 
 
 class _Snapshot(msgspec.Struct, array_like=True):
     """The stored form of `Mail`. In format 3 it ends after ``failures``.
 
     Attributes:
-        heard: the last receipts of each sender.
-        names: of the due messages, by number.
-        pinned: the senders that can never be forgotten.
-        idle: the stored senders that can be, oldest first.
+        last: the highest message number assigned so far.
+        sent: a running hash of all messages sent.
+        heard: the receipts that this actor keeps as a receiver, by sender.
+        names: the name of each due message, by message number.
+        pinned: the senders that this actor can never forget, because a duplicate may still arrive.
+        idle: the stored senders that this actor may forget, oldest first.
     """
 
     last: int = 0

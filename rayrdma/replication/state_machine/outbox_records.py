@@ -1,6 +1,8 @@
 """The records of messages between actors, and the commands with which a dispatcher delivers them.
 
-The rules M1 to M7 are defined in `rayrdma.replication.state_machine.outbox`.
+A message waits in its sender's outbox, as a timer until it is due. In one delivery *attempt*, a dispatcher collects due
+messages from the sender, has the receiver execute them, and brings the receipts back to the sender, which *settles*
+them by removing the messages. The rules M1 to M7 are defined in `rayrdma.replication.state_machine.outbox`.
 """
 
 from __future__ import annotations
@@ -79,7 +81,7 @@ class Timer(Record, frozen=True):
 
 
 class Cancellation(Record, frozen=True):
-    """A call of `Mail.cancel`, and what it returned."""
+    """A record of one `Mail.cancel` call: the name of the message, and whether cancelling it succeeded."""
 
     name: str
     removed: bool
@@ -110,13 +112,13 @@ class FallDue(Record, frozen=True):
 class Collect(Record, frozen=True):
     """A command to the sender: settle these receipts, and return the next messages for this receiver.
 
-    The attempt thereby declares that the other messages it held were not completed, and never will be by this attempt.
+    With this command, the attempt also declares that it has not completed the other messages it held, and never will.
     The result is None if another attempt has taken over.
 
     Attributes:
-        attempt: a random number; 0 in commands logged in format 3.
-        limits: how many messages to take, by method; one of any other method. None: as many as fit.
-        last: take no messages, because the attempt ends.
+        attempt: a random number that identifies the attempt; 0 in commands logged in format 3.
+        limits: the maximum number of messages to take, by method; 1 for unlisted methods. None takes as many as fit.
+        last: whether the attempt ends with this command, and so takes no more messages.
     """
 
     receiver: Receiver
@@ -127,7 +129,7 @@ class Collect(Record, frozen=True):
 
 
 class Receive(Record, frozen=True):
-    """A command to the receiver: execute those messages that are new to it, and return the receipts of all.
+    """A command to the receiver: execute the messages that are not duplicates, and return a receipt for every message.
 
     Attributes:
         sender: the key under which the receiver tracks the sender; empty if the actor sent the messages to itself.
@@ -138,10 +140,10 @@ class Receive(Record, frozen=True):
 
 
 class Forget(Record, frozen=True):
-    """A command to the receiver: the sender has settled the receipts up to this number (M7).
+    """A command to the receiver: the sender has settled the receipts up to this number, so they may be dropped (M7).
 
     Attributes:
-        stored: whether a backup of the sender may exist, in which these messages still wait.
+        stored: whether a backup of the sender may exist, in which these messages are still pending.
     """
 
     sender: str

@@ -1,4 +1,4 @@
-"""Waiting messages across an upgrade: one version of a class pickles their arguments, and another loads them."""
+"""Keeps pending messages working across an upgrade: the old class version pickled them, and the new one loads them."""
 
 from __future__ import annotations
 
@@ -19,20 +19,21 @@ from rayrdma.replication.state_machine.outbox_records import ITSELF, Message, Re
 
 MAX_REASON_CHARS = 200
 _CLASS_BY_VALUE = b"_make_skeleton_"
-"""Part of every pickle that contains a whole class, as cloudpickle writes those of a script."""
+"""A marker in every pickle that contains a class by value, which is how cloudpickle writes a script's classes."""
 
 
 def check_waiting(mail: Mail, value: Any, use_new: Callable[[], object], use_old: Callable[[], object]) -> None:
-    """Check that every waiting message, timer and callback still works after an upgrade.
+    """Check that every pending message, timer and callback still works after an upgrade.
 
-    A message that cannot be loaded by the old version either does not count. Messages to other replicated actors are
-    loaded by their receivers, so the sender's version does not matter to them.
+    A message that the old version cannot load either is ignored. So are messages to other replicated actors: their
+    receivers load them, so the sender's version does not matter.
 
     Args:
         value: the upgraded state.
-        use_new, use_old: switch this process to the modules of either version.
+        use_new: switches this process to the new version's modules.
+        use_old: switches this process to the old version's modules.
     Raises:
-        UsageError: one would fail.
+        UsageError: a pending call would fail with the new version.
     """
     use_new()
     for receiver, message in _distinct(mail):
@@ -45,28 +46,28 @@ def check_waiting(mail: Mail, value: Any, use_new: Callable[[], object], use_old
             owner = type(value).__name__ if receiver == ITSELF else receiver.name
             called = ".".join(filter(None, (owner, message.method)))
             raise UsageError(
-                f"nothing was upgraded: a message still waits for {called}, and {reason[:MAX_REASON_CHARS]}; keep "
+                f"nothing was upgraded: a message for {called} is still pending, and {reason[:MAX_REASON_CHARS]}; keep "
                 "the new version compatible until that message is delivered, or cancel it first"
             )
 
 
 def _distinct(mail: Mail) -> Iterator[tuple[Receiver, Message]]:
-    """Yield the calls whose arguments the sender loads, without duplicates."""
+    """Return the distinct pending calls that the sender loads itself: those to itself and to plain Ray receivers."""
     calls = ((receiver, replace(message, number=0, then=None)) for receiver, message in mail.pending_calls())
     return iter(dict.fromkeys(call for call in calls if call[0] == ITSELF or call[0].plain))
 
 
 def _problem(receiver: Receiver, message: Message, value: Any) -> str:
-    """Return why a message would fail, or nothing."""
-    kind = type(value)
-    if receiver == ITSELF and not inspect.isroutine(getattr(kind, message.method, None)):
+    """Return why a message would fail with the upgraded state ``value``, or an empty string if it would work."""
+    cls = type(value)
+    if receiver == ITSELF and not inspect.isroutine(getattr(cls, message.method, None)):
         return "the new version has no such method"
     try:
-        args, kwargs = _arguments(message, kind if receiver == ITSELF else None)
+        args, kwargs = _arguments(message, cls if receiver == ITSELF else None)
     except Exception as error:
         return f"the new version cannot load it ({type(error).__name__}: {' '.join(str(error).split())})"
     if receiver == ITSELF:
-        method = inspect.getattr_static(kind, message.method).__get__(value, kind)
+        method = inspect.getattr_static(cls, message.method).__get__(value, cls)
         try:
             _bind(method, args, kwargs)
         except TypeError as error:
@@ -79,13 +80,17 @@ def _bind(method: Any, args: list[Any], kwargs: dict[str, Any]) -> None:
     with suppress(ValueError):  # a built-in method may have no signature
         signature = inspect.signature(method, follow_wrapped=False)
         if all(each.kind in (each.VAR_POSITIONAL, each.VAR_KEYWORD) for each in signature.parameters.values()):
-            signature = inspect.signature(method)  # a decorator that passes its arguments on
+            signature = inspect.signature(method)  # look through a decorator that only forwards its arguments
         signature.bind(*args, **kwargs)
 
 
 def _arguments(message: Message, kind: type | None = None) -> tuple[list[Any], dict[str, Any]]:
-    """Load all that it takes to deliver a message, and return its arguments, with the classes that ``kind`` uses."""
-    if message.callee and not message.method:  # an actor's handle has none of the user's code
+    """Load a message as its delivery would, and return the call's positional and keyword arguments.
+
+    If the actor's class ``kind`` is given, classes that were pickled by value are replaced with those that it uses.
+    """
+    # Load the callee only if it is a Ray task. The handle of a Ray actor contains no user code.
+    if message.callee and not message.method:
         pickle.loads(message.callee)
     args, kwargs = _load(message.arguments, kind)
     if not message.answer:
@@ -110,13 +115,14 @@ def _is_loadable(message: Message) -> bool:
 
 
 def for_current_version(message: Message, kind: type) -> Message:
-    """Return a message of an actor to itself with the classes that its current version uses.
+    """Return a message from an actor to itself, rewritten to use the classes of the actor's current version.
 
-    Classes of a module are looked up by name anyway. Those of a script are part of the pickle, so after an upgrade an
+    Importable classes are looked up by name anyway. A script's classes are part of the pickle, so after an upgrade an
     enum member would not equal the new one, and a dataclass would lack its new defaults and methods.
     """
     for field in "arguments", "answer":
         if _CLASS_BY_VALUE in (data := getattr(message, field)):
-            with suppress(Exception):  # the method gets the value as it was sent, or the error of loading it
+            # On failure, keep the original bytes. The call then uses the value as it was sent, or fails to load it.
+            with suppress(Exception):
                 message = replace(message, **{field: dump(_load(data, kind), "a message", protocol=CHANGEABLE)})
     return message

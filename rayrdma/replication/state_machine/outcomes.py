@@ -1,7 +1,7 @@
-"""What a command did when it was acknowledged, and whether executing it again does the same.
+"""Records the outcome of a command when it is first executed, and compares a replay with that outcome.
 
-A stored command is replayed by another process, perhaps with other libraries. Its `Outcome` is stored with it, so that
-a replay which differs is noticed.
+A stored command is replayed by another process, perhaps with other library versions. Its `Outcome` is stored with it,
+so that a restore detects a replay that behaves differently.
 """
 
 from __future__ import annotations
@@ -23,25 +23,26 @@ from rayrdma.replication.state_machine.outbox_records import MAIL, Receipt
 from rayrdma.version import FORMAT
 
 MAX_RESULT_BYTES = 256
-"""A result up to this size is stored. Of a larger one, the outcome only says that the call returned."""
+"""The size limit of a stored result. If a result is larger, the outcome only records that the call returned."""
 MAX_ERROR_CHARS = 200
 _CURRENT_NAMES = {old.partition(":")[2]: new.partition(":")[2] for old, new in MOVED_NAMES.items()}
 """The current name of each of rayrdma's classes that an earlier release stored under another name."""
 
 State = Callable[[], int]
-"""Returns the digest of an actor's state now."""
+"""A function that returns the digest of an actor's current state."""
 
 
 class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, gc=False):
     """The outcome of one command.
 
-    The result is stored instead of a checksum, because equal values may be pickled to different bytes.
+    The result itself is stored, not a checksum, because equal values may be pickled to different bytes.
 
     Attributes:
         result: the packed result; empty if the command raised or the result is too large.
-        error: the class name of the exception that it raised, or those of the messages that it delivered.
-        state: the digest of the actor's state afterwards; 0 if none was taken.
-        format: the `FORMAT` that took the digest. Digests of different formats are not comparable.
+        error: the class name of the exception that the command raised. For a command that delivers messages, the
+            comma-separated class names of the exceptions that the messages raised.
+        state: the digest of the actor's state after the command; 0 if none was computed.
+        format: the `FORMAT` of the release that computed the digest. Digests of different formats are not comparable.
     """
 
     result: bytes = b""
@@ -51,7 +52,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
 
 
 class ReplayDiffers(OtherCode):
-    """Replaying the stored commands of the actor ``name`` does not do what they did when they were acknowledged.
+    """A restore failed, because a replayed command of the actor ``name`` behaved differently than it did originally.
 
     Attributes:
         reason: which command differs, and how.
@@ -71,11 +72,11 @@ def outcome_of(method: str, result: bytes, state: int = 0) -> Outcome:
 
 
 def _errors(method: str, result: bytes) -> list[str]:
-    """Return the error that a command has raised, or those of the messages that it has delivered."""
+    """Return the error texts in a command's result: its own exception, or those of the messages that it delivered."""
     if error := error_in(result):
         return [error]
     if method.startswith(MAIL):
-        with suppress(msgspec.DecodeError, TypeError):  # the command delivers nothing
+        with suppress(msgspec.DecodeError, TypeError):  # this outbox command returns no receipts
             return [receipt.error for receipt in _read_receipts(load(result)) if receipt.error]
     return []
 
@@ -88,25 +89,27 @@ def first_error(method: str, result: bytes) -> str:
 class Comparison:
     """Compares the replayed commands of one actor with their stored outcomes.
 
-    If a state digest matches, earlier differences have left no trace in the actor, and are dropped. If the result of
-    that very call differs, its method is known to return something that varies, such as the time, and its later results
-    are not compared.
+    If a state digest matches, earlier differences have not affected the actor's state, and are dropped. If the state
+    matches but that same call's result differs, the method evidently returns something that varies, such as the time,
+    and its later results are not compared.
 
     Attributes:
-        difference: the first difference that still counts; empty if there is none.
+        difference: a description of the first difference that has not been dropped; empty if there is none.
     """
 
     def __init__(self) -> None:
         self.difference = ""
         self._permanent = False
-        self._varying: set[str] = set()  # methods
+        self._varying: set[str] = set()  # the methods whose results vary and are no longer compared
 
     def add(self, call: str, method: str, stored: Outcome, result: bytes, state: State, isolated: bool = True) -> None:
-        """Compare the next command.
+        """Compare the next replayed command with its stored outcome, and update `difference`.
 
         Args:
-            call: its name for people.
-            isolated: whether the command can only have changed this actor.
+            call: the command's display name, for the error message.
+            result: the packed result of the replay.
+            state: returns the digest of the state after the replay.
+            isolated: whether the command can only have changed this actor. If not, a difference is never dropped.
         """
         if method in self._varying:
             stored = msgspec.structs.replace(stored, result=b"")
@@ -127,7 +130,7 @@ def state_digest(state: State) -> int:
     """Return the digest of a state, or 0 if the state cannot be pickled."""
     try:
         return state()
-    except Exception:  # the next snapshot reports the attribute
+    except Exception:  # the next snapshot fails too, and its error names the attribute at fault
         return 0
 
 
@@ -151,15 +154,15 @@ def _equal(stored: bytes, replayed: bytes) -> bool:
         return True
     try:
         return digest(_unpacked(stored)) == digest(_unpacked(replayed))
-    except Exception:  # one of them cannot be loaded here, so they cannot be shown to be equal
+    except Exception:  # one result cannot be loaded in this process, so treat the two as different
         return False
 
 
 def _unpacked(result: bytes) -> Any:
-    """Load a result, and the packed results in it if it is that of a transaction."""
+    """Load a packed result. If it is a transaction's list of packed results, load each of those too."""
     value = load(result)
     if type(value) is list and all(type(each) is bytes for each in value):
-        with suppress(Exception):  # they are the user's own bytes
+        with suppress(Exception):  # if they do not load, this is an ordinary list of bytes that a method returned
             return [*map(load, value)]
     return value
 
@@ -171,7 +174,7 @@ def _shown(result: bytes) -> str:
 
 
 def call_name(kind: str, method: str) -> str:
-    """Return a command of an actor of the class ``kind`` as people know it."""
+    """Return the display name of a command, such as ``Ledger.add``, given the name of the actor's class."""
     kind = kind.rpartition(".")[2]
     if method.startswith(MAIL):
         return f"a message to {kind}.{method.removeprefix(MAIL)}".removesuffix(".")
@@ -179,7 +182,7 @@ def call_name(kind: str, method: str) -> str:
 
 
 def remedy(name: str) -> str:
-    """Return what the user can do about a replay that differs."""
+    """Return the advice at the end of a `ReplayDiffers` message for the actor ``name``."""
     accept = shlex.join(("rayrdma", "accept-replay", name))
     return (
         "if a library has changed, restore the actor once with the old one; if a method is not deterministic or a read "
@@ -188,7 +191,7 @@ def remedy(name: str) -> str:
 
 
 def read_outcomes(data: bytes) -> list[Outcome | None]:
-    """Decode `MemberRecord.outcomes`."""
+    """Decode the outcomes in a pooled actor's record. An entry is None if no outcome was stored for that command."""
     return _read_outcomes(data) if data else []
 
 

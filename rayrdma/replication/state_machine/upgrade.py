@@ -20,7 +20,7 @@ Its argument is that of an ``UPGRADE`` command, or empty for the version that th
 
 def load_no_version(version: bytes) -> type:
     """Raise UsageError. This is the `VersionLoader` of a state machine that cannot be upgraded."""
-    raise UsageError("this state machine has no other version of its class")
+    raise UsageError("this state machine cannot be upgraded, because it has no loader for other class versions")
 
 
 def convert_state(actor: MethodContext, load: VersionLoader, old: bytes, new: bytes, dry_run: bool) -> Any:
@@ -37,7 +37,7 @@ def convert_state(actor: MethodContext, load: VersionLoader, old: bytes, new: by
     """
     try:
         new_class = load(new)
-        load(old)  # taking the state apart runs the old version's code
+        load(old)  # serializing the old state runs the old version's code, such as __getstate__
         old_state = TakenApart(actor.value, new_class)
         load(new)
         value = old_state.made_anew()
@@ -45,7 +45,7 @@ def convert_state(actor: MethodContext, load: VersionLoader, old: bytes, new: by
         if dry_run:
             check_waiting(actor.mail, value, lambda: load(new), lambda: load(old))
         if actor.outgoing:
-            raise UsageError("an upgrade can not send or cancel messages; call a method after it that does")
+            raise UsageError("an upgrade cannot send or cancel messages; do that in a method after the upgrade")
         return value
     finally:
         actor.outgoing = []

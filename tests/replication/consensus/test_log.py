@@ -239,11 +239,11 @@ def test_a_method_that_leaves_what_can_not_be_copied_is_refused() -> None:
     _, one, *refused, two = answers(Shelf, [("put", (1,)), ("lock", ()), ("lock", ()), ("put", (2,))]).answers
     assert (one, two) == (1, 2)
     for error in refused:
-        assert "Shelf.lock was not carried out, for Shelf.things[1] can not be copied to other replicas" in str(error)
+        assert "Shelf.lock was not executed, because Shelf.things[1] cannot be copied to other replicas" in str(error)
 
 
 def test_a_log_whose_state_can_not_be_copied_refuses_everything() -> None:
     """As soon as the ring is full; until then it goes on: the method did so only after it had been tried."""
     last = answers(Shelf, [*[("lock", ("a",))] * 3, ("lock", ()), *[("lock", ("more",))] * 20]).answers[-1]
     assert isinstance(last, RequestRefused)
-    assert "can not be copied to other replicas: cannot pickle '_thread.lock' object" in last.why
+    assert "cannot be copied to other replicas: cannot pickle '_thread.lock' object" in last.why

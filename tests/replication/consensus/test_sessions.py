@@ -93,7 +93,9 @@ def test_a_read_that_writes_now_and_then_is_refused_in_the_end() -> None:
     sessions = Sessions(ObjectMachine(Stock(int, apple=3)), 9, MemorySet(0, (0,)), room=100, tidy=4)
     assert [unpack(sessions.read("count", pack(("apple",)))) for _ in range(3)] == [3, 3, 3]
     for _ in range(2):
-        with pytest.raises(UsageError, match=r"^Stock.count changes Stock\['pear'\]; leave out its @rayrdma.read$"):
+        with pytest.raises(
+            UsageError, match=r"^Stock.count is read-only but changes Stock\['pear'\]; remove @rayrdma.read from it$"
+        ):
             unpack(sessions.read("count", pack(("pear",))))
     assert sessions.machine.value == {"apple": 3}
 

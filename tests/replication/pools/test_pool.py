@@ -150,17 +150,17 @@ def test_a_method_that_is_alone_keeps_what_it_did_before_it_raised_unless_it_is_
 
 def test_what_a_step_can_not_do_is_refused(led):
     a, b = led.make(Account(1)), led.make(Account(2))
-    with pytest.raises(UsageError, match=r"^'other' is not in the pool of this step: .*rayrdma\.send"):
+    with pytest.raises(UsageError, match=r"^'other' is not in the pool of this transaction: .*rayrdma\.send"):
         led.call(a, "ask", "0" * 16, "put", 1)
-    with pytest.raises(UsageError, match="is not in the pool of this step"):
+    with pytest.raises(UsageError, match="is not in the pool of this transaction"):
         led.call(led.make(Account(knows=None)), "ask", b, "put", 1)
-    with pytest.raises(UsageError, match="can not be called while one of its methods runs"):
+    with pytest.raises(UsageError, match="cannot be called while one of its methods is running"):
         led.call(a, "ask", b, "ask", a, "put", 1)
-    with pytest.raises(UsageError, match=r"things\[0\] can not be copied"):
+    with pytest.raises(UsageError, match=r"things\[0\] cannot be copied"):
         led.ask(TOGETHER, step((a, "put", 5), (b, "lock")))
-    with pytest.raises(UsageError, match=r"a method with @rayrdma\.read can not call clear"):
+    with pytest.raises(UsageError, match=r"a read-only method cannot call clear"):
         led.read(a, "get", b, "clear")
-    with pytest.raises(UsageError, match=r"Account\.peek changes Account\.money"):
+    with pytest.raises(UsageError, match=r"Account\.peek is read-only but changes Account\.money"):
         led.read(a, "peek")
     assert (led.read(a, "get", b), money(led.sessions, a, b)) == (2, [1, 2])
 
@@ -187,7 +187,7 @@ def test_an_atomic_neighbour_changes_nothing_if_its_exception_is_caught(led):
 
 def test_a_state_that_can_not_be_loaded_is_refused_and_no_step_is_left_half_done(led):
     a, b = led.make(Account(5)), led.make(Account(5))
-    with pytest.raises(UsageError, match=r"^Account\.keep_error was not carried out, for Account\.things\[0\] can"):
+    with pytest.raises(UsageError, match=r"^Account\.keep_error was not executed, because Account\.things\[0\] can"):
         led.call(a, "keep_error")
     led.sessions.proposal = lambda slot, time, requests, most, more: requests  # as if no twin had shown it
     led.call(a, "keep_error")
@@ -210,7 +210,7 @@ def test_a_step_that_reaches_a_suspect_is_refused(led):
     a, b = led.make(Account(1)), led.make(Account(), name="b")
     led.pool.notes.accuse(b, "put has not ended")
     RAN.clear()
-    with pytest.raises(UsageError, match=r"^'b' is not in the pool of this step"):
+    with pytest.raises(UsageError, match=r"^'b' is not in the pool of this transaction"):
         led.call(a, "pay", b, 1)
     assert not RAN
 
@@ -302,7 +302,7 @@ def test_limits_refuse_what_grows_and_nothing_else(led):
 
 def test_what_can_not_be_pickled_stays_with_its_member(led):
     a, b = led.make(Account()), led.make(Account(7))
-    with pytest.raises(UsageError, match=r"^Account\.lock was not carried out, for Account\.things\[0\] can not be"):
+    with pytest.raises(UsageError, match=r"^Account\.lock was not executed, because Account\.things\[0\] cannot be"):
         led.call(a, "lock")
     led.sessions.proposal = lambda slot, time, requests, most, more: requests  # as if no twin had shown it
     led.call(a, "lock")
@@ -377,7 +377,9 @@ def test_a_full_pool_says_when_it_has_room(led, monkeypatch):
     monkeypatch.setattr(pools, "MOST", 2)
     led.make(Count(), name="there")
     led.make(Count(), ttl=7.0)
-    with pytest.raises(PoolFull, match="this pool has 2 objects, which are the most; stop some") as full:
+    with pytest.raises(
+        PoolFull, match="this pool has reached its limit of 2 actors; create new ones with another pool="
+    ) as full:
         led.make(Count())
     assert (full.value.seconds, bool(led.ask(MAKE, *making(Count(), name="there")[1]))) == (7.0, True)
 
@@ -400,7 +402,7 @@ def test_an_upgrade_is_one_members_and_changes_nothing_if_it_raises(led):
     late = replica()
     late.restore(led.follower().snapshot())
     assert (led.call(a, "get"), late.machine.wake(a).value.cents, money(late, b)) == (25, 25, [0])
-    with pytest.raises(RuntimeError, match="get may change the object since that was upgraded"):
+    with pytest.raises(RuntimeError, match="get is no longer read-only after an upgrade"):
         led.read(a, "get")
 
 

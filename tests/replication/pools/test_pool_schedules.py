@@ -121,7 +121,7 @@ class World:
         suspects = {*self.leader.pool.notes.suspects}
         if self.rng.random() < 0.2:
             for first, again in zip(answers, self.decide(commands), strict=True):
-                deferred = b"was carried out" in again
+                deferred = b"was executed" in again
                 assert deferred or error_in(first) == error_in(again), (
                     "P2: a command that came again has another answer"
                 )

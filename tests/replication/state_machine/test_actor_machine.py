@@ -134,12 +134,13 @@ def test_what_is_no_command_is_told(method: str) -> None:
         call(ObjectMachine(Account()), method)
     assert str(error.value) == (
         f"Account has no method {method!r} that can be replicated; it has "
-        "clock, draw, keep, leave, lines, put, spread, take, when (public ones, neither async nor generators)"
+        "clock, draw, keep, leave, lines, put, spread, take, when "
+        "(a method must be public, and neither async nor a generator)"
     )
 
 
 def test_an_answer_that_can_not_be_sent_is_told() -> None:
-    with pytest.raises(UsageError, match=r"^the answer can not be sent to other processes: cannot pickle"):
+    with pytest.raises(UsageError, match=r"^the result cannot be sent to other processes: cannot pickle"):
         call(ObjectMachine(Account()), "lines")
 
 
@@ -149,9 +150,9 @@ class Elsewhere:
 
 
 def test_it_is_said_whether_a_call_was_carried_out_that_needs_a_module_one_side_lacks() -> None:
-    with pytest.raises(ModuleNotFoundError, match=r"^the call was not carried out, .* No module named 'elsewhere'; "):
+    with pytest.raises(ModuleNotFoundError, match=r"^the call was not executed, .* No module named 'elsewhere'; "):
         call(ObjectMachine(Account()), "put", Elsewhere())
-    with pytest.raises(ModuleNotFoundError, match=r"^the call was carried out, but .* No module named 'elsewhere'; "):
+    with pytest.raises(ModuleNotFoundError, match=r"^the call was executed, but .* No module named 'elsewhere'; "):
         unpack(dump(Elsewhere(), "the answer"))
 
 
@@ -163,14 +164,14 @@ class Newer:
 
 
 def test_it_is_said_whether_a_call_was_carried_out_whose_classes_have_another_version_on_one_side() -> None:
-    with pytest.raises(EnvironmentProblem, match=r"^the call was not carried out, .* invalid literal .* 'two'; "):
+    with pytest.raises(EnvironmentProblem, match=r"^the call was not executed, .* invalid literal .* 'two'; "):
         call(ObjectMachine(Account()), "put", Newer())
-    with pytest.raises(EnvironmentProblem, match=r"^the call was carried out, but .* invalid literal .* 'two'; "):
+    with pytest.raises(EnvironmentProblem, match=r"^the call was executed, but .* invalid literal .* 'two'; "):
         unpack(dump(Newer(), "the answer"))
 
 
 def test_arguments_that_can_not_be_sent_are_refused() -> None:
-    with pytest.raises(UsageError, match=r"^the arguments can not be sent to other processes: cannot pickle"):
+    with pytest.raises(UsageError, match=r"^the arguments cannot be sent to other processes: cannot pickle"):
         pack((threading.Lock(),))
 
 
@@ -207,9 +208,7 @@ def test_a_class_can_be_tested_by_itself() -> None:
 def test_a_read_has_no_time(method: str, source: str) -> None:
     with pytest.raises(UsageError) as error:
         call(ObjectMachine(Account()), method, at=NEVER)
-    assert str(error.value) == (
-        f"{source} needs a place in the log, which a method with @rayrdma.read has not; leave that out"
-    )
+    assert str(error.value) == (f"a read-only method cannot call {source}; remove @rayrdma.read from the method")
 
 
 class Shelf:
@@ -273,7 +272,9 @@ def test_what_a_read_has_cached_is_not_there_for_a_method_that_writes() -> None:
 
 def test_a_read_that_changes_the_object_is_refused() -> None:
     machine = ObjectMachine(Shelf(1))
-    with pytest.raises(UsageError, match=r"^Shelf.count changes Shelf.counts; leave out its @rayrdma.read$"):
+    with pytest.raises(
+        UsageError, match=r"^Shelf.count is read-only but changes Shelf.counts; remove @rayrdma.read from it$"
+    ):
         call(machine, REFUSE, *load(machine.try_read("count", pack(("a",))))[0], at=NEVER)
     assert not machine.value.counts
     machine.value.counts["a"] = 3
@@ -298,12 +299,12 @@ def test_a_snapshot_brings_the_state_back() -> None:
     [
         (
             b"",
-            "^the snapshot of Account can not be read: Input data was truncated; use the code that",
+            "^the snapshot of Account cannot be loaded: Input data was truncated; use the code that",
         ),
-        (pickle.dumps([1]), "^the snapshot holds a list, not a Account; restore one of this log$"),
+        (pickle.dumps([1]), "^the snapshot holds a list, not a Account; use a snapshot of this actor$"),
         (
             b"\x80\x05cshop\nCart\n.",
-            "^the snapshot of Account can not be read: No module named 'shop'; use the code that wrote",
+            "^the snapshot of Account cannot be loaded: No module named 'shop'; use the code that wrote",
         ),
     ],
 )
@@ -353,7 +354,7 @@ def chain(length: int) -> Any:
     return state
 
 
-HOW = "; make it in the method that uses it, or leave it out of the state by __getstate__"
+HOW = "; create it in the method that uses it, or exclude it from the state with __getstate__"
 
 
 @pytest.mark.parametrize(
@@ -361,19 +362,19 @@ HOW = "; make it in the method that uses it, or leave it out of the state by __g
     [
         (
             lambda: Holder(threading.Lock()),
-            "Holder.jobs['a'][1] can not be copied to other replicas: cannot pickle '_t",
+            "Holder.jobs['a'][1] cannot be copied to other replicas: cannot pickle '_t",
         ),
         (
             lambda: Holder(x for x in "ab"),
-            "Holder.jobs['a'][1] can not be copied to other replicas: cannot pickle 'gen",
+            "Holder.jobs['a'][1] cannot be copied to other replicas: cannot pickle 'gen",
         ),
-        (Back, "Back.guard can not be copied to other replicas: cannot pickle '_thread.lock' object" + HOW),
-        (Slot, "Slot.lock can not be copied to other replicas: cannot pickle '_thread.lock' object" + HOW),
+        (Back, "Back.guard cannot be copied to other replicas: cannot pickle '_thread.lock' object" + HOW),
+        (Slot, "Slot.lock cannot be copied to other replicas: cannot pickle '_thread.lock' object" + HOW),
         (
             lambda: Holder(Forgetful()),
-            "Holder.jobs['a'][1] can not be copied to other replicas: the copy differs" + HOW,
+            "Holder.jobs['a'][1] cannot be copied to other replicas: the copy differs" + HOW,
         ),
-        (lambda: Holder(chain(10_000)), "Holder can not be copied to other replicas: "),
+        (lambda: Holder(chain(10_000)), "Holder cannot be copied to other replicas: "),
     ],
 )
 def test_what_can_not_be_copied_is_refused_by_its_name(make: Any, message: str) -> None:
@@ -386,7 +387,7 @@ def test_what_can_not_be_copied_is_refused_by_its_name(make: Any, message: str) 
 @pytest.mark.parametrize("mode", ["r", "w"])
 def test_an_open_file_is_refused(tmp_path: Path, mode: str) -> None:
     (tmp_path / "log").touch()
-    with (tmp_path / "log").open(mode) as file, pytest.raises(UsageError, match=r"^Holder.jobs\['a'\]\[1\] can not be"):
+    with (tmp_path / "log").open(mode) as file, pytest.raises(UsageError, match=r"^Holder.jobs\['a'\]\[1\] cannot be"):
         ObjectMachine(Holder(file))
 
 
@@ -394,9 +395,7 @@ def test_what_a_method_puts_into_the_state_is_named_when_it_can_not_be_copied() 
     machine = ObjectMachine(Account())
     call(machine, "keep", "lock")
     for look in (machine.digest, machine.snapshot):
-        with pytest.raises(
-            UsageError, match=r"^Account.seen\['kept'\] can not be copied to other replicas: cannot pic"
-        ):
+        with pytest.raises(UsageError, match=r"^Account.seen\['kept'\] cannot be copied to other replicas: cannot pic"):
             look()
 
 
@@ -427,9 +426,7 @@ def test_a_method_that_changes_the_class_is_refused(name: str, method: str, args
     for _ in range(2):
         refused = machine.try_call((method, pack(args), NEVER), 1000)
         assert isinstance(refused, bytes)
-        with pytest.raises(
-            UsageError, match=rf"^Inventory.{method} was not .* Inventory.{name} belongs to the class, and is"
-        ):
+        with pytest.raises(UsageError, match=rf"^Inventory.{method} was not .* Inventory.{name} is a class attribute"):
             call(machine, REFUSE, *load(refused)[0], at=NEVER)
         assert not getattr(Inventory, name)
     assert isinstance(machine.try_call(("own", pack(), NEVER), 1 << 20), int)
@@ -437,7 +434,7 @@ def test_a_method_that_changes_the_class_is_refused(name: str, method: str, args
 
 def test_what_may_be_a_cache_of_the_class_is_named() -> None:
     machine = ObjectMachine(Inventory())
-    with pytest.warns(UserWarning, match=r"^Inventory._stock belongs to the class, and is not kept; "):
+    with pytest.warns(UserWarning, match=r"^Inventory._stock is a class attribute, which is not replicated; "):
         assert isinstance(machine.try_call(("add", pack(("_stock",)), NEVER), 1000), int)
     assert isinstance(machine.try_call(("add", pack(("_stock",)), NEVER), 1000), int), "no replica ends by a warning"
 
@@ -510,12 +507,12 @@ def test_a_method_that_reads_the_clock_is_named() -> None:
     before = machine.snapshot()
     calls = commands(("put", 1), ("draw",), ("when",), ("put", -1), ("clock",), ("put", 2))
     assert blame(machine, before, calls) == (
-        "Account.clock is not deterministic: on equal states, with equal arguments, it does two things; "
-        "take time and random numbers from rayrdma.now() and rayrdma.random()"
+        "Account.clock is not deterministic: two runs with the same state and arguments differ; "
+        "use rayrdma.now() for the time and rayrdma.random() for random numbers"
     )
     assert machine.value.balance == 0, "it runs on copies"
     assert blame(machine, before, calls[:4]).startswith(
-        "replicas of Account differ, but no method that was called since the last snapshot explains it: look for time,"
+        "the replicas of Account have diverged, but no call since the last snapshot explains it; check the methods"
     )
 
 
@@ -542,8 +539,8 @@ def test_a_method_that_differs_between_processes_is_named() -> None:
     assert theirs[0][0] == theirs[1][0]
     different = next(trace for trace in theirs if trace != retrace(machine, machine.snapshot(), calls))
     assert blame(machine, machine.snapshot(), calls, different) == (
-        "Account.spread differs between processes: it may depend on the order of a set (sort it first), "
-        "on a global variable, or on the machine it runs on"
+        "Account.spread differs between processes: check whether it depends on the order of a set (sort it first), "
+        "on a global variable, or on the node that it runs on"
     )
 
 

@@ -164,7 +164,7 @@ class Slow:
 @pytest.mark.live
 def test_who_calls_need_not_wait_for_ever(on_ray: str, tmp_path: Path) -> None:
     slow = Slow.remote()
-    with pytest.raises(UsageError, match="a method of Slow can not call replicated actors"):
+    with pytest.raises(UsageError, match="a method of Slow cannot call replicated actors"):
         slow.call(slow)
     assert slow.wait("/") == 1
     wait_for(lambda: slow.get.options(stale=True)() == 1, "the nearest replica")

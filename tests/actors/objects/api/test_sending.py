@@ -123,7 +123,7 @@ def test_messages_do_not_multiply_for_ever(monkeypatch):
         (lambda self: rayrdma.send("note"), "cannot send a message to this str"),
         (lambda self: rayrdma.send(Diary().note), "cannot send a message to this method"),
         (lambda self: rayrdma.send(ray.remote(lambda: 1)), "Give it a last parameter 'number'"),
-        (lambda self: rayrdma.send(self.note, (each for each in ())), "the arguments can not be sent"),
+        (lambda self: rayrdma.send(self.note, (each for each in ())), "the arguments cannot be sent"),
         (lambda self: rayrdma.send(self.note, delay=5), "Diary.note does not take these arguments: .* 'delay'"),
         (lambda self: rayrdma.send(self.note, then=partial(self.do, 1)), "by the message's result: too many"),
         (lambda self: rayrdma.cancel(None), r"cancel\(\) takes the name that send\(\) returned"),
@@ -143,9 +143,9 @@ def test_only_commands_send():
 
     with pytest.raises(UsageError, match="other than __init__"):
         rayrdma.send(Diary().note)
-    with pytest.raises(UsageError, match="needs a place in the log"):
+    with pytest.raises(UsageError, match="a read-only method cannot call"):
         unpack(Post().machine.call("do", pack([lambda self: rayrdma.send(self.note)]), NEVER))
-    with pytest.raises(UsageError, match="an upgrade can not send"):
+    with pytest.raises(UsageError, match="an upgrade cannot send"):
         Post(upgraded=Sending).call(UPGRADE, b"2")
 
 

@@ -66,7 +66,7 @@ def test_an_upgrade_that_can_not_be_changes_nothing(on_ray: str) -> None:
         assert tally.add("a") == 1
         with pytest.raises(KeyError, match="price"):
             tally.upgrade(Refusing)
-        with pytest.raises(UsageError, match="can not call Ray"):
+        with pytest.raises(UsageError, match="cannot call Ray"):
             tally.upgrade(Asking)
         with pytest.raises(UsageError, match=r"upgrade\(\) takes the new version of the class, not 'Pairs'"):
             tally.upgrade("Pairs")  # type: ignore[arg-type]
@@ -109,7 +109,7 @@ def test_a_dataclass_may_not_lose_a_field_by_an_upgrade() -> None:
     state = ObjectMachine(shop()()).snapshot()
     assert isinstance(try_upgrade(first, ENCODE(plain), state, 60), int)
     told = try_upgrade(first, ENCODE(made), state, 60)
-    assert str(told).startswith("Item.tags is new, and would be missing in each Item that there is; ")
+    assert str(told).startswith("Item.tags is a new field, which existing Item instances would lack; ")
 
 
 @pytest.mark.live
@@ -138,7 +138,7 @@ def test_a_captured_value_is_upgraded_and_a_waiting_timer_must_fit(on_ray: str, 
         till.upgrade(with_fees({"card": 2}))
         assert till.fee() == 2
         timer = till.later()
-        with pytest.raises(UsageError, match=r"still waits for Strict\.fee, .*'way'.* cancel it first$"):
+        with pytest.raises(UsageError, match=r"for Strict\.fee is still pending, .*'way'.* cancel it first$"):
             till.upgrade(Strict)
         assert till.cancel(timer)
         if shares is None:

@@ -63,7 +63,7 @@ REASONS = {
     "module": "No module named 'kinds'",
     "class": "attribute 'Note'",
     "member": "'fax' is not a valid Way",
-    "field": "Note.tags is new",
+    "field": "Note.tags is a new field",
     "signature": "do not fit the new signature",
     "method": "no such method",
 }
@@ -146,5 +146,5 @@ def test_an_upgrade_is_refused_or_the_message_works(tmp_path, source):
         else:
             assert REASONS[name] in str(refusal), (name, way)
             assert re.fullmatch(
-                r"nothing was upgraded: a message still waits for Shop\.(remind|got), .* first", refusal
+                r"nothing was upgraded: a message for Shop\.(remind|got) is still pending, .* first", refusal
             )

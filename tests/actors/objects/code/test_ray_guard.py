@@ -89,7 +89,9 @@ def test_a_method_that_writes_is_no_read(shelf: Handle) -> None:
     shelf.keep(1)
     with shelf.join() as local:
         for pop in shelf.pop, shelf.pop.options(stale=True), local.pop:
-            with pytest.raises(UsageError, match=r"^Shelf.pop changes Shelf.kept; leave out its @rayrdma.read$"):
+            with pytest.raises(
+                UsageError, match=r"^Shelf.pop is read-only but changes Shelf.kept; remove @rayrdma.read from it$"
+            ):
                 pop()
     assert shelf.get() == 1
 
@@ -113,9 +115,9 @@ def test_a_method_has_no_effects(shelf: Handle) -> None:
         with pytest.raises(UsageError) as error:
             shelf.do(what)
         assert str(error.value) == (
-            f"a method of Shelf can not call {'replicated actors' if 'replicated' in what else 'Ray'}, for each "
-            "replica would; say rayrdma.send(other.method, ...), or return what is to be done, "
-            "and have the caller do it"
+            f"a method of Shelf cannot call {'replicated actors' if 'replicated' in what else 'Ray'}, because every "
+            "replica would repeat the call; use rayrdma.send(other.method, ...), or return a value "
+            "and let the caller make the call"
         )
     assert ray.get(shelf.get().answer.remote()) == 42, "and what is detached can be kept"
     ray.kill(actor)

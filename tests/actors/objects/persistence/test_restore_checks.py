@@ -308,7 +308,7 @@ def test_an_exception_with_its_own_constructor_is_kept(cluster, monkeypatch):
 @pytest.mark.parametrize("how", ["unpicklable", "unloadable"])
 def test_a_call_that_leaves_a_state_that_cannot_be_copied_is_refused(cluster, how):
     with cluster.run():
-        with pytest.raises(UsageError, match=r"Volatile\.spoil was not carried out, for Volatile\.rows\[0\]"):
+        with pytest.raises(UsageError, match=r"Volatile\.spoil was not executed, because Volatile\.rows\[0\]"):
             cluster.call("spoil", how)
         cluster.call("scale", 3)
     assert cluster.rows() == [3]

@@ -48,12 +48,12 @@ def test_a_restore_leaves_out_no_call_whose_arguments_lack_their_module(tmp_path
     monkeypatch.syspath_prepend(tmp_path)
     five = pack([importlib.import_module("amounts").Amount(5)])
     with held(restored(tmp_path)) as (_, call):
-        with pytest.raises(ModuleNotFoundError, match="the call was not carried out"):
+        with pytest.raises(ModuleNotFoundError, match="the call was not executed"):
             call("sell", five.replace(b"amounts", b"unknown"))
         assert call("sell", five) == 5
     del sys.modules["amounts"]
     module.rename(tmp_path / "unknown.py")
-    with pytest.raises(rayrdma.EnvironmentProblem, match="No module named 'amounts'; install that again"):
+    with pytest.raises(rayrdma.EnvironmentProblem, match="No module named 'amounts'; reinstall the missing module"):
         restored(tmp_path)
     shutil.copy(tmp_path / "unknown.py", module)
     assert begin(spec_of(tmp_path, hard_shop.HardShop))[1] == 5, "and what was refused stays so"

@@ -56,7 +56,7 @@ def test_calls_follow_an_object_that_never_ends_once_and_in_their_order(on_ray, 
         assert (ray.get(answers), in_loop.result()) == ([*range(1, 8)], [*range(1, 6)])
     wait_for(lambda: told.get() == 7, "on_change to follow")
     stop()
-    with pytest.raises(rayrdma.UsageError, match="'slow' is not in the pool of this step"):
+    with pytest.raises(rayrdma.UsageError, match="'slow' is not in the pool of this transaction"):
         neighbour.pay(slow, 1)
     neighbour.send(slow, 1)
     wait_for(lambda: slow.get() == 8, "a message to follow")
@@ -71,7 +71,7 @@ def test_an_object_that_kills_whoever_holds_it_keeps_its_state_and_kills_its_own
     stored = Account.options(storage_path=tmp_path)
     neighbour, killer = (stored.options(name=name).remote(5) for name in ("neighbour", "killer"))
     killer.put(1)
-    with pytest.raises(rayrdma.UsageError, match="'killer' is not in the pool of this step"):
+    with pytest.raises(rayrdma.UsageError, match="'killer' is not in the pool of this transaction"):
         neighbour.call(killer.die_without, tmp_path / "mended")  # which is not the neighbour's fault
     with ThreadPoolExecutor() as threads:
         answer = threads.submit(killer.die_without, tmp_path / "mended")
