@@ -1,4 +1,4 @@
-"""m&m Paxos that is content with half of the memories."""
+"""A broken m&m Paxos that accepts responses from only half of the memories."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from rayrdma.protocols.mm_paxos import Answers, MMPaxos
 
 
 class Half(MMPaxos):
-    """One process of it."""
+    """A process whose quorums need not intersect."""
 
     name = "half"
-    checks = ()  # all that shall count here is whether two decide differently
+    checks = ()  # drop the inherited invariants, so that only a disagreement is reported
 
     def enough(self, answers: Answers) -> bool:
-        return 2 * len({acceptor for _, acceptor in answers}) >= self.process.n  # change >= to >, and look again
+        return 2 * len({acceptor for _, acceptor in answers}) >= self.process.n  # change >= to >, and run again

@@ -1,4 +1,4 @@
-"""Paxos whose leaders may skip the first phase, in which they would ask what was accepted."""
+"""A broken Paxos whose leaders skip the first phase, in which they would learn what was already accepted."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from rayrdma.protocols.paxos import PaxosTwoPhase
 
 
 class Hasty(PaxosTwoPhase):
-    """One process of it."""
+    """A process that proposes its own value in every ballot, unless `asks_first` is set."""
 
     name = "hasty"
-    checks = ()  # all that shall count here is whether two decide differently
-    asks_first = False  # change this line, and look again
+    checks = ()  # drop the inherited invariants, so that only a disagreement is reported
+    asks_first = False  # change this to True, and run again
 
     async def lead(self, value: Value) -> None:
         if self.asks_first:
