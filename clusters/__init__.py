@@ -1,1 +1,1 @@
-"""Shared-memory graphs and where parties are placed."""
+"""Shared-memory graphs and their fault tolerance, actor placement, and the resource limits of a host."""

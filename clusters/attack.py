@@ -1,9 +1,13 @@
-"""The worst crashes that a search finds: survivors that speak for as few processes as possible.
+"""Heuristic search for the worst crashes in a shared-memory graph.
 
-Survivors grow greedily from several processes, and then single ones are exchanged (simulated annealing). Nothing here
-proves that there is no worse set; what is found is checked by counting, so an attack is always real. (It found an
-optimal one for every graph that was also solved exactly, up to 64 processes.) The same search on the graph of distances
-up to two finds both sides of an SM-cut. A search depends on its seed and not on the clock.
+A surviving process *represents* itself and its neighbours. Hybrid Ben-Or (HBO) blocks unless the survivors represent a
+majority, so an attack is a set of survivors that represents as few processes as possible.
+
+The search grows a set greedily from several start processes and then swaps single members (simulated annealing). It
+does not prove that no worse set exists, but each result is verified by counting, so a reported attack is always real.
+(It found an optimal attack on every graph that was also solved exactly, up to 64 processes.) Run on the graph that
+joins processes at distance two or less, the same search finds an SM-cut: two sets of processes that can reach no common
+memory. Results depend on the seed and never on the clock.
 """
 
 from __future__ import annotations
@@ -21,35 +25,35 @@ Rows = tuple[npt.NDArray[np.int64], npt.NDArray[np.int32]]
 Processes = npt.NDArray[np.int64]
 
 STARTS = 8
-"""Processes to grow a set from: one of the least degree, the others by chance."""
+"""The number of processes to grow a set from: one of minimum degree, and the others chosen at random."""
 ROUNDS = 8
-"""Of annealing, each with a larger or smaller aim than the last."""
+"""The number of annealing rounds in `_largest`. Each round adjusts the target size after the previous outcome."""
 WORK_PER_ENTRY, MOST_WORK = 50_000, 400_000_000
-"""Entries of rows that annealing looks at: some ten seconds at most."""
+"""The annealing budget, in adjacency entries visited: per entry of the graph, and in total (about ten seconds)."""
 LARGEST_SQUARE = 40_000_000
-"""Entries of the graph of distances up to two, 4 bytes each, beyond which no SM-cut is searched for."""
+"""The maximum number of entries (4 bytes each) in the distance-two graph. Larger graphs skip the SM-cut search."""
 
 
 def represented(topology: Topology, survivors: npt.ArrayLike) -> int:
-    """How many processes these survivors speak for: themselves and their neighbours."""
+    """Return the number of processes that the survivors represent: themselves and their neighbours."""
     alive = np.zeros(topology.n, bool)
     alive[np.asarray(survivors, np.int64)] = True
     return int(np.count_nonzero(alive | (topology.matrix() @ alive > 0)))
 
 
 def attack(topology: Topology, survivors: int, *, seed: int = 0) -> Processes:
-    """So many survivors that speak for as few processes as the search can have it; everybody else is to crash.
+    """Search for a set of ``survivors`` processes that represents as few processes as possible.
 
     Returns:
-        The survivors, ascending.
+        The surviving processes in ascending order. The attack crashes all the others.
     Raises:
-        UsageError: not 1 to n survivors.
+        UsageError: ``survivors`` is not between 1 and n.
     """
     from . import attack_kernels as kernels
 
     n = topology.n
     if not 1 <= survivors <= n:
-        raise UsageError(f"1 to {n} processes can survive, not {survivors}")
+        raise UsageError(f"the number of survivors must be 1 to {n}, not {survivors}")
     rows = topology.closed()
     grown = (kernels.grow(*rows, start, survivors, n, 0) for start in _starts(topology, seed))
     chosen, covers = min(grown, key=lambda each: int(each[1][-1]))
@@ -60,23 +64,25 @@ def attack(topology: Topology, survivors: int, *, seed: int = 0) -> Processes:
 
 
 def blocking_set(topology: Topology, *, most: int | None = None, seed: int = 0) -> Processes:
-    """The largest set found that speaks for no more than half of all processes: HBO blocks if only these live.
+    """Search for the largest set that represents at most n/2 processes. HBO blocks if only that set survives.
 
     Args:
-        most: a size with which to be content.
+        most: stop searching once the set has this size, for example because it is a known upper bound.
     Returns:
-        The set, ascending; empty if no process speaks for so few.
+        The set in ascending order. It is empty if every single process already represents a majority.
     """
     return _largest(topology, topology.closed(), topology.n // 2, 0, most, seed)
 
 
 def cut_side(topology: Topology, *, most: int | None = None, seed: int = 0) -> Processes:
-    """One side of an SM-cut, as large as the search can have it: as many others share no reachable memory with it.
+    """Search for the largest side of an SM-cut.
+
+    At least as many other processes can reach no memory that the returned side can reach.
 
     Args:
-        most: a size with which to be content.
+        most: stop searching once the side has this size, for example because it is a known upper bound.
     Returns:
-        The side, ascending; empty if none was found, or the graph is too large to look for one.
+        The side in ascending order. It is empty if no cut was found or the graph is too large to search.
     """
     if not _has_square(topology):
         return np.empty(0, np.int64)
@@ -84,7 +90,10 @@ def cut_side(topology: Topology, *, most: int | None = None, seed: int = 0) -> P
 
 
 def within_two(topology: Topology) -> Rows:
-    """The processes at distance two or less, as rows: those with which a process can reach a common memory."""
+    """Return the processes within distance two of each process, as sparse rows (``indptr``, ``indices``).
+
+    Two processes can reach a common memory exactly if their distance is two or less.
+    """
     near = topology.matrix().astype(bool)
     near.setdiag(True)
     square = near @ near
@@ -93,7 +102,10 @@ def within_two(topology: Topology) -> Rows:
 
 
 def all_within_two(topology: Topology) -> bool:
-    """Any two processes reach a common memory, so that there is no SM-cut; said of large graphs only if it is plain."""
+    """Return True if every two processes can reach a common memory, which rules out an SM-cut.
+
+    For a graph that is too large to square, return True only if some process is adjacent to all others.
+    """
     if topology.degree_max == topology.n - 1:
         return True
     return _has_square(topology) and int(np.diff(within_two(topology)[0]).min()) == topology.n
@@ -104,10 +116,10 @@ def _has_square(topology: Topology) -> bool:
 
 
 def least_expanding(topology: Topology, *, least: Fraction = Fraction(0), seed: int = 0) -> Processes:
-    """A set of at most n/2 with the fewest neighbours a member that was found; n is 2 or more.
+    """Search for the set of at most n/2 processes with the fewest outside neighbours per member. Requires n >= 2.
 
     Args:
-        least: an expansion with which to be content.
+        least: a known lower bound on the expansion. Annealing is skipped once a set reaches it.
     """
     from . import attack_kernels as kernels
 
@@ -132,7 +144,7 @@ def least_expanding(topology: Topology, *, least: Fraction = Fraction(0), seed: 
 
 
 def _largest(topology: Topology, rows: Rows, limit: int, slope: int, most: int | None, seed: int) -> Processes:
-    """The largest set found that covers no more than ``limit - slope * size``."""
+    """Search for the largest set whose rows cover at most ``limit - slope * size`` processes."""
     from . import attack_kernels as kernels
 
     n = topology.n
@@ -144,11 +156,11 @@ def _largest(topology: Topology, rows: Rows, limit: int, slope: int, most: int |
             best = max(best, kernels.grow(*rows, start, n, limit, slope)[0], key=len)
     each = _work(rows) // ROUNDS
     more = 0
-    for turn in range(ROUNDS):
+    for round_number in range(ROUNDS):
         if len(best) + more >= n or (most is not None and len(best) >= most):
             break
         aimed = kernels.grow(*rows, best, len(best) + more, n, 0)[0]
-        chosen, cover = kernels.anneal(*rows, aimed, each, seed + turn)
+        chosen, cover = kernels.anneal(*rows, aimed, each, seed + round_number)
         if cover + slope * len(chosen) <= limit:
             larger = kernels.grow(*rows, chosen, n, limit, slope)[0]
             more = max(1, len(larger) - len(best))
@@ -160,8 +172,8 @@ def _largest(topology: Topology, rows: Rows, limit: int, slope: int, most: int |
 
 def _starts(topology: Topology, seed: int) -> list[Processes]:
     rng = np.random.default_rng(seed)
-    chance = rng.permutation(topology.n)[: STARTS - 1]
-    return [np.array([start]) for start in dict.fromkeys([int(topology.degrees.argmin()), *chance.tolist()])]
+    random_starts = rng.permutation(topology.n)[: STARTS - 1]
+    return [np.array([start]) for start in dict.fromkeys([int(topology.degrees.argmin()), *random_starts.tolist()])]
 
 
 def _work(rows: Rows) -> int:

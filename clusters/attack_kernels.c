@@ -1,18 +1,22 @@
-/* What `attack_kernels.py` offers, which says what it does. All sizes and addresses are right when they come here.
+/* The inner loops of the search for the worst crashes. `attack_kernels.py` documents both functions, and guarantees
+   that all sizes and pointers are valid.
 
-   Rows are closed neighbourhoods: indices[indptr[v]] to indices[indptr[v + 1] - 1] are the processes that v speaks for, v
-   among them. */
+   Rows are closed neighbourhoods: indices[indptr[v]] to indices[indptr[v + 1] - 1] are process v and its neighbours.
+   A set of processes covers the union of their rows. */
 
 #include <math.h>
 #include <stdbool.h>
 #include <stdint.h>
 
-static const double HOT = 0.5, COLD = 0.1; /* of the annealing, in covered processes; hotter undoes the greedy start */
-enum { PROPOSAL = 10 };                    /* what the choice of an exchange costs, in entries looked at */
-enum { FAR = 16 }; /* one proposal in so many is any process at all: another component of the graph is near to nobody */
+/* The first and last annealing temperature, in covered processes. A hotter start would undo the greedy solution. */
+static const double HOT = 0.5, COLD = 0.1;
+/* The work that is charged for proposing a swap, in row entries. */
+enum { PROPOSAL = 10 };
+/* One proposal in FAR picks from all processes, not just nearby ones, so the search can reach other components. */
+enum { FAR = 16 };
 enum { NOBODY = -1 };
 
-/* Processes by what they cost. Those of one cost are a doubly linked queue. */
+/* A bucket queue of processes, keyed by cost. Each bucket is a doubly linked FIFO list. */
 typedef struct {
     int64_t *cost, *first, *last, *before, *after;
 } Queues;
@@ -31,7 +35,8 @@ static void leave(Queues queues, int64_t v) {
     *(after == NOBODY ? &queues.last[cost] : &queues.before[after]) = before;
 }
 
-/* `work` has room for 3 n + 2 (n + 1) numbers, `inside` and `covered` are all false. Returns the size of the set. */
+/* Grow `chosen` greedily into `order`, and return the size of the resulting set. `work` must hold 3 n + 2 (n + 1)
+   integers, and `inside` and `covered` must be all false. */
 int64_t grow(const int64_t *indptr, const int32_t *indices, int64_t n, const int64_t *chosen, int64_t chosen_count,
              int64_t size, int64_t limit, int64_t slope, int64_t *work, bool *inside, bool *covered, int64_t *order,
              int64_t *covers) {
@@ -39,7 +44,7 @@ int64_t grow(const int64_t *indptr, const int32_t *indices, int64_t n, const int
     for (int64_t cost = 0; cost <= n; cost++)
         queues.first[cost] = queues.last[cost] = NOBODY;
     for (int64_t v = 0; v < n; v++) {
-        queues.cost[v] = indptr[v + 1] - indptr[v]; /* how many more it would cover */
+        queues.cost[v] = indptr[v + 1] - indptr[v]; /* the number of new processes that adding v would cover */
         enter(queues, v);
     }
     int64_t count = 0, k = 0, cheapest = 0;
@@ -79,7 +84,7 @@ int64_t grow(const int64_t *indptr, const int32_t *indices, int64_t n, const int
     return k;
 }
 
-/* The next number of splitmix64. */
+/* Return the next number of the splitmix64 generator. */
 static uint64_t draw(uint64_t *state) {
     uint64_t word = *state += 0x9E3779B97F4A7C15;
     word = (word ^ (word >> 30)) * 0xBF58476D1CE4E5B9;
@@ -91,7 +96,8 @@ static int64_t draw_below(uint64_t *state, int64_t bound) {
     return (int64_t)(((draw(state) >> 32) * (uint64_t)bound) >> 32);
 }
 
-/* `times` says how many of the set cover each process. Returns how many are covered then. */
+/* Anneal `chosen` in place, and return how many processes the final set covers. `times` counts the members that cover
+   each process; it and `inside` must start zeroed. */
 int64_t anneal(const int64_t *indptr, const int32_t *indices, int64_t n, int64_t *chosen, int64_t chosen_count,
                int64_t work, int64_t seed, bool *inside, int32_t *times) {
     uint64_t state = (uint64_t)seed;

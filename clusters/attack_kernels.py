@@ -1,10 +1,10 @@
-"""The inner loops of `rayrdma.clusters.attack`, which are compiled.
+"""Python bindings for the compiled inner loops of `rayrdma.clusters.attack`.
 
-Rows are closed neighbourhoods: ``indices[indptr[v]:indptr[v + 1]]`` are the processes that v speaks for, v among them.
-A set of survivors *covers* the union of their rows.
+The graph is passed as closed neighbourhoods in sparse rows: ``indices[indptr[v]:indptr[v + 1]]`` lists process v and
+its neighbours. A set of survivors *covers* the union of their rows.
 
-The functions of `attack_kernels.c` check nothing: here arrays get the types and sizes that they need. Other threads run
-meanwhile.
+The functions in `attack_kernels.c` validate nothing, so these wrappers must pass arrays of the right types and sizes.
+The calls release the GIL.
 """
 
 from __future__ import annotations
@@ -29,14 +29,16 @@ _kernels.anneal.argtypes = [_INTS, _ROWS, _NUMBER, _INTS, *[_NUMBER] * 3, _FLAGS
 
 
 def grow(indptr: Ints, indices: Rows, chosen: Ints, size: int, limit: int, slope: int) -> tuple[Ints, Ints]:
-    """Add the process that covers the fewest more, again and again; of equals the one that has been so for longest.
+    """Grow a set greedily, always adding the process that covers the fewest new processes.
+
+    Ties go to the process that has had that cost the longest.
 
     Args:
-        chosen: the set to start from; not empty.
-        size: stop when the set has so many.
-        limit: stop before the number covered and ``slope`` times the size are more than this.
+        chosen: the initial set. It must not be empty.
+        size: stop when the set has this many members.
+        limit: stop before ``covered + slope * members`` would exceed this value.
     Returns:
-        The set in the order of adding, and how many are covered after each.
+        The members in the order in which they were added, and the number of covered processes after each addition.
     """
     n, size = len(indptr) - 1, max(size, len(chosen))
     order, covers = np.empty((2, size), np.int64)
@@ -49,13 +51,13 @@ def grow(indptr: Ints, indices: Rows, chosen: Ints, size: int, limit: int, slope
 
 
 def anneal(indptr: Ints, indices: Rows, chosen: Ints, work: int, seed: int) -> tuple[Ints, int]:
-    """Exchange one process of the set for one near the set, so that fewer are covered: simulated annealing.
+    """Reduce the cover of a set by simulated annealing. Each move swaps one member for a nearby non-member.
 
     Args:
-        chosen: neither empty nor everybody.
-        work: entries of rows to look at, after which to end; a hub of the graph takes more of it than a leaf.
+        chosen: the initial set. It must be neither empty nor the whole graph.
+        work: the budget, in row entries visited. A move costs more for a high-degree process than for a leaf.
     Returns:
-        The set then, and how many it covers, which may be more than before.
+        The final set and the number of processes that it covers, which may be more than the initial set covered.
     """
     n, chosen = len(indptr) - 1, chosen.copy()
     cover: int = _kernels.anneal(

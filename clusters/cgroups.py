@@ -1,6 +1,6 @@
-"""The limits that Linux's control groups put on this process, as containers, Slurm and systemd set them.
+"""Read the memory and CPU limits that Linux cgroups put on this process (containers, Slurm, systemd).
 
-Both versions of control groups are read, and every group above that of the process, as far as it can see them.
+Both cgroup v1 and v2 are supported. The process's own group and all of its visible ancestors are read.
 """
 
 from __future__ import annotations
@@ -13,31 +13,36 @@ from pathlib import Path, PurePosixPath
 
 PROCESS = Path("/proc/self")
 UNLIMITED = 1 << 62
-"""Version 1 has no word for a memory without a limit, but a number above this one."""
+"""A cgroup v1 memory limit of at least this many bytes means "no limit", for which v1 has no keyword."""
 
 
 def free_bytes() -> Iterator[int]:
-    """How much memory is left below each limit. Cached files count as free, for they make room; /dev/shm does not."""
+    """Yield the bytes that remain under each memory limit.
+
+    The page cache counts as free because the kernel can reclaim it. Files in /dev/shm count as used.
+    """
     for group in _groups("memory"):
-        for name in "memory.max", "memory.high":  # Version 2. Above the second, processes all but stand still.
-            with contextlib.suppress(OSError, ValueError):  # there is no such file, or it says "max"
+        # Cgroup v2. Above memory.high, processes are throttled until they almost stop.
+        for name in "memory.max", "memory.high":
+            with contextlib.suppress(OSError, ValueError):  # the file is missing, or contains "max" (no limit)
                 left = _number(group / name) - _number(group / "memory.current")
-                kinds = _kinds(group)
-                yield left + kinds.get("active_file", 0) + kinds.get("inactive_file", 0)
-        with contextlib.suppress(OSError):  # Version 1. It also tells of limits above that are not seen.
-            used, kinds = _number(group / "memory.usage_in_bytes"), _kinds(group)
-            most = kinds.get("hierarchical_memory_limit") or _number(group / "memory.limit_in_bytes")
-            if most < UNLIMITED:
-                yield most - used + kinds.get("total_active_file", 0) + kinds.get("total_inactive_file", 0)
+                stats = _kinds(group)
+                yield left + stats.get("active_file", 0) + stats.get("inactive_file", 0)
+        # Cgroup v1. Its hierarchical limit also covers ancestor groups that this process cannot see.
+        with contextlib.suppress(OSError):
+            used, stats = _number(group / "memory.usage_in_bytes"), _kinds(group)
+            limit = stats.get("hierarchical_memory_limit") or _number(group / "memory.limit_in_bytes")
+            if limit < UNLIMITED:
+                yield limit - used + stats.get("total_active_file", 0) + stats.get("total_inactive_file", 0)
 
 
 def processor_quotas() -> Iterator[float]:
-    """How many processors' worth of time each limit allows."""
+    """Yield each CPU quota, as a number of CPUs (possibly fractional)."""
     for group in _groups("cpu"):
-        with contextlib.suppress(OSError, ValueError):  # version 2
+        with contextlib.suppress(OSError, ValueError):  # cgroup v2
             quota, period = map(int, (group / "cpu.max").read_text().split())
             yield quota / period
-        with contextlib.suppress(OSError):  # version 1, where -1 is no limit
+        with contextlib.suppress(OSError):  # cgroup v1, in which -1 means no limit
             if (quota := _number(group / "cpu.cfs_quota_us")) > 0:
                 yield quota / _number(group / "cpu.cfs_period_us")
 
@@ -51,10 +56,13 @@ def _kinds(group: Path) -> dict[str, int]:
 
 
 def _groups(controller: str) -> tuple[Path, ...]:
-    """The folders of this process's group and of those above it. It is asked each time, for a process can be moved."""
+    """Return the directories of this process's cgroup and of its ancestors.
+
+    Membership is read on every call because a process can be moved to another group.
+    """
     try:
         return _folders(PROCESS, (PROCESS / "cgroup").read_text(errors="surrogateescape"), controller)
-    except OSError:  # this is no Linux, or one without control groups
+    except OSError:  # not Linux, or a kernel without cgroups
         return ()
 
 
@@ -63,17 +71,18 @@ def _folders(process: Path, memberships: str, controller: str) -> tuple[Path, ..
     lines = [line.split(":", 2) for line in memberships.splitlines()]
     groups = {name: PurePosixPath(path) for _, names, path in lines for name in names.split(",")}
     first_version = controller in groups
-    group = groups.get(controller if first_version else "")  # version 2 names no controller
+    group = groups.get(controller if first_version else "")  # the v2 entry has an empty controller name
     for mount in (process / "mountinfo").read_text(errors="surrogateescape").splitlines():
         fields = mount.split(" ")
         kind, options = fields[-3], fields[-1].split(",")
         if (kind == "cgroup" and controller in options) if first_version else kind == "cgroup2":
-            root, place = map(_unescaped, fields[3:5])  # a container has only its own part of the tree
+            # A container mounts only its own subtree, which starts at `root`.
+            root, mount_point = map(_unescaped, fields[3:5])
             if group is not None and group.is_relative_to(root) and ".." not in (own := group.relative_to(root)).parts:
-                return tuple(Path(place, each) for each in (own, *own.parents))
+                return tuple(Path(mount_point, each) for each in (own, *own.parents))
     return ()
 
 
 def _unescaped(path: str) -> str:
-    """The table of mounts has blanks and backslashes as octal numbers."""
+    """Decode the octal escapes that mountinfo uses for whitespace and backslashes."""
     return re.sub(r"\\([0-7]{3})", lambda found: chr(int(found[1], 8)), path)

@@ -1,4 +1,4 @@
-"""What a file says of a graph, before it is known to be one that processes can stand on."""
+"""A graph as parsed from a file, before it is validated as a shared-memory graph."""
 
 from __future__ import annotations
 
@@ -8,17 +8,17 @@ from pathlib import Path
 from rayrdma.model.errors import UsageError
 
 _UNSEEN = dict.fromkeys([*range(32), *range(127, 160)], " ")
-"""Characters that control a terminal, in which names are shown."""
+"""A translation table that replaces control characters with spaces, because node names are printed to terminals."""
 
 
 @dataclass
 class Drawing:
-    """Nodes and edges as they are read.
+    """The nodes and edges of a graph as a parser read them, not yet validated.
 
     Attributes:
-        source: where they are from.
-        names: of the nodes, by what the source calls them.
-        edges: two nodes, whether that is a direction, and the line that says so, or 0.
+        source: the file or the name of the graph, for error messages.
+        names: the display name of each node, keyed by the node's id in the source.
+        edges: (first node, second node, whether the edge is directed, line number or 0 if unknown) for each edge.
     """
 
     source: Path | str
@@ -26,28 +26,31 @@ class Drawing:
     edges: list[tuple[str, str, bool, int]] = field(default_factory=list)
 
     def node(self, node: str, name: str | None = None) -> None:
-        """A node, which is to be there once.
+        """Add a node. Its display name defaults to its id.
 
         Raises:
-            UsageError: it is there.
+            UsageError: a node with this id already exists.
         """
         if node in self.names:
-            raise UsageError(f"{self.source} has a second node {node!r}; each needs an id of its own")
+            raise UsageError(f"{self.source} has a second node {node!r}; give each node a unique id")
         self.names[node] = name or node
 
     def edge(self, one: str, other: str, directed: bool = False, line: int = 0) -> None:
-        """An edge between two nodes, whether they are there already or not."""
+        """Add an edge. Its nodes may be added later; `numbered` checks that they exist."""
         self.edges.append((one, other, directed, line))
 
     def where(self, line: int) -> str:
-        """A place in the source, for errors."""
+        """Describe a position in the source for an error message. Line 0 means that the line is unknown."""
         return f"line {line} of {self.source}" if line else str(self.source)
 
     def numbered(self) -> tuple[list[str], list[tuple[int, int]]]:
-        """The names of processes 0, 1, ..., and their edges. Where all names are numbers, these give the order.
+        """Number the nodes from 0, and return their names in that order and the edges between the numbers.
+
+        If all names are integers, the nodes are sorted numerically. Otherwise they keep the order of the source.
 
         Raises:
-            UsageError: an edge has an end that is no node, joins a node to itself, is there twice or goes one way only.
+            UsageError: an edge refers to an unknown node, is a self-loop, is repeated, or is directed and has no
+                reverse edge.
         """
         names = self.names
         if len(set(names.values())) < len(names):
@@ -56,26 +59,25 @@ class Drawing:
         if all(name.removeprefix("-").isdecimal() for name in names.values()):
             nodes.sort(key=lambda node: int(names[node]))
         number = {node: process for process, node in enumerate(nodes)}
-        there: set[tuple[int, int]] = set()
+        seen: set[tuple[int, int]] = set()
         for one, other, _, line in self.edges:
             for end in (one, other):
                 if end not in number:
-                    raise UsageError(f"{self.where(line)} has an edge to {end!r}, which is none of its nodes")
+                    raise UsageError(f"{self.where(line)} has an edge to {end!r}, which is not one of its nodes")
             if one == other:
                 raise UsageError(
-                    f"{self.where(line)} joins {names[one]!r} to itself; leave that out, everybody has its own memory"
+                    f"{self.where(line)} joins {names[one]!r} to itself; remove it: a process has its own memory"
                 )
             edge = number[one], number[other]
-            if edge in there:
+            if edge in seen:
                 raise UsageError(
-                    f"{self.where(line)} joins {names[one]!r} and {names[other]!r} a second time; two processes have "
-                    f"one connection"
+                    f"{self.where(line)} joins {names[one]!r} and {names[other]!r} a second time; remove the duplicate"
                 )
-            there.add(edge)
+            seen.add(edge)
         for one, other, directed, line in self.edges:
-            if directed and (number[other], number[one]) not in there:
+            if directed and (number[other], number[one]) not in seen:
                 raise UsageError(
-                    f"{self.where(line)} has a directed edge from {names[one]!r} to {names[other]!r} and none back; a "
-                    f"connection goes both ways, so save the graph as an undirected one"
+                    f"{self.where(line)} has a directed edge from {names[one]!r} to {names[other]!r} and none back; "
+                    "connections go both ways, so save the graph as undirected"
                 )
-        return [names[node].translate(_UNSEEN) for node in nodes], list(there)
+        return [names[node].translate(_UNSEEN) for node in nodes], list(seen)

@@ -1,17 +1,20 @@
-"""Exact answers by integer programming (HiGHS, through scipy).
+"""Exact fault tolerance of a shared-memory graph, by integer programming (HiGHS, through scipy).
 
-Choose W with |W| <= n/2 so that as many processes v as can be have all of N[v] in W: these are the largest set of
-survivors with which HBO blocks. Choose S and T, both large, without a pair at distance two or less: these are the sides
-of an SM-cut. (With a colour for each memory instead, those that S or T can reach, it takes three times as long.) And
-for the vertex expansion (Dinkelbach's method): is there a set with q |N[C]| - (p + q) |C| < 0, where p/q is the least
-ratio so far?
+N[v] is process v with its neighbours, and a set C of survivors *represents* N[C]. There are three programs:
 
-Measured on random 4-regular graphs, on two cores: HiGHS needs about 1 second for the first question for n = 32, 3 for
-40, 5 for 48, 20 for 56 and 60 for 64, for cubic graphs 30 for 80. CP-SAT of OR-tools needs 5 times as long for 32, and
-has proved next to nothing for 40 after 2 minutes (its bound was 36 where HiGHS had proved 10). So it is HiGHS.
+* Blocking set. Choose W with |W| <= n/2 to maximise the number of processes v with N[v] inside W. Those processes are
+  the largest set of survivors with which Hybrid Ben-Or blocks.
+* SM-cut. Choose S and T, with no pair between them at distance two or less, to maximise the smaller size. (Colouring
+  each memory by the side that can reach it is an alternative formulation, but takes three times as long.)
+* Vertex expansion, by Dinkelbach's method. With p/q the smallest ratio so far, look for a set C with q |N[C]| - (p + q)
+  |C| < 0.
 
-A solver works in floating point: integers are within 1e-6, on coefficients of 0 and +-1. What it finds is
-counted again in integers; that there is nothing better is its word.
+On random 4-regular graphs and two cores, HiGHS solves the first program in about 1 second for n = 32, 3 for 40, 5 for
+48, 20 for 56 and 60 for 64. Cubic graphs take 30 seconds for n = 80. HiGHS was chosen over OR-tools' CP-SAT, which
+takes 5 times as long for n = 32 and proves almost nothing for n = 40 in 2 minutes (a bound of 36, against HiGHS's 10).
+
+The solver uses floating point, with an integrality tolerance of 1e-6 on coefficients of 0 and +-1. Its solutions are
+recounted in integers, but its claim that no better solution exists is trusted.
 """
 
 from __future__ import annotations
@@ -34,63 +37,67 @@ TOLERANCE = 1e-6
 
 
 def largest_blocking_set(topology: Topology, seconds: float, nodes: int | None = None) -> tuple[Processes, int]:
-    """The largest set of survivors that represents n/2 processes or less.
+    """Find the largest set of survivors that represents at most n/2 processes.
 
     Args:
-        seconds: after which the solver gives up.
-        nodes: of the search tree, after which it gives up; unlike the time, the same everywhere.
+        seconds: the solver's time limit.
+        nodes: the solver's limit on search tree nodes. Unlike a time limit, it gives the same result on every host.
     Returns:
-        The set, ascending, and a size that no such set exceeds: its own, unless the solver gave up.
+        The set in ascending order, and an upper bound on the size of any such set. The bound equals the set's size
+        unless the solver hit a limit.
     """
     from scipy.sparse import block_array
 
     n, half = topology.n, topology.n // 2
-    who, whom, each = _entries(*topology.closed())
-    matrix = block_array([[-who, whom], [None, -each]])  # in C, in W
-    low = np.concatenate([np.zeros(who.shape[0]), [-half]])
+    source, target, total = _entries(*topology.closed())
+    matrix = block_array(
+        [[-source, target], [None, -total]]
+    )  # the variables are membership in C (the survivors), then in W
+    low = np.concatenate([np.zeros(source.shape[0]), [-half]])
     solution, bound = _maximise(np.repeat([1.0, 0.0], n), matrix, low, np.ones(2 * n), seconds, nodes)
     return _seeing_only(topology, solution[n:] > 0.5), _whole(bound, half)
 
 
 def largest_cut(topology: Topology, seconds: float, nodes: int | None = None) -> tuple[Processes, int]:
-    """One side of an SM-cut, as large as it can be with as many others that can reach no memory in common with it.
+    """Find the largest side of an SM-cut: a set that shares no reachable memory with an equally large set.
 
     Returns:
-        The side, ascending, and a size that no side exceeds if the other is as large; its own or less, unless the
-        solver gave up.
+        The side in ascending order, and an upper bound on the smaller side of any cut. The bound is at most the
+        returned side's size unless the solver hit a limit.
     """
     from scipy.sparse import block_array
 
     n, half = topology.n, topology.n // 2
-    who, whom, each = _entries(*within_two(topology))
+    source, target, total = _entries(*within_two(topology))
     one = np.ones((1, 1))
-    matrix = block_array([[-who, -whom, None], [each, None, -one], [None, each, -one]])  # in S, in T, the smaller size
-    low = np.concatenate([-np.ones(who.shape[0]), [0, 0]])
+    # The variables are membership in S, membership in T, and the size of the smaller side.
+    matrix = block_array([[-source, -target, None], [total, None, -one], [None, total, -one]])
+    low = np.concatenate([-np.ones(source.shape[0]), [0, 0]])
     highest = np.append(np.ones(2 * n), half)
     solution, bound = _maximise(np.append(np.zeros(2 * n), 1.0), matrix, low, highest, seconds, nodes)
     return np.flatnonzero(solution[:n] > 0.5), _whole(bound, half)
 
 
 def least_expanding(topology: Topology, best: Processes, seconds: float) -> tuple[Processes, bool]:
-    """A set of 1 to n/2 processes with the fewest neighbours a member.
+    """Find the set of 1 to n/2 processes with the fewest outside neighbours per member.
 
     Args:
-        best: the set to start from.
+        best: the best set known so far.
     Returns:
-        The set, ascending, and whether it is proved that none has fewer.
+        The set in ascending order, and True if the solver proved it optimal within ``seconds``.
     """
     from scipy.sparse import block_array
 
     n = topology.n
-    who, whom, each = _entries(*topology.closed())
-    matrix = block_array([[-who, whom], [each, None], [-each, None]])
-    low = np.concatenate([np.zeros(who.shape[0]), [1, -(n // 2)]])
-    until = time.monotonic() + seconds
+    source, target, total = _entries(*topology.closed())
+    matrix = block_array([[-source, target], [total, None], [-total, None]])
+    low = np.concatenate([np.zeros(source.shape[0]), [1, -(n // 2)]])
+    deadline = time.monotonic() + seconds
     while True:
         least = expansion_of(topology, best)
         p, q = least.numerator, least.denominator
         objective = np.repeat([float(p + q), float(-q)], n)
-        solution, bound = _maximise(objective, matrix, low, np.ones(2 * n), until - time.monotonic())
+        solution, bound = _maximise(objective, matrix, low, np.ones(2 * n), deadline - time.monotonic())
         found = np.flatnonzero(solution[:n] > 0.5)
         if 1 <= len(found) <= n // 2 and expansion_of(topology, found) < least:
             best = found
@@ -99,24 +106,32 @@ def least_expanding(topology: Topology, best: Processes, seconds: float) -> tupl
 
 
 def expansion_of(topology: Topology, chosen: Processes) -> Fraction:
-    """How many neighbours outside a set has, a member."""
+    """Return the expansion of a set: the number of its outside neighbours divided by its size."""
     return Fraction(represented(topology, chosen) - len(chosen), len(chosen))
 
 
 def _entries(indptr: Processes, indices: npt.NDArray[np.int32]) -> tuple[Any, Any, Any]:
-    """For each entry of the rows, who sees, and whom; and one row over everybody."""
+    """Return the three blocks from which constraint matrices are built.
+
+    The first two have one row per entry (v, u) of the sparse graph, and select v and u respectively. The third is a
+    single row of ones, which sums over all processes.
+    """
     from scipy.sparse import csr_array
 
     count, n = len(indices), len(indptr) - 1
     rows = np.arange(count + 1)
-    who = csr_array((np.ones(count), np.repeat(np.arange(n), np.diff(indptr)), rows), shape=(count, n))
-    return who, csr_array((np.ones(count), indices, rows), shape=(count, n)), np.ones((1, n))
+    source = csr_array((np.ones(count), np.repeat(np.arange(n), np.diff(indptr)), rows), shape=(count, n))
+    return source, csr_array((np.ones(count), indices, rows), shape=(count, n)), np.ones((1, n))
 
 
 def _maximise(
     objective: Numbers, matrix: Any, low: Numbers, highest: Numbers, seconds: float, nodes: int | None = None
 ) -> tuple[Numbers, float]:
-    """The best integers found with ``matrix @ x >= low``, ``0 <= x <= highest``, zeros if none; and what bounds all."""
+    """Maximise ``objective @ x`` over integers with ``matrix @ x >= low`` and ``0 <= x <= highest``.
+
+    Returns:
+        The best solution found (zeros if there is none), and the solver's upper bound on the objective.
+    """
     from scipy.optimize import Bounds, LinearConstraint, milp
 
     options: dict[str, float] = {"time_limit": max(0.0, seconds), "mip_rel_gap": 0.0}
@@ -135,7 +150,7 @@ def _maximise(
 
 
 def _seeing_only(topology: Topology, colour: npt.NDArray[np.bool_]) -> Processes:
-    """The processes whose closed neighbourhood has this colour throughout."""
+    """Return the processes for which the mask ``colour`` is True for the process itself and all of its neighbours."""
     return np.flatnonzero(colour & (topology.matrix() @ ~colour == 0))
 
 

@@ -1,4 +1,4 @@
-"""Shared-memory graphs from files, in the formats that networkx writes, told by the suffix."""
+"""Read a shared-memory graph from a file in one of the formats that networkx writes. The suffix selects the parser."""
 
 from __future__ import annotations
 
@@ -24,22 +24,22 @@ _JSON_START = re.compile(r'\s*(\{\s*"[^"\n]*"\s*:|\[\s*[\[{])')
 
 
 def read_graph(file: Path, columns: Sequence[str] = ()) -> Drawing:
-    """The graph in a file; of a table, ``columns`` may name the two that hold the ends of the edges.
+    """Parse a graph file. For a tabular file, ``columns`` may name the two columns that hold the edges' endpoints.
 
     Raises:
-        UsageError: the file or its suffix is unknown, or it holds no graph, or one that could be meant in several ways.
+        UsageError: the file cannot be read, its suffix is unknown, or its content is not a graph or is ambiguous.
     """
     suffix = file.suffix.lower()
     if suffix not in (known := sorted([*READERS, ".graphml", ".gexf"])):
-        raise UsageError(f"{file} has no suffix of a graph; {', '.join(known)} are known; save a table as .csv")
+        raise UsageError(f"{file} has an unknown suffix; use one of {', '.join(known)} (.csv for a table)")
     reader = READERS.get(suffix)
     if columns and reader is not read_edge_list:
-        raise UsageError(f"{file} is no table, as a .csv is; leave out --columns")
+        raise UsageError(f"{file} is not a table such as a .csv; omit --columns")
     if reader is None:
         return read_xml(read_bytes(file, RIGHT), file)
     text = read_text(file, RIGHT)
     if reader is read_edge_list and text.lstrip().lower().startswith(("*vertices", "*network")):
-        reader = read_pajek  # which is saved as .txt, too
+        reader = read_pajek  # Pajek files are also commonly saved as .txt
     if reader is read_edge_list and _JSON_START.match(text):
         if columns:
             raise UsageError(f"{file} holds JSON, not a table; omit --columns")
@@ -48,7 +48,7 @@ def read_graph(file: Path, columns: Sequence[str] = ()) -> Drawing:
 
 
 def drawing_of(graph: Any, source: Path | str) -> Drawing:
-    """A graph of networkx; its nodes' names are their labels, where they have some."""
+    """Convert a networkx graph to a `Drawing`. A node's ``label`` attribute, if it has one, becomes its name."""
     drawing = Drawing(source)
     for node, attributes in graph.nodes(data=True):
         drawing.node(str(node), str(attributes.get("label", node)))
@@ -64,29 +64,29 @@ def _read_gml(text: str, file: Path) -> Drawing:
         return drawing_of(nx.parse_gml(text.split("\n"), label="id"), file)
     except UsageError:
         raise
-    except Exception as error:  # it fails in ways of its own
-        said = " ".join(str(error).partition("Hint:")[0].split())
-        raise UsageError(f"{file} is no graph in GML: {said[:200] or type(error).__name__}") from error
+    except Exception as error:  # networkx raises many different exception types for malformed GML
+        reason = " ".join(str(error).partition("Hint:")[0].split())
+        raise UsageError(f"{file} is not a valid GML graph: {reason[:200] or type(error).__name__}") from error
 
 
 def _read_graph6(text: str, file: Path) -> Drawing:
-    """A graph in graph6, or in sparse6, which begins with a colon."""
+    """Parse a graph in graph6 format, or in sparse6 format, which starts with a colon."""
     import networkx as nx
     from networkx.readwrite.graph6 import data_to_n
 
     lines = text.split()
     if len(lines) != 1:
-        raise UsageError(f"{file} holds {len(lines)} graphs; one is needed")
+        raise UsageError(f"{file} holds {len(lines)} graphs; save exactly one")
     data = re.sub("^>>(graph6|sparse6)<<", "", lines[0])
     if wrong := re.search("[^?-~]", data.removeprefix(":")):
-        raise UsageError(f"{file} is neither graph6 nor sparse6, which have no {wrong[0]!r}")
-    if data[0] == ":":  # the other one is as long as its graph is large
+        raise UsageError(f"{file} is neither graph6 nor sparse6, which cannot contain {wrong[0]!r}")
+    if data[0] == ":":  # a tiny sparse6 file can declare a huge graph, whereas a graph6 file grows with its graph
         n, _ = data_to_n([ord(letter) - 63 for letter in data[1:]])
         require_bytes(BYTES_PER_NODE * n, f"the graph in {file}")
     try:
         graph = nx.from_sparse6_bytes(data.encode()) if data[0] == ":" else nx.from_graph6_bytes(data.encode())
     except (nx.NetworkXError, IndexError) as error:
-        raise UsageError(f"{file} was cut, or is neither graph6 nor sparse6: {error}") from error
+        raise UsageError(f"{file} is truncated, or is neither graph6 nor sparse6: {error}") from error
     return drawing_of(graph, file)
 
 
@@ -102,7 +102,7 @@ class _Edge(msgspec.Struct):
 
 
 class _NodeLink(msgspec.Struct):
-    """What networkx and D3 write; networkx has called edges links."""
+    """The node-link JSON format of networkx and D3. Older networkx versions write ``links`` instead of ``edges``."""
 
     nodes: list[_Node]
     edges: list[_Edge] | None = None
@@ -119,19 +119,20 @@ def _read_node_link(text: str, file: Path) -> Drawing:
         data = msgspec.json.decode(text, type=_NodeLink)
     except UNREADABLE as error:
         example = '{"nodes": [{"id": 0}, {"id": 1}], "edges": [{"source": 0, "target": 1}]}'
-        raise UsageError(f"{file} is no graph in JSON: {error}; right is {example}") from error
+        raise UsageError(f"{file} is not a valid JSON graph: {error}; expected a graph like {example}") from error
     drawing = Drawing(file)
     edges = [*(data.edges or ()), *(data.links or ())]
-    by_name = any(isinstance(edge.source, str) for edge in edges)  # else by place
-    for place, node in enumerate(data.nodes):
-        known_as = node.id if node.id is not None else node.name if by_name else place
+    # Nodes without an id are identified by name if edges use strings, and otherwise by position.
+    by_name = any(isinstance(edge.source, str) for edge in edges)
+    for position, node in enumerate(data.nodes):
+        known_as = node.id if node.id is not None else node.name if by_name else position
         drawing.node(str(known_as), str(node.label or node.name or ""))
     for edge in edges:
         drawing.edge(str(edge.source), str(edge.target), data.directed)
     return drawing
 
 
-RIGHT = "give a graph in a format of networkx"
+RIGHT = "give a graph in a format that networkx writes"
 READERS: dict[str, Callable[[str, Path], Drawing]] = {
     **dict.fromkeys((".edgelist", ".edges", ".csv", ".tsv", ".txt"), read_edge_list),
     ".adjlist": read_adjacency_list,
@@ -140,4 +141,4 @@ READERS: dict[str, Callable[[str, Path], Drawing]] = {
     **dict.fromkeys((".net", ".pajek"), read_pajek),
     ".json": _read_node_link,
 }
-"""How text is read, by the file's suffix."""
+"""The parser for each text format, keyed by file suffix."""

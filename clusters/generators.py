@@ -1,8 +1,8 @@
-"""Shared-memory graphs by rule: each function gives the number of processes and the edges, as arrays.
+"""Generators of shared-memory graphs. Each returns the number of processes and an array of edges.
 
-Parameters are named as on the command line; what a function takes is what its graph needs. Edges are pairs in any
-order, of which `Topology.from_edges` merges the repeated ones. Everything is vectorised: 100,000 processes of degree 32
-take a second or two.
+Parameter names match the command-line options, and a generator's signature defines which options its graph requires.
+Edges may come in any order and may repeat, because `Topology.from_edges` merges duplicates. All generators are
+vectorised: 100,000 processes of degree 32 take a second or two.
 """
 
 from __future__ import annotations
@@ -22,34 +22,34 @@ from .room import require_bytes
 Edges = tuple[int, npt.NDArray[np.int32]]
 
 BYTES_PER_EDGE = 80
-"""The peak while edges become sorted rows: the pairs, both directions of them as one key, and one sort of these."""
+"""Peak memory per edge while a `Topology` is built: the pair, a key for each direction, and the sort of the keys."""
 BYTES_PER_PROCESS = 32
 MOST_PROCESSES = 2**31 - 1
-"""So that a process fits 32 bits."""
+"""The maximum graph size, chosen so that a process id fits in a signed 32-bit integer."""
 
 
 def complete(processes: int) -> Edges:
-    """Everybody with everybody: RDMA in full."""
+    """Generate the complete graph, in which every two processes share memory (the talk's "RDMA Full")."""
     n = _at_least(1, processes, "a complete graph")
     _fits(n, n * (n - 1) // 2)
     return n, _clique(n)
 
 
 def none(processes: int) -> Edges:
-    """No shared memory: message passing."""
+    """Generate a graph without edges: no shared memory, only message passing."""
     n = _at_least(1, processes, "a graph")
     _fits(n, 0)
     return n, np.empty((0, 2), np.int32)
 
 
 def ring(processes: int) -> Edges:
-    """A cycle."""
+    """Generate a cycle through all processes."""
     n = _at_least(3, processes, "a ring")
     return circulant(n, (1,))
 
 
 def path(processes: int) -> Edges:
-    """A line."""
+    """Generate a path from process 0 to process n - 1."""
     n = _at_least(1, processes, "a path")
     _fits(n, n - 1)
     left = np.arange(n - 1, dtype=np.int32)
@@ -57,18 +57,18 @@ def path(processes: int) -> Edges:
 
 
 def star(processes: int) -> Edges:
-    """Process 0 with everybody else."""
+    """Generate a star, in which process 0 is adjacent to every other process."""
     n = _at_least(2, processes, "a star")
     _fits(n, n - 1)
     return n, _pairs(np.zeros(n - 1, np.int32), np.arange(1, n, dtype=np.int32))
 
 
 def hypercube(processes: int) -> Edges:
-    """2^d processes; neighbours differ in one bit."""
+    """Generate a hypercube of 2^d processes, in which the ids of neighbours differ in one bit."""
     n = _at_least(2, processes, "a hypercube")
     if n & (n - 1):
         below = 1 << (n.bit_length() - 1)
-        raise UsageError(f"a hypercube has a power of two of processes, {below} or {2 * below}, not {n}")
+        raise UsageError(f"the size of a hypercube must be a power of two, such as {below} or {2 * below}, not {n}")
     dimensions = n.bit_length() - 1
     _fits(n, n * dimensions // 2)
     every = np.arange(n, dtype=np.int32)
@@ -76,7 +76,7 @@ def hypercube(processes: int) -> Edges:
 
 
 def torus(sizes: Sequence[int]) -> Edges:
-    """A grid that wraps around, of these sizes in each dimension."""
+    """Generate a grid that wraps around. ``sizes`` gives its length in each dimension."""
     if not sizes or min(sizes) < 2:
         raise UsageError(f"a torus needs sizes of 2 or more, such as 4,4, not {_tell(sizes)}")
     n = math.prod(sizes)
@@ -86,7 +86,7 @@ def torus(sizes: Sequence[int]) -> Edges:
 
 
 def petersen() -> Edges:
-    """The Petersen graph: 10 processes of degree 3, any two at distance 2 or less."""
+    """Generate the Petersen graph: 10 processes of degree 3, with any two at distance 2 or less."""
     outer = np.arange(5, dtype=np.int32)
     inner = outer + 5
     edges = (_pairs(outer, (outer + 1) % 5), _pairs(outer, inner), _pairs(inner, 5 + (outer + 2) % 5))
@@ -94,30 +94,32 @@ def petersen() -> Edges:
 
 
 def random_regular(processes: int, degree: int, seed: int) -> Edges:
-    """Every process with ``degree`` others, chosen at random: an expander, almost surely."""
+    """Generate a random graph in which every process has ``degree`` neighbours. It is almost surely an expander."""
     n = _at_least(1, processes, "a random regular graph")
     if not 0 <= degree < n:
-        raise UsageError(f"a process of {n} has 0 to {n - 1} neighbours, not {degree}")
+        raise UsageError(f"with {n} processes the degree must be 0 to {n - 1}, not {degree}")
     if n * degree % 2:
         raise UsageError(
             f"no graph has {n} processes of degree {degree}: processes times degree must be even; "
-            f"take {n + 1} processes or degree {degree + 1 if degree + 1 < n else degree - 1}"
+            f"use {n + 1} processes or degree {degree + 1 if degree + 1 < n else degree - 1}"
         )
     _fits(n, n * degree // 2 if 2 * degree < n else n * (n - 1) // 2)
     return n, random_regular_edges(n, degree, np.random.default_rng(seed))
 
 
 def margulis_gabber_galil(processes: int) -> Edges:
-    """An explicit expander on k x k processes: (x, y) with (x + 2y, y), (x + 2y + 1, y), (x, y + 2x), (x, y + 2x + 1).
+    """Generate the Margulis-Gabber-Galil expander on k x k processes.
 
-    The construction gives an 8-regular graph with loops and parallel edges. These are dropped here, since a process
-    needs no connection to itself nor two to another, so that some processes have fewer than 8 neighbours.
+    Process (x, y) is adjacent to (x + 2y, y), (x + 2y + 1, y), (x, y + 2x) and (x, y + 2x + 1), modulo k. The
+    construction gives an 8-regular graph with self-loops and parallel edges. Both are useless as connections and are
+    dropped, so some processes have fewer than 8 neighbours.
     """
     n = _at_least(1, processes, "a Margulis-Gabber-Galil graph")
     side = math.isqrt(n)
     if side * side != n:
         raise UsageError(
-            f"a Margulis-Gabber-Galil graph has a square of processes, {side**2} or {(side + 1) ** 2}, not {n}"
+            f"the size of a Margulis-Gabber-Galil graph must be a square, such as {side**2} or {(side + 1) ** 2}, "
+            f"not {n}"
         )
     _fits(n, 4 * n)
     every = np.arange(n)
@@ -128,14 +130,14 @@ def margulis_gabber_galil(processes: int) -> Edges:
 
 
 def chordal_cycle(processes: int) -> Edges:
-    """An explicit expander on a prime p of processes: a cycle, and x with 1/x modulo p.
+    """Generate an expander on a prime number p of processes: a cycle, plus an edge from x to 1/x modulo p.
 
-    The construction gives a 3-regular graph with loops (at 0, 1 and p - 1) and parallel edges. These are dropped
-    here, so that some processes have 2 neighbours.
+    The construction gives a 3-regular graph with self-loops (at 0, 1 and p - 1) and parallel edges. Both are dropped,
+    so some processes have 2 neighbours.
     """
     p = _at_least(3, processes, "a chordal cycle")
     if not _is_prime(p):
-        raise UsageError(f"a chordal cycle has a prime number of processes, {_near(p, _is_prime)}, not {p}")
+        raise UsageError(f"the size of a chordal cycle must be a prime, such as {_near(p, _is_prime)}, not {p}")
     _fits(p, 2 * p)
     every = np.arange(p)
     inverse = np.array([0, *(pow(x, -1, p) for x in range(1, p))])
@@ -143,9 +145,10 @@ def chordal_cycle(processes: int) -> Edges:
 
 
 def paley(processes: int) -> Edges:
-    """x with y where x - y is a square modulo the prime p = 4k + 1: degree (p - 1)/2, and the best expansion of it.
+    """Generate the Paley graph of a prime p = 4k + 1: x and y are adjacent if x - y is a square modulo p.
 
-    For another modulus the relation is not symmetric, or not over a field (prime powers are not offered).
+    The degree is (p - 1)/2, and the expansion is the best for that degree. For another modulus the relation is not
+    symmetric, or is not over a field. Prime powers are not supported.
     """
     q = _at_least(2, processes, "a Paley graph")
 
@@ -154,8 +157,8 @@ def paley(processes: int) -> Edges:
 
     if not fits(q):
         raise UsageError(
-            f"a Paley graph has a prime number 4k + 1 of processes, {_near(q, fits)}, not {q}: "
-            f"elsewhere its edges have a direction"
+            f"the size of a Paley graph must be a prime of the form 4k + 1, such as {_near(q, fits)}, not {q}: "
+            "other sizes give directed edges"
         )
     _fits(q, q * (q - 1) // 4)
     squares = np.unique(np.arange(1, q, dtype=np.int64) ** 2 % q)
@@ -163,17 +166,17 @@ def paley(processes: int) -> Edges:
 
 
 def circulant(processes: int, offsets: Sequence[int]) -> Edges:
-    """Process x with x + o and x - o for each offset o, modulo n."""
+    """Generate a circulant graph: process x is adjacent to x + o and x - o, modulo n, for each offset o."""
     n = _at_least(2, processes, "a circulant graph")
     if not offsets or min(offsets) < 1 or max(offsets) > n // 2 or len(set(offsets)) < len(offsets):
-        raise UsageError(f"offsets among {n} processes are different numbers from 1 to {n // 2}, not {_tell(offsets)}")
+        raise UsageError(f"offsets for {n} processes must be distinct numbers from 1 to {n // 2}, not {_tell(offsets)}")
     _fits(n, n * len(offsets))
     every = np.arange(n, dtype=np.int64)
     return n, np.concatenate([_pairs(every, (every + offset) % n) for offset in offsets])
 
 
 def complete_bipartite(sizes: Sequence[int]) -> Edges:
-    """Everybody of one side with everybody of the other."""
+    """Generate two sides of the given sizes, with an edge from every process of one side to all of the other."""
     if len(sizes) != 2 or min(sizes) < 1:
         raise UsageError(f"a complete bipartite graph needs two sizes, such as 3,3, not {_tell(sizes)}")
     left, right = sizes
@@ -184,18 +187,18 @@ def complete_bipartite(sizes: Sequence[int]) -> Edges:
 
 
 def bridged_cliques(processes: int) -> Edges:
-    """Two complete graphs of n/2 and one edge between them."""
+    """Generate two cliques of n/2 processes each, joined by a single edge."""
     n = _at_least(2, processes, "a pair of cliques")
     if n % 2:
-        raise UsageError(f"two cliques of one size have an even number of processes, {n - 1} or {n + 1}, not {n}")
+        raise UsageError(f"two equal cliques need an even number of processes, such as {n - 1} or {n + 1}, not {n}")
     return barbell((n // 2, 0))
 
 
 def barbell(sizes: Sequence[int]) -> Edges:
-    """Two complete graphs of the first size, and between them a path over as many processes as the second says."""
+    """Generate two cliques of ``sizes[0]`` processes each, joined by a path through ``sizes[1]`` further processes."""
     if len(sizes) != 2 or sizes[0] < 1 or sizes[1] < 0:
         raise UsageError(
-            f"a barbell needs the sizes of a clique and of the path between, such as 5,2, not {_tell(sizes)}"
+            f"a barbell needs two sizes, for the cliques and the path between them, such as 5,2, not {_tell(sizes)}"
         )
     clique, between = sizes
     n = 2 * clique + between
@@ -206,7 +209,7 @@ def barbell(sizes: Sequence[int]) -> Edges:
 
 
 def disjoint_clusters(sizes: Sequence[int]) -> Edges:
-    """Complete graphs of these sizes side by side: clusters that share memory only inside."""
+    """Generate disconnected cliques of the given sizes. Processes share memory only within their own clique."""
     if not sizes or min(sizes) < 1:
         raise UsageError(f"clusters need sizes of 1 or more, such as 5,1,1, not {_tell(sizes)}")
     starts = [0]
@@ -238,7 +241,7 @@ def _at_least(least: int, processes: int, what: str) -> int:
 
 def _fits(n: int, edges: int) -> None:
     if n > MOST_PROCESSES:
-        raise UsageError(f"{n:,} processes are too many: {MOST_PROCESSES:,} is the most")
+        raise UsageError(f"{n:,} processes are too many: the maximum is {MOST_PROCESSES:,}")
     require_bytes(n * BYTES_PER_PROCESS + edges * BYTES_PER_EDGE, f"a graph of {n:,} processes and {edges:,} edges")
 
 
@@ -247,7 +250,7 @@ def _is_prime(number: int) -> bool:
 
 
 def _near(number: int, fits: Callable[[int], bool]) -> str:
-    """The next such numbers on both sides, as words."""
+    """Return the nearest numbers below and above ``number`` that satisfy ``fits``, as text such as "7 or 11"."""
     below = next((lower for lower in range(number - 1, 1, -1) if fits(lower)), None)
     above = next(higher for higher in range(number + 1, 4 * number + 8) if fits(higher))
     return str(above) if below is None else f"{below} or {above}"

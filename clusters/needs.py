@@ -1,4 +1,4 @@
-"""Which machines of a Ray cluster are chosen, out of what Ray tells of them."""
+"""Select the Ray nodes that have the required resources and labels."""
 
 from __future__ import annotations
 
@@ -10,30 +10,33 @@ from typing import Any
 from rayrdma.model.errors import UsageError
 
 Node = Mapping[str, Any]
-"""One of `ray.nodes`."""
+"""One entry of `ray.nodes()`."""
 Answers = Callable[[Node], bool]
 UNTOLD = ("memory", "object_store_memory", "ray.io/node-id")
-"""Resources and labels that every machine has others of."""
+"""Resources and labels that error messages omit, because their values differ on every node."""
 
 
 @dataclass(frozen=True)
 class Needs:
-    """What a machine must have to be chosen. Nothing of it is reserved: all that is put there shares it.
+    """The resources and labels that a node must have to be selected.
+
+    The resources are only a filter. They are not reserved, so everything that is placed on the node shares them.
 
     Attributes:
-        resources: of Ray, at least so much of each.
-        labels: of its Ray node.
+        resources: the minimum amount of each Ray resource.
+        labels: the Ray node labels that must match.
     """
 
     resources: Mapping[str, float] = field(default_factory=dict)
     labels: Mapping[str, str] = field(default_factory=dict)
 
     def among(self, nodes: Iterable[Node], here: str, answers: Answers) -> Iterator[str]:
-        """The machines that have it and answer: ``here``, and then the others by their addresses.
+        """Yield the ids of the matching, reachable nodes: ``here`` first, then the others in address order.
 
         Args:
-            nodes: as `ray.nodes` tells them; for a minute it goes on to tell of one that is lost.
-            answers: whether one can be reached. Only those are asked that are taken.
+            nodes: the result of `ray.nodes()`, which reports a lost node as alive for about a minute.
+            here: the id of the caller's own node, which is never probed.
+            answers: returns True if a node is reachable. A node is probed only when the iteration reaches it.
         """
         order = sorted(nodes, key=lambda node: (node["NodeID"] != here, node["NodeManagerAddress"], node["NodeID"]))
         for node in order:
@@ -42,18 +45,18 @@ class Needs:
 
     @property
     def words(self) -> str:
-        """What is needed, for people to read."""
+        """The requirements as text for messages, such as ``GPU=1, zone=a``."""
         return ", ".join(_words(self.resources, self.labels))
 
     def _met(self, node: Node) -> bool:
-        enough = all(node["Resources"].get(name, 0) >= least for name, least in self.resources.items())
+        enough = all(node["Resources"].get(name, 0) >= minimum for name, minimum in self.resources.items())
         return node["Alive"] and enough and self.labels.items() <= node["Labels"].items()
 
     def first(self, count: int | None, nodes: Sequence[Node], here: str, answers: Answers) -> tuple[str, ...]:
-        """So many of these, or all.
+        """Return the ids of the first ``count`` matching, reachable nodes, or of all of them if ``count`` is None.
 
         Raises:
-            UsageError: there are not so many, or none.
+            UsageError: fewer than ``count`` nodes qualify, or none does.
         """
         found = tuple(islice(self.among(nodes, here, answers), count))
         if len(found) >= (count or 1):
@@ -61,16 +64,16 @@ class Needs:
         wanted = self.words
         if found:
             raise UsageError(
-                f"it is to be on {count} machines{wanted and f' with {wanted}'}, and Ray has {len(found)} that can be "
-                "reached; start more, or ask for fewer"
+                f"{count} nodes{wanted and f' with {wanted}'} are required, but Ray can reach only {len(found)}; "
+                "start more nodes, or request fewer"
             )
-        there = [node for node in nodes if node["Alive"]]
+        alive = [node for node in nodes if node["Alive"]]
         known = {
             word
-            for node in there
+            for node in alive
             for word in _words(self.resources and node["Resources"], self.labels and node["Labels"])
         }
-        raise UsageError(f"no machine that can be reached has {wanted}; there are {', '.join(sorted(known)) or 'none'}")
+        raise UsageError(f"no reachable node has {wanted}; available: {', '.join(sorted(known)) or 'none'}")
 
 
 def _words(resources: Mapping[str, float], labels: Mapping[str, str]) -> list[str]:
@@ -79,4 +82,4 @@ def _words(resources: Mapping[str, float], labels: Mapping[str, str]) -> list[st
 
 
 ANY = Needs()
-"""Any machine will do."""
+"""No requirements: every node matches."""

@@ -1,4 +1,4 @@
-"""Pajek's networks: vertices by number, then edges, arcs (which have a direction), lists of either, or a matrix."""
+"""Parse Pajek files: numbered vertices, then edges, arcs (directed edges), lists of either, or a matrix."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _FIELD = re.compile(r'"([^"]*)"|(\S+)')
 
 
 def read_pajek(text: str, file: Path) -> Drawing:
-    """The network in a Pajek file. Weights, places and colours mean nothing here."""
+    """Parse a Pajek network. Weights, coordinates and colours are ignored."""
     drawing = Drawing(file)
     section, row = "", 0
     for line, content in enumerate(text.split("\n"), 1):
@@ -25,25 +25,31 @@ def read_pajek(text: str, file: Path) -> Drawing:
         if first.startswith("*"):
             section, row = first.lower().rstrip(":"), 0
             if section not in SECTIONS:
-                raise UsageError(f"{drawing.where(line)} has {first!r}; {', '.join(SECTIONS)} are known")
+                raise UsageError(f"{drawing.where(line)} has {first!r}; use one of {', '.join(SECTIONS)}")
             if section == "*vertices":
                 if drawing.names or not more or not re.fullmatch(r"\d{1,18}", more[0]):
-                    raise UsageError(f"{drawing.where(line)} begins no network; a file has one line like '*Vertices 5'")
+                    raise UsageError(
+                        f"{drawing.where(line)} is malformed or repeated; write one line like '*Vertices 5'"
+                    )
                 if more[1:2] and more[1].isdecimal():
-                    raise UsageError(f"{drawing.where(line)} begins a network of two modes; give *Edges and one count")
+                    raise UsageError(
+                        f"{drawing.where(line)} begins a two-mode network; use one vertex count and *Edges"
+                    )
                 require_bytes(BYTES_PER_NODE * int(more[0]), f"the network in {file}")
                 drawing.names = {str(vertex): str(vertex) for vertex in range(1, int(more[0]) + 1)}
             continue
         row += 1
         if section == "*vertices":
             if first not in drawing.names:
-                raise UsageError(f"{drawing.where(line)} has vertex {first!r}, but there are 1 to {len(drawing.names)}")
+                raise UsageError(
+                    f"{drawing.where(line)} has vertex {first!r}; use a number from 1 to {len(drawing.names)}"
+                )
             drawing.names[first] = (more and more[0]) or first
             continue
         if section == "*matrix":
             columns = enumerate([first, *more], 1)
             first, more = str(row), [str(column) for column, weight in columns if weight.strip("0.")]
-        elif section in ("*edges", "*arcs"):  # behind the two ends stand a weight and more
+        elif section in ("*edges", "*arcs"):  # ignore the weight and other attributes after the two endpoints
             more = more[:1] or [""]
         for other in more:
             drawing.edge(first, other, not section.startswith("*edges"), line)

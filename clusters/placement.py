@@ -1,4 +1,4 @@
-"""Who shares an actor, and which machine has which parties; the same in both engines."""
+"""Assign a run's processes and memories to Ray actors, and the actors to nodes. The simulator uses the same layout."""
 
 from __future__ import annotations
 
@@ -6,19 +6,20 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 ALONE_UP_TO = 16
-"""So many processes, or memories, have an actor each; more of them share one."""
+"""Up to this many processes (or memories) get one actor each. Beyond that, they are grouped into this many actors."""
 
 
 @dataclass(frozen=True)
 class Placement:
-    """The parties of a run.
+    """The assignment of a run's processes and memories to actors and nodes.
 
-    The memories are on as many machines as there are, and so are the processes: the loss of one takes as few as can be.
+    Process actors and memory actors are each spread round-robin over all nodes, so that the loss of one node takes as
+    few of them as possible.
 
     Attributes:
-        processes: those of each actor.
-        memories: those of each actor.
-        machines: how many.
+        processes: the process ids of each process actor.
+        memories: the memory ids of each memory actor.
+        machines: the number of nodes.
     """
 
     processes: Sequence[Sequence[int]]
@@ -27,11 +28,11 @@ class Placement:
 
     @classmethod
     def of(cls, processes: int, memories: int, machines: int, per_actor: int | None, *, graph: bool) -> Placement:
-        """Share them out.
+        """Group the processes and the memories into actors.
 
         Args:
-            per_actor: processes that share an actor; None: one each up to 16.
-            graph: every process has one memory, and so their actors are alike.
+            per_actor: the number of processes per actor. None uses groups as small as possible for at most 16 actors.
+            graph: True on a shared-memory graph, where each process owns one memory and both are grouped alike.
         """
         size = per_actor or -(-processes // ALONE_UP_TO)
         return cls(
@@ -39,11 +40,11 @@ class Placement:
         )
 
     def machine(self, actor: int) -> int:
-        """That has this actor, of processes or of memories."""
+        """Return the index of the node that hosts the process actor or memory actor with index ``actor``."""
         return actor % self.machines
 
     def parties(self) -> list[list[str]]:
-        """Of each machine, as "p0" or "m2"."""
+        """Return the processes and memories on each node, as names such as "p0" and "m2"."""
         return [
             [
                 f"{letter}{member}"

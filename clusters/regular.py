@@ -1,10 +1,10 @@
-"""Random regular graphs in numpy: ten times as fast as those of networkx, and arrays from the start.
+"""Generate random regular graphs with numpy, ten times as fast as networkx and directly as arrays.
 
-The pairing model: ``degree`` stubs a process, paired at random, make every simple graph equally likely, if one draws
-until a simple one comes. What is not simple, about (d^2 - 1)/4 of the n d/2 pairs whatever n is, is repaired here by
-switches instead: the pairs ab and ce become ac and be, if both are new. So the graph is uniform but for these few
-edges, and the more so the larger n is (cubic graphs of 6 processes: the prism in 92 of 100 draws instead of 86). Dense
-graphs (a degree of n/2 or more) are complements of sparse ones.
+The pairing model gives each process ``degree`` stubs and pairs the stubs at random. Redrawing until the graph is simple
+would make every simple graph equally likely. This module instead repairs the self-loops and parallel edges (about (d^2
+- 1)/4 of the n d/2 pairs, for any n) by switching: the pairs ab and ce become ac and be, if both are new. The result is
+uniform except for these few edges, and the bias shrinks as n grows. (For cubic graphs of 6 processes, the prism appears
+in 92 of 100 draws instead of 86.) A dense graph, of degree n/2 or more, is generated as the complement of a sparse one.
 """
 
 from __future__ import annotations
@@ -13,14 +13,14 @@ import numpy as np
 import numpy.typing as npt
 
 ATTEMPTS = 1000
-"""Rounds of switches before the pairing is drawn anew; only tiny dense graphs come near."""
+"""The number of switching rounds before a new pairing is drawn. Only tiny dense graphs come close to this limit."""
 
 
 def random_regular_edges(n: int, degree: int, rng: np.random.Generator) -> npt.NDArray[np.int32]:
-    """The edges of a random simple graph where all of ``n`` processes have ``degree`` neighbours.
+    """Return the edges of a random simple graph in which each of ``n`` processes has ``degree`` neighbours.
 
     Args:
-        degree: below ``n``; ``n * degree`` is even.
+        degree: must be less than ``n``, and ``n * degree`` must be even.
     """
     if 2 * degree >= n:
         present = np.ones((n, n), bool)
@@ -46,21 +46,25 @@ def _switch(
     n: int,
     rng: np.random.Generator,
 ) -> None:
-    """Try to switch each bad pair with one other; those pairs change whose new edges are simple, new and different."""
+    """Try to repair each bad pair, in place, by switching it with a random other pair.
+
+    A switch is applied only if its two new edges are not self-loops, not in the sorted keys ``present``, and not also
+    produced by another switch.
+    """
     other = rng.integers(len(pairs), size=len(bad))
-    first = np.unique(other, return_index=True)[1]  # a pair takes part in one switch at a time
+    first = np.unique(other, return_index=True)[1]  # each pair may take part in only one switch per round
     first = first[~np.isin(other[first], bad)]
     bad, other = bad[first], other[first]
     flipped = rng.random(len(bad)) < 0.5
     a, b = pairs[bad].T
     c, e = np.where(flipped, pairs[other].T[::-1], pairs[other].T)
-    made = np.stack([np.stack([a, c], axis=1), np.stack([b, e], axis=1)])
-    keys = _keys(made.reshape(-1, 2), n)
+    switched = np.stack([np.stack([a, c], axis=1), np.stack([b, e], axis=1)])
+    keys = _keys(switched.reshape(-1, 2), n)
     at = np.minimum(np.searchsorted(present, keys), len(present) - 1)
     _, again, counts = np.unique(keys, return_inverse=True, return_counts=True)
-    fine = (present[at] != keys) & (counts[again] == 1) & (made[..., 0] != made[..., 1]).ravel()
-    fine = fine.reshape(2, -1).all(axis=0)
-    pairs[bad[fine]], pairs[other[fine]] = made[0][fine], made[1][fine]
+    valid = (present[at] != keys) & (counts[again] == 1) & (switched[..., 0] != switched[..., 1]).ravel()
+    valid = valid.reshape(2, -1).all(axis=0)
+    pairs[bad[valid]], pairs[other[valid]] = switched[0][valid], switched[1][valid]
 
 
 def _keys(pairs: npt.NDArray[np.int64], n: int) -> npt.NDArray[np.int64]:

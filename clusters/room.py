@@ -1,4 +1,7 @@
-"""Is there room? Asked before anything large is made, because an estimate is a better answer than a dead process."""
+"""Report the available CPUs and memory.
+
+Callers check before a large allocation, because an error with an estimate is more useful than an out-of-memory kill.
+"""
 
 from __future__ import annotations
 
@@ -10,43 +13,43 @@ from rayrdma.clusters import cgroups
 from rayrdma.model.errors import UsageError
 
 BYTES_PER_NODE = 200
-"""Of a graph that is read from a file, at least."""
+"""A lower estimate of the memory needed per node of a graph that is read from a file."""
 
 
 def processors() -> int:
-    """How many processes can compute at a time: no more than the cores, nor than a container's quota allows."""
+    """Return the number of usable CPUs: the size of the affinity mask, capped by any cgroup quota."""
     return min([len(os.sched_getaffinity(0)), *map(math.ceil, cgroups.processor_quotas())])
 
 
 def bytes_available() -> int:
-    """Bytes of main memory that this process can still have: of its host, and within the limits of its container."""
+    """Return the bytes of RAM that this process can still allocate, given the host's free memory and cgroup limits."""
     return max(0, min([_bytes_of_host(), *cgroups.free_bytes()]))
 
 
 def _bytes_of_host() -> int:
-    """Bytes of main memory that can still be had without swapping, as the kernel estimates it."""
+    """Return the kernel's estimate of the bytes that can be allocated without swapping."""
     try:
         for line in Path("/proc/meminfo").read_text(encoding="ascii").splitlines():
             if line.startswith("MemAvailable:"):
                 return int(line.split()[1]) * 1024
     except OSError:
-        pass  # no Linux: the physical memory is the best that is known
+        pass  # not Linux: fall back to the total physical memory
     return os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")
 
 
 def require_bytes(needed: int, what: str) -> None:
-    """Refuse ``what`` if its estimate does not fit into main memory.
+    """Check that ``needed`` bytes of RAM are available for the job that ``what`` describes.
 
     Raises:
-        UsageError: with the estimate, and what there is.
+        UsageError: they are not. The message gives the needed and the available amount.
     """
     available = bytes_available()
     if needed > available:
-        raise UsageError(f"{what} would take about {tell_bytes(needed)}, and {tell_bytes(available)} are free here")
+        raise UsageError(f"{what} would take about {tell_bytes(needed)}, but only {tell_bytes(available)} are free")
 
 
 def tell_bytes(count: int) -> str:
-    """A number of bytes for people: ``37.3 GiB``."""
+    """Format a byte count in binary units, such as ``37.3 GiB``."""
     size, unit = float(count), "bytes"
     for larger in ("KiB", "MiB", "GiB", "TiB", "PiB"):
         if size < 1024:

@@ -1,21 +1,25 @@
-"""How many crashes a shared-memory graph lets Hybrid Ben-Or, and any algorithm at all, survive (P18, section 4).
+"""Compute how many crashes a shared-memory graph tolerates, with Hybrid Ben-Or and with any algorithm.
 
-*HBO* makes progress when the survivors C represent more than half of all processes: |N[C]| > n/2, N[C] being C and its
-neighbours. Its exact tolerance is the largest f such that every C of n - f processes does. The paper's bound follows
-from the vertex expansion h = min |dS| / |S| over 1 <= |S| <= n/2, dS the neighbours of S outside of it:
+See P18, section 4. *Hybrid Ben-Or (HBO)* makes progress when the survivors C represent a majority: |N[C]| > n/2, where
+N[C] is C with its neighbours. Its exact tolerance is the largest f such that every set of n - f processes represents a
+majority. The paper derives a bound from the vertex expansion h = min |dS| / |S| over 1 <= |S| <= n/2, where dS is the
+set of neighbours outside S:
 
     f < (1 - 1 / (2 (1 + h))) n
 
-The talk's slide says f < (1 - 1 / (2 h)) n. With h over N[S] instead of dS, which is 1 + h, this is the same. With h
-over dS it is still true, but promises less: nothing where h = 0, and less than nothing where h < 1/2.
+The talk's slide says f < (1 - 1 / (2 h)) n. The two agree if the slide's h is defined over N[S] instead of dS, which
+adds 1 to it. With h over dS the slide's formula is still true but weaker: it is undefined for h = 0 and negative for h
+< 1/2.
 
-*No algorithm* survives f crashes if there is an SM-cut with sides of n - f: disjoint S and T whose members can reach
-no common memory, N[S] and N[T] disjoint. The partition bound is the largest f without one, and the register
-of Attiya, Kumari and Schiller (OPODIS 2020) reaches it.
+*No algorithm* survives f crashes if there is an SM-cut whose sides have n - f processes each. An SM-cut is a pair of
+sets S and T that can reach no common memory: N[S] and N[T] are disjoint. The partition bound is the largest f without
+such a cut. The register of Attiya, Kumari and Schiller (OPODIS 2020) achieves it.
 
-Every answer says what it is. *exact*: proved, and its witness shows one failure more to be too many. *certified*: so
-many are survived for sure, more perhaps. *attack*: a set was found with which one failure more is too many, so no
-more than this are survived.
+Every result has one of three kinds:
+
+* *exact*: the value is proved, and its witness shows that one more crash is too many.
+* *certified*: a proved lower bound. The graph may tolerate more.
+* *attack*: an upper bound. A search found a witness with which one more crash is too many.
 """
 
 from __future__ import annotations
@@ -37,20 +41,20 @@ from .topology import Topology
 EXACT, CERTIFIED, ATTACK = "exact", "certified", "attack"
 
 SOLVED_ENTRIES = 20_000
-"""Entries of closed neighbourhoods up to which the solver is asked; beyond, the eigenvalues say more than it does."""
+"""The largest graph that goes to the solver, in closed-neighbourhood entries. Above it, eigenvalues bound better."""
 NODES = 2_000
-"""Of the solver's search where its answer must not depend on the machine: some ten seconds for 64 processes."""
+"""The solver's limit on search tree nodes when results must not depend on host speed: about ten seconds for n = 64."""
 FOREVER = 1e6
-"""Seconds."""
+"""A time limit, in seconds, that is long enough never to apply."""
 
 
 class Bound(msgspec.Struct, frozen=True):
-    """A number of crashes.
+    """A bound on the number of crashes that a graph tolerates.
 
     Attributes:
-        value: how many are survived: exactly, at least (certified) or at most (attack).
-        kind: exact, certified or attack.
-        witness: n - value - 1 or more survivors that are too few, if there are any.
+        value: the number of crashes tolerated: exactly, at least (certified) or at most (attack).
+        kind: ``exact``, ``certified`` or ``attack``.
+        witness: n - value - 1 or more survivors that do not represent a majority; empty if no such set is known.
     """
 
     value: int
@@ -59,7 +63,7 @@ class Bound(msgspec.Struct, frozen=True):
 
 
 class Cut(msgspec.Struct, frozen=True):
-    """An SM-cut: no edge joins s with t, s with b2, or t with b1; so s and t can reach no common memory."""
+    """An SM-cut: no edge joins s with t, s with b2, or t with b1, so the sides s and t can reach no common memory."""
 
     s: list[int]
     t: list[int]
@@ -68,7 +72,11 @@ class Cut(msgspec.Struct, frozen=True):
 
 
 class CutBound(msgspec.Struct, frozen=True):
-    """A number of crashes, and a cut with two sides of n - value - 1 or more that shows one more to be too many."""
+    """A bound on the number of crashes that any algorithm tolerates.
+
+    The witness is a cut whose sides each have at least n - value - 1 processes, which shows that one more crash is too
+    many. It is None if no such cut is known.
+    """
 
     value: int
     kind: str
@@ -76,7 +84,12 @@ class CutBound(msgspec.Struct, frozen=True):
 
 
 class Expansion(msgspec.Struct, frozen=True):
-    """The vertex expansion: a number, its fraction if it is that of a set, and the set that has it."""
+    """The vertex expansion of a graph, or a bound on it.
+
+    Attributes:
+        fraction: the value as an exact fraction, such as "2/3"; None for a certified bound, which has no witness.
+        witness: the set of processes that has this expansion.
+    """
 
     value: float
     kind: str
@@ -85,20 +98,23 @@ class Expansion(msgspec.Struct, frozen=True):
 
 
 class Tolerance(msgspec.Struct, frozen=True):
-    """All that is known of a graph's tolerance. Where a bound is not exact an attack bounds it from the other side.
+    """Everything that is known about a graph's fault tolerance.
+
+    If a result is only a certified lower bound, the matching ``*_attack`` field holds an upper bound. Otherwise that
+    field is None.
 
     Attributes:
         topology: the graph's name.
-        names: what its file calls the processes, which are numbered here; none if it has no others.
-        spectral_gap: a lower bound of the second eigenvalue of the Laplacian, which is the degree minus the second
-            eigenvalue of the adjacency matrix if the graph is regular.
-        message_passing: what is survived without shared memory: (n - 1) // 2.
-        expansion: none for a single process.
-        paper_bound: the largest f < (1 - 1/(2 (1 + h))) n; as good as the expansion's kind.
-        slide_bound_closed: the slide's formula with h over N[S]: the same number.
-        slide_bound_open: with h over dS; none if h is 0.
-        hbo_tolerance: of Hybrid Ben-Or.
-        partition_bound: of any algorithm.
+        names: the name of each process in the graph's file; empty if the names are just 0 to n - 1.
+        spectral_gap: a lower bound on the second eigenvalue of the Laplacian. For a regular graph, that is the degree
+            minus the second eigenvalue of the adjacency matrix.
+        message_passing: the crashes tolerated without shared memory: (n - 1) // 2.
+        expansion: the vertex expansion h; None for a single process.
+        paper_bound: the largest f < (1 - 1/(2 (1 + h))) n. It has the same kind as ``expansion``.
+        slide_bound_closed: the slide's formula with h defined over N[S], which equals ``paper_bound``.
+        slide_bound_open: the slide's formula with h defined over dS; None if h is 0.
+        hbo_tolerance: the crashes that Hybrid Ben-Or tolerates.
+        partition_bound: the crashes that the best possible algorithm tolerates.
     """
 
     topology: str
@@ -122,11 +138,11 @@ class Tolerance(msgspec.Struct, frozen=True):
 
 
 def analyse(topology: Topology, *, seconds: float = 60.0, seed: int = 0) -> Tolerance:
-    """What a graph tolerates: exactly if a solver can say it in time, else between a certificate and an attack.
+    """Compute a graph's tolerance: exactly if the solver finishes in time, and otherwise as lower and upper bounds.
 
     Args:
-        seconds: for the solver, which works on its three questions at once.
-        seed: of the attacks.
+        seconds: the solver's time limit. Its three problems (expansion, HBO, partition) run concurrently.
+        seed: the seed of the heuristic attack search.
     """
     eigen = spectrum(topology)
     (expansion, expansion_attack), (hbo, hbo_attack), (partition, partition_attack) = _together(
@@ -163,22 +179,28 @@ def analyse(topology: Topology, *, seconds: float = 60.0, seed: int = 0) -> Tole
 
 
 def hbo_tolerance(topology: Topology, *, seed: int = 0) -> Bound:
-    """How many crashes HBO survives: exact or certified, the same on every machine, some seconds for n = 64."""
+    """Return how many crashes HBO tolerates, exact or certified.
+
+    The result does not depend on the host's speed. It takes a few seconds for n = 64.
+    """
     return _hbo(topology, spectrum(topology), FOREVER, NODES, seed)[0]
 
 
 def partition_bound(topology: Topology, *, seed: int = 0) -> CutBound:
-    """How many crashes leave no SM-cut: exact or certified, the same on every machine, some seconds for n = 64."""
+    """Return the most crashes that cannot produce an SM-cut, exact or certified.
+
+    The result does not depend on the host's speed. It takes a few seconds for n = 64.
+    """
     return _partition(topology, spectrum(topology), FOREVER, NODES, seed)[0]
 
 
 def paper_formula(n: int, h: Fraction) -> int:
-    """The largest f < (1 - 1/(2 (1 + h))) n, h over the neighbours outside a set."""
+    """Return the largest f < (1 - 1/(2 (1 + h))) n, where ``h`` counts only the neighbours outside a set."""
     return slide_formula(n, 1 + h)
 
 
 def slide_formula(n: int, h: Fraction) -> int:
-    """The largest f < (1 - 1/(2 h)) n; negative where the formula promises nothing. ``h`` is above 0."""
+    """Return the largest f < (1 - 1/(2 h)) n, for h > 0. A negative result means that nothing is guaranteed."""
     return math.ceil((1 - 1 / (2 * h)) * n) - 1
 
 
@@ -186,31 +208,31 @@ def _hbo(
     topology: Topology, eigen: Spectrum, seconds: float, nodes: int | None, seed: int
 ) -> tuple[Bound, Bound | None]:
     n = topology.n
-    most = 0 if topology.degree_min + 1 > n // 2 else min(eigen.largest_blocking, _largest_part(topology))
-    found = attack.blocking_set(topology, most=most, seed=seed)
-    if len(found) < most and _solvable(topology, seconds):
+    upper_bound = 0 if topology.degree_min + 1 > n // 2 else min(eigen.largest_blocking, _largest_part(topology))
+    found = attack.blocking_set(topology, most=upper_bound, seed=seed)
+    if len(found) < upper_bound and _solvable(topology, seconds):
         solved, at_most = exact.largest_blocking_set(topology, seconds, nodes)
-        found, most = max(found, solved, key=len), min(most, at_most)
+        found, upper_bound = max(found, solved, key=len), min(upper_bound, at_most)
     refuted = Bound(n - len(found) - 1, ATTACK, found.tolist())
-    if len(found) == most:
+    if len(found) == upper_bound:
         return msgspec.structs.replace(refuted, kind=EXACT), None
-    return Bound(n - most - 1, CERTIFIED), refuted
+    return Bound(n - upper_bound - 1, CERTIFIED), refuted
 
 
 def _partition(
     topology: Topology, eigen: Spectrum, seconds: float, nodes: int | None, seed: int
 ) -> tuple[CutBound, CutBound | None]:
     n = topology.n
-    most = 0 if attack.all_within_two(topology) else min(eigen.largest_cut, _largest_part(topology))
-    cut = _cut(topology, attack.cut_side(topology, most=most, seed=seed))
-    if _smaller(cut) < most and _solvable(topology, seconds):
+    upper_bound = 0 if attack.all_within_two(topology) else min(eigen.largest_cut, _largest_part(topology))
+    cut = _cut(topology, attack.cut_side(topology, most=upper_bound, seed=seed))
+    if _smaller(cut) < upper_bound and _solvable(topology, seconds):
         side, at_most = exact.largest_cut(topology, seconds, nodes)
-        cut, most = max(cut, _cut(topology, side), key=_smaller), min(most, at_most)
+        cut, upper_bound = max(cut, _cut(topology, side), key=_smaller), min(upper_bound, at_most)
     found = _smaller(cut)
     refuted = CutBound(n - found - 1, ATTACK, cut if found else None)
-    if found == most:
+    if found == upper_bound:
         return msgspec.structs.replace(refuted, kind=EXACT), None
-    return CutBound(n - most - 1, CERTIFIED), refuted
+    return CutBound(n - upper_bound - 1, CERTIFIED), refuted
 
 
 def _expansion(
@@ -219,26 +241,27 @@ def _expansion(
     n = topology.n
     if n == 1:
         return None, None
-    # N[S] has at least degree + 1 members, in a connected graph one more than S, and what the eigenvalues say.
+    # Take the best of three lower bounds on |N[S]|: the minimum degree + 1, |S| + 1 if the graph is connected, and the
+    # spectral bound.
     outside = max(topology.degree_min + 1 - n // 2, int(topology.connected))
-    least = max(Fraction(outside, n // 2), Fraction(eigen.expansion))
-    found = attack.least_expanding(topology, least=least, seed=seed)
-    proved = exact.expansion_of(topology, found) == least
+    lower_bound = max(Fraction(outside, n // 2), Fraction(eigen.expansion))
+    found = attack.least_expanding(topology, least=lower_bound, seed=seed)
+    proved = exact.expansion_of(topology, found) == lower_bound
     if not proved and _solvable(topology, seconds):
         found, proved = exact.least_expanding(topology, found, seconds)
     h = exact.expansion_of(topology, found)
     refuted = Expansion(float(h), EXACT if proved else ATTACK, str(h), found.tolist())
-    return (refuted, None) if proved else (Expansion(_below(least), CERTIFIED), refuted)
+    return (refuted, None) if proved else (Expansion(_below(lower_bound), CERTIFIED), refuted)
 
 
 def _below(exactly: Fraction) -> float:
-    """The nearest number that is not above."""
+    """Convert a fraction to a float, rounding down so that a lower bound stays valid."""
     value = float(exactly)
     return value if value <= exactly else math.nextafter(value, 0)
 
 
 def _cut(topology: Topology, side: npt.NDArray[np.int64]) -> Cut:
-    """The cut with this side: everybody who can reach no memory in common is on the other."""
+    """Build the cut with s = ``side``. Side t gets every process that can reach no memory in common with s."""
     matrix = topology.matrix()
     s = np.zeros(topology.n, bool)
     s[side] = True
@@ -248,7 +271,10 @@ def _cut(topology: Topology, side: npt.NDArray[np.int64]) -> Cut:
 
 
 def _largest_part(topology: Topology) -> int:
-    """A blocking set has no more members, nor has one side of a cut: a connected graph has others between."""
+    """Return a trivial upper bound on the size of a blocking set, or of the smaller side of a cut.
+
+    The bound is n // 2, or one less in a connected graph, where the set must have a neighbour outside itself.
+    """
     return topology.n // 2 - int(topology.connected)
 
 
@@ -261,7 +287,10 @@ def _solvable(topology: Topology, seconds: float) -> bool:
 
 
 def _together(*questions: Callable[[], Any]) -> list[Any]:
-    """The answers, worked out at once. Ctrl-C does not wait for the solver, which would not heed it."""
+    """Call the functions in parallel threads and return their results in order.
+
+    The threads are daemons because the solver cannot be interrupted, and Ctrl-C should not wait for it.
+    """
     answers: dict[int, Any] = {}
     failures: list[BaseException] = []
 

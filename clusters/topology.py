@@ -1,8 +1,8 @@
-"""The shared-memory graph of the message-and-memory model: who may access whose memory (P18, section 3).
+"""The shared-memory graph of the message-and-memory model, which defines who may access each memory (P18, section 3).
 
-Processes are vertices; process p's memory is accessible to p and its neighbours. A graph is kept as sorted rows of a
-sparse array, so that 100,000 processes of degree 32 take 13 MB and a second or two to make; networkx is at the door
-for other people's graphs.
+The vertices are processes. Process p's memory is accessible to p and its neighbours. A graph is stored as sorted sparse
+rows (CSR), so 100,000 processes of degree 32 take 13 MB and a second or two to build. networkx is used only to import
+and export graphs.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ class Topology:
     """An undirected simple graph over processes 0 to n - 1.
 
     Attributes:
-        name: what it is, with its parameters, such as ``random-regular(n=100, degree=4, seed=0)``.
-        indptr: where each process's row starts in ``indices``; n + 1 numbers.
-        indices: the neighbours of process 0, then of process 1, ..., each row ascending.
-        names: of the processes, where a file has others than 0 to n - 1; else there are none.
+        name: the graph's type and parameters, such as ``random-regular(n=100, degree=4, seed=0)``.
+        indptr: n + 1 offsets; process p's row is ``indices[indptr[p]:indptr[p + 1]]``.
+        indices: the neighbours of process 0, then of process 1, and so on. Each row is in ascending order.
+        names: the name of each process in the graph's file; empty if the names are just 0 to n - 1.
     """
 
     name: str
@@ -50,26 +50,26 @@ class Topology:
 
     @classmethod
     def from_edges(cls, n: int, edges: npt.ArrayLike, name: str) -> Topology:
-        """The graph with these edges; repeated ones, in either direction, count once.
+        """Build a graph of ``n`` processes from its edges. An edge that is repeated, in either direction, counts once.
 
         Args:
-            edges: pairs of processes, an array of shape (m, 2).
+            edges: pairs of processes, as an array of shape (m, 2).
         Raises:
-            UsageError: no processes, an edge from a process to itself, or to one that there is not.
+            UsageError: ``n`` is less than 1, or an edge is a self-loop or refers to a process that does not exist.
         """
         if n < 1:
             raise UsageError(f"{name} has no processes; a graph needs 1 or more")
         pairs = np.asarray(edges)
         pairs = pairs.reshape(0, 2) if pairs.size == 0 else pairs
         if pairs.ndim != 2 or pairs.shape[1] != 2:
-            raise UsageError(f"edges are pairs of processes, not an array of shape {pairs.shape}")
+            raise UsageError(f"edges must be pairs of processes, not an array of shape {pairs.shape}")
         wrong = (pairs < 0) | (pairs >= n)
         if wrong.any():
             raise UsageError(f"{name} has processes 0 to {n - 1}, but an edge names {pairs[wrong][0]}")
         loops = pairs[:, 0] == pairs[:, 1]
         if loops.any():
             raise UsageError(
-                f"process {pairs[loops][0, 0]} of {name} has an edge to itself; everybody shares its own memory anyway"
+                f"process {pairs[loops][0, 0]} of {name} has an edge to itself; remove it: a process has its own memory"
             )
         one, other = pairs.T.astype(np.int64)
         keys = np.concatenate([one * n + other, other * n + one])
@@ -80,10 +80,10 @@ class Topology:
 
     @classmethod
     def from_networkx(cls, graph: Any, name: str) -> Topology:
-        """The same graph; processes are named by the nodes' labels, or by the nodes.
+        """Convert a networkx graph. Each process is named after its node's ``label`` attribute, or else the node.
 
         Raises:
-            UsageError: it has edges of one direction only, parallel edges, self-loops, or no nodes.
+            UsageError: the graph has a one-way edge, parallel edges, a self-loop, or no nodes.
         """
         return cls._drawn(drawing_of(graph, name))
 
@@ -94,7 +94,7 @@ class Topology:
         return named if names == [*map(str, range(named.n))] else replace(named, names=tuple(names))
 
     def to_networkx(self) -> Any:
-        """The same graph as a ``networkx.Graph``."""
+        """Convert this graph to a ``networkx.Graph``."""
         import networkx as nx
 
         graph = nx.Graph(name=self.name)
@@ -111,37 +111,37 @@ class Topology:
 
     @property
     def edges(self) -> int:
-        """The number of edges: connections between two processes."""
+        """The number of edges. Each edge is a connection between two processes."""
         return len(self.indices) // 2
 
     @cached_property
     def degrees(self) -> npt.NDArray[np.int64]:
-        """How many neighbours each process has."""
+        """The number of neighbours of each process."""
         return np.diff(self.indptr)
 
     @property
     def degree_min(self) -> int:
-        """The least number of neighbours of a process."""
+        """The minimum number of neighbours of any process."""
         return int(self.degrees.min())
 
     @property
     def degree_max(self) -> int:
-        """The greatest number of neighbours of a process."""
+        """The maximum number of neighbours of any process."""
         return int(self.degrees.max())
 
     @cached_property
     def connected(self) -> bool:
-        """Every process reaches every other one along edges."""
+        """Whether there is a path between every two processes."""
         from scipy.sparse.csgraph import connected_components
 
         return bool(connected_components(self.matrix(), directed=False, return_labels=False) == 1)
 
     def neighbours(self, process: int) -> npt.NDArray[np.int32]:
-        """The neighbours of a process, ascending."""
+        """Return the neighbours of a process in ascending order."""
         return self.indices[self.indptr[process] : self.indptr[process + 1]]
 
     def closed(self) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.int32]]:
-        """``indptr`` and ``indices`` of the closed neighbourhoods: each row with the process itself, ascending."""
+        """Return ``indptr`` and ``indices`` of the closed neighbourhoods, whose sorted rows include the process."""
         rows = self._rows
         before = np.bincount(rows[self.indices < rows], minlength=self.n)
         every = np.arange(self.n, dtype=np.int32)
@@ -149,16 +149,16 @@ class Topology:
         return self.indptr + np.arange(self.n + 1), indices
 
     def graph(self, resilience: int | None = None) -> Graph:
-        """The same as protocols see it.
+        """Convert this graph to the `Graph` type that protocols use.
 
         Args:
-            resilience: the most crashes that can not partition the system, for protocols that need to know.
+            resilience: the maximum number of crashes that cannot partition the system, for protocols that need it.
         """
         rows = tuple(tuple(self.neighbours(process).tolist()) for process in range(self.n))
         return Graph(rows, self.name, resilience, self.names)
 
     def matrix(self) -> Any:
-        """The adjacency matrix, a ``scipy.sparse.csr_array`` of float64."""
+        """Return the adjacency matrix as a ``scipy.sparse.csr_array`` of float64."""
         from scipy.sparse import csr_array
 
         return csr_array((np.ones(len(self.indices)), self.indices, self.indptr), shape=(self.n, self.n))
@@ -193,7 +193,7 @@ TOPOLOGIES: dict[str, Callable[..., Edges]] = {
         generators.disjoint_clusters,
     )
 }
-"""The graphs that are made by rule, by name. ``file`` is one more name: a graph from a file."""
+"""The graph generators, by name. `make_topology` also accepts the name ``file``, which reads a graph from a file."""
 
 
 def make_topology(
@@ -207,45 +207,45 @@ def make_topology(
     columns: Sequence[str] | None = None,
     seed: int = 0,
 ) -> Topology:
-    """A shared-memory graph by name; the same one in every process that asks for it.
+    """Build a shared-memory graph by name. The same arguments give the same graph in every process.
 
     Args:
-        name: one of `TOPOLOGIES`, or ``file``.
-        processes: how many.
-        degree: of a ``random-regular`` graph.
-        offsets: of a ``circulant`` graph.
-        sizes: of a ``torus`` in each dimension, of ``disjoint-clusters``, of both sides of a ``complete-bipartite``
-            graph, of a ``barbell``'s cliques and of the path between.
-        file: a graph in a format of networkx, told by the suffix: .edgelist .edges .csv .tsv .txt .adjlist .gml
+        name: a key of `TOPOLOGIES`, or ``file``.
+        processes: the number of processes.
+        degree: the degree of a ``random-regular`` graph.
+        offsets: the offsets of a ``circulant`` graph.
+        sizes: the length of a ``torus`` in each dimension, the sizes of ``disjoint-clusters``, the two sides of a
+            ``complete-bipartite`` graph, or a ``barbell``'s clique size and path length.
+        file: the path of a graph file. The suffix selects the format: .edgelist .edges .csv .tsv .txt .adjlist .gml
             .graphml .g6 .s6 .net .gexf, or .json (node-link).
-        columns: of a file that is a table: what its first line calls the two that hold the ends of the edges.
-        seed: of a ``random-regular`` graph; others need none.
+        columns: for a tabular file, the header names of the two columns that hold the endpoints of the edges.
+        seed: the seed of a ``random-regular`` graph. Other graphs ignore it.
     Raises:
-        UsageError: an unknown name, a parameter that the graph lacks or does not take or that makes no such graph,
-            a file that holds none, or no room for it.
+        UsageError: the name is unknown; a parameter is missing, unexpected or invalid; the file holds no valid graph;
+            or the graph does not fit in memory.
     """
     given: dict[str, Any] = {
         "processes": processes, "degree": degree, "offsets": offsets, "sizes": sizes, "file": file,
     }  # fmt: skip
     given = {parameter: value for parameter, value in given.items() if value is not None}
     if name != "file" and name not in TOPOLOGIES:
-        raise UsageError(f"there is no topology {name!r}; {', '.join(sorted(TOPOLOGIES))} and file are there")
+        raise UsageError(f"there is no topology {name!r}; choose from {', '.join(sorted(TOPOLOGIES))} and file")
     takes = ["file"] if name == "file" else [*inspect.signature(TOPOLOGIES[name]).parameters]
     needed = [parameter for parameter in takes if parameter != "seed"]
     if set(given) != set(needed):
         foreign = [parameter for parameter in given if parameter not in needed]
         lacks = [parameter for parameter in needed if parameter not in given]
-        wrong = f"does not take {' nor '.join(foreign)}" if foreign else f"lacks {' and '.join(lacks)}"
+        wrong = f"does not take {' or '.join(foreign)}" if foreign else f"lacks {' and '.join(lacks)}"
         raise UsageError(f"the topology {name} {wrong}; it takes {' and '.join(needed) or 'no parameter'}")
     if name == "file":
         return _from_file(Path(str(file)), columns)
     if columns is not None:
-        raise UsageError(f"the topology {name} has no columns; they are for the topology file")
+        raise UsageError(f"the topology {name} has no columns; columns apply only to a graph from a file")
     for parameter, value in given.items():
         given[parameter] = _whole(parameter, value)
     if "seed" in takes:
         if not 0 <= seed < 2**63:
-            raise UsageError(f"a seed is 0 or more, and below 2^63, not {seed}")
+            raise UsageError(f"the seed must be 0 or more and below 2^63, not {seed}")
         given["seed"] = seed
     n, edges = TOPOLOGIES[name](**given)
     return Topology.from_edges(n, edges, _describe(name, given))
@@ -271,7 +271,7 @@ def _describe(name: str, given: dict[str, Any]) -> str:
 
 def _from_file(file: Path, columns: Sequence[str] | None) -> Topology:
     if columns is not None and (isinstance(columns, str) or len(columns) != 2 or len({*map(str.lower, columns)}) != 2):
-        raise UsageError(f"the ends of the edges are in two columns, such as source and target, not in {columns!r}")
+        raise UsageError(f"columns must be two different names, such as source and target, not {columns!r}")
     drawing = read_graph(file, columns or ())
     require_bytes(BYTES_PER_EDGE * len(drawing.edges), f"the graph in {file}")
     return Topology._drawn(drawing)

@@ -1,4 +1,4 @@
-"""GraphML and GEXF: graphs in XML, whose elements have much the same names."""
+"""Parse GraphML and GEXF. One parser handles both because their XML elements have nearly the same names."""
 
 from __future__ import annotations
 
@@ -10,18 +10,19 @@ from rayrdma.model.errors import UsageError
 from .drawing import Drawing
 
 DIRECTED = {"directed": True, "undirected": False, "mutual": False, "true": True, "false": False}
-"""What an edge says of itself, as its ``type`` in GEXF and as ``directed`` in GraphML."""
+"""Whether an edge is directed, by the value of its ``type`` attribute (GEXF) or ``directed`` attribute (GraphML)."""
 
 
 def read_xml(content: bytes, file: Path) -> Drawing:
-    """The graph in a GraphML or GEXF file, in whichever encoding it says."""
+    """Parse a GraphML or GEXF file, in the encoding that its XML declaration specifies."""
     try:
         elements = [(each.tag.rpartition("}")[2], each) for each in ElementTree.fromstring(content).iter()]
-    except (ElementTree.ParseError, ValueError, LookupError) as error:  # the latter two: of its encoding
-        raise UsageError(f"{file} is no XML: {error}") from error
+    # ValueError and LookupError come from an unsupported or unknown encoding.
+    except (ElementTree.ParseError, ValueError, LookupError) as error:
+        raise UsageError(f"{file} is not valid XML: {error}") from error
     graphs = [each for tag, each in elements if tag == "graph"]
     if len(graphs) != 1:
-        raise UsageError(f"{file} holds {len(graphs)} graphs; one is needed, without groups of nodes")
+        raise UsageError(f"{file} holds {len(graphs)} graphs; save exactly one, without nested groups of nodes")
     directed = "directed" in (graphs[0].get("edgedefault"), graphs[0].get("defaultedgetype"))
     labels = {each.get("id") for tag, each in elements if tag == "key" and each.get("attr.name") in ("label", "name")}
     drawing = Drawing(file)
@@ -29,14 +30,14 @@ def read_xml(content: bytes, file: Path) -> Drawing:
         if tag == "node":
             drawing.node(each.get("id", ""), each.get("label") or _label(each, labels))
         elif tag == "edge":
-            says = each.get("directed") or each.get("type") or ""
-            drawing.edge(each.get("source", ""), each.get("target", ""), DIRECTED.get(says, directed))
+            direction = each.get("directed") or each.get("type") or ""
+            drawing.edge(each.get("source", ""), each.get("target", ""), DIRECTED.get(direction, directed))
         elif tag == "hyperedge":
-            raise UsageError(f"{file} has an edge of more than two nodes; write one for each two")
+            raise UsageError(f"{file} has a hyperedge; replace it with one edge per pair of nodes")
     return drawing
 
 
 def _label(node: ElementTree.Element, labels: set[str | None]) -> str:
-    """What a GraphML file, or yEd's, shows as the node's name."""
+    """Return a GraphML node's display name, from a data key in ``labels`` or yEd's NodeLabel, or else ""."""
     texts = (each.text for each in node.iter() if each.get("key") in labels or each.tag.endswith("}NodeLabel"))
     return next((text.strip() for text in texts if text and text.strip()), "")

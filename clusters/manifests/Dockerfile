@@ -1,4 +1,4 @@
-# The image of raycluster.yaml with this package, for jobs that bring no files along. In the checkout:
+# The image of raycluster.yaml with rayrdma installed, for jobs that upload no files. Build it from the checkout:
 #   docker build -f clusters/manifests/Dockerfile -t YOUR-REGISTRY/rayrdma .
 FROM rayproject/ray:2.60.0-py311
 COPY --chown=ray . /home/ray/rayrdma

@@ -1,11 +1,13 @@
 # Alert rules for Prometheus. After a change: promtool test rules tests/clusters/alerts_test.yaml
-# Several processes may report one object, so each rule takes their least or greatest value. The label ray_io_cluster
-# keeps several Rays apart: KubeRay's PodMonitor adds it, and with one Ray it may be missing.
+# The label `object` is the name of a replicated actor. Several processes may report the same actor, so each rule takes
+# their minimum or maximum. The label ray_io_cluster distinguishes Ray clusters. KubeRay's PodMonitor adds it, and it
+# may be absent if there is only one cluster.
 groups:
   - name: rayrdma
     rules:
       - alert: RayrdmaMayLoseNoMachine
-        # An object on one machine never could lose one. By ALERTS the alert goes on after the day is over.
+        # Fire only if the actor could tolerate a node loss within the last day, which excludes single-node actors.
+        # The ALERTS term keeps the alert firing after that day has passed.
         expr: |
           min by (ray_io_cluster, object) (ray_rayrdma_may_lose_machines) <= 0
           and max by (ray_io_cluster, object) (ray_rayrdma_may_lose_machines) >= 0
@@ -15,18 +17,19 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.object }} is lost with the next machine"
-          description: Give Ray another machine, and restart none until `rayrdma status --wait healthy` returns.
+          summary: "{{ $labels.object }} cannot survive another node failure"
+          description: Add a node to the Ray cluster, and do not restart any node until `rayrdma status --wait healthy` returns.
       - alert: RayrdmaObjectLost
-        # A process that is cut off says so, too, while the others go on.
+        # Take the maximum: a partitioned process also reports a loss, while the others keep serving.
         expr: max by (ray_io_cluster, object) (ray_rayrdma_may_lose_machines) < 0
         for: 30s
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.object }} has lost most of its memories, and answers no call"
-          description: If its machines are only cut off, connect them again. Else make it again, from its storage.
+          summary: "{{ $labels.object }} has lost a majority of its log copies and is unavailable"
+          description: If the actor's nodes are only partitioned, reconnect them. Otherwise restore the actor from storage.
       - alert: RayrdmaObjectNotReported
-        # An object that was stopped looks the same, so those of short jobs are left out, and the alert ends by itself.
+        # A deliberately stopped actor also stops reporting. So the rule ignores actors that did not exist an hour
+        # ago, and the alert resolves by itself after 30 minutes.
         expr: |
           max by (ray_io_cluster, object) (max_over_time(ray_rayrdma_may_lose_machines[30m]))
           and max by (ray_io_cluster, object) (ray_rayrdma_may_lose_machines offset 1h)
@@ -34,17 +37,17 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Nothing reports {{ $labels.object }} any more"
-          description: Unless it was stopped, its machines or Ray are gone, or Prometheus does not reach them.
+          summary: "No process reports metrics for {{ $labels.object }} any more"
+          description: Unless the actor was stopped, its nodes or the Ray cluster are down, or Prometheus cannot reach them.
       - alert: RayrdmaRingFull
         expr: max by (ray_io_cluster, object) (ray_rayrdma_ring_used) >= 1
         for: 2m
         labels: {severity: critical}
         annotations:
-          summary: "Calls of {{ $labels.object }} wait for a snapshot"
-          description: "`rayrdma status` says why. See whether /dev/shm has room for its state."
+          summary: "Calls of {{ $labels.object }} are waiting for a snapshot"
+          description: "`rayrdma status` shows the cause. Check that /dev/shm has enough space for the actor's state."
       - alert: RayrdmaReplicaLags
-        # A number of slots says little: a busy object decides thousands of them between two looks at its replicas.
+        # Measure lag in time, not in slots: a busy actor decides thousands of slots between two polls of its replicas.
         expr: |
           min by (ray_io_cluster, object, replica) (ray_rayrdma_lag_slots) > 0
           and (
@@ -56,22 +59,22 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.replica }} is more than a minute behind"
-          description: It would be slow to take over. `rayrdma status` says whether it takes part, and why not.
+          description: A failover to this replica would be slow. Run `rayrdma status` to see whether it is following the log.
       - alert: RayrdmaUnstoredCallsPileUp
-        # A busy object always has some; their number falls with each write to the storage.
+        # A busy actor always has unstored calls, but each write to storage lowers the count. Fire if it never drops.
         expr: max by (ray_io_cluster, object) (ray_rayrdma_unstored_calls > 0 and resets(ray_rayrdma_unstored_calls[2m]) == 0)
         for: 3m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.object }} does not get its calls into its storage"
-          description: They would be lost with this Ray. See whether the storage is reached, and has room.
+          summary: "{{ $labels.object }} is not writing its calls to storage"
+          description: The unstored calls would be lost if the Ray cluster failed. Check that the storage is reachable and not full.
       - alert: RayrdmaMessagesWait
         expr: max by (ray_io_cluster, object) (ray_rayrdma_due_messages) > 0
         for: 10m
         labels: {severity: warning}
         annotations:
           summary: "Messages of {{ $labels.object }} have been waiting for ten minutes"
-          description: "`rayrdma status` names their receivers, and what has gone wrong."
+          description: "`rayrdma status` lists their receivers and the delivery errors."
       - alert: RayrdmaBackgroundJobFails
         expr: max by (ray_io_cluster, object) (ray_rayrdma_failing_jobs) > 0
         for: 5m
@@ -80,9 +83,9 @@ groups:
           summary: "A background job of {{ $labels.object }} has been failing for five minutes"
           description: "`rayrdma status` names the job and its cause."
       - alert: RayrdmaManyFailOvers
-        # A rolling restart changes the leader several times for each machine, and may set this off.
+        # A rolling restart changes the leader several times per node, and may trigger this alert.
         expr: max by (ray_io_cluster, object) (increase(ray_rayrdma_fail_overs_total[15m])) > 10
         labels: {severity: warning}
         annotations:
-          summary: "The leader of {{ $labels.object }} changes again and again"
-          description: Its processes die or stand still. Look for a lack of memory or processors, and for a bad network.
+          summary: "The leader of {{ $labels.object }} keeps changing"
+          description: The actor's replicas are crashing or stalling. Check for memory or CPU pressure and for network problems.

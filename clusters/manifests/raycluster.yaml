@@ -1,21 +1,21 @@
-# Ray on three machines, by KubeRay 1.5.1 or later, and the Redis that lets it outlive its head:
+# A three-node Ray cluster for KubeRay 1.5.1 or later, with a Redis that lets it survive the loss of its head node:
 #   kubectl apply -f clusters/manifests/raycluster.yaml
-# For objects that outlive this Ray too, remove each "#storage " below, and have a ReadWriteMany claim of that name.
-# With a bucket, as in s3://bucket/folder, the variable is enough.
+# To let actors outlive the cluster, remove each "#storage " below and create the ReadWriteMany claim rayrdma-storage.
+# For a bucket, such as s3://bucket/folder, setting RAYRDMA_STORAGE_PATH is enough.
 apiVersion: ray.io/v1
 kind: RayCluster
 metadata:
   name: rayrdma
 spec:
   rayVersion: 2.60.0
-  authOptions: {mode: token}  # From Ray 2.61 no head starts without one. KubeRay keeps it in the secret "rayrdma".
-  gcsFaultToleranceOptions:  # Without this, the loss of the head ends every object that has no storage.
-    redisAddress: rayrdma-redis:6379  # For a Redis of your own, add redisPassword and drop the rest of this file.
+  authOptions: {mode: token}  # Ray 2.61 and later require a token. KubeRay stores it in the secret "rayrdma".
+  gcsFaultToleranceOptions:  # Without this, losing the head node loses every actor that has no storage path.
+    redisAddress: rayrdma-redis:6379  # To use your own Redis, add redisPassword and delete the Redis resources below.
   headGroupSpec:
     rayStartParams: {}
     template: &machine
       spec:
-        affinity:  # Each pod is on a machine of its own, or waits for one. Else one loss could take two memories.
+        affinity:  # Require one pod per host. Otherwise a single host failure could destroy two log copies.
           podAntiAffinity:
             requiredDuringSchedulingIgnoredDuringExecution:
               - topologyKey: kubernetes.io/hostname
@@ -26,9 +26,9 @@ spec:
           - name: ray
             image: rayproject/ray:2.60.0-py311
             env:
-              - {name: RAY_core_worker_internal_heartbeat_ms, value: "50"}  # Calls wait shorter for a dead process.
+              - {name: RAY_core_worker_internal_heartbeat_ms, value: "50"}  # Calls notice a dead process sooner.
               #storage - {name: RAYRDMA_STORAGE_PATH, value: /storage}
-            #storage lifecycle:  # Stored objects run again, with their timers, as soon as Ray has its machines.
+            #storage lifecycle:  # Restore stored actors and their timers as soon as all nodes have joined.
             #storage   postStart:
             #storage     exec:
             #storage       command: [sh, -c, "(for _ in `seq 30`; do rayrdma resume --machines 3 && break; sleep 10; done) >/tmp/resume.log 2>&1 &"]
@@ -38,7 +38,7 @@ spec:
               - {name: shared-memory, mountPath: /dev/shm}
               #storage - {name: storage, mountPath: /storage}
         volumes:
-          - name: shared-memory  # Ray takes 30 % of the memory for its own objects; the rest is for replicated ones.
+          - name: shared-memory  # Ray's object store takes 30 % of the pod's memory; replicated actors use the rest.
             emptyDir: {medium: Memory, sizeLimit: 4Gi}
           #storage - {name: storage, persistentVolumeClaim: {claimName: rayrdma-storage}}
   workerGroupSpecs:
@@ -52,14 +52,14 @@ kind: Deployment
 metadata:
   name: rayrdma-redis
 spec:
-  strategy: {type: Recreate}  # Two of them must not share the disk.
+  strategy: {type: Recreate}  # Two Redis pods must never share the disk.
   selector:
     matchLabels: {app: rayrdma-redis}
   template:
     metadata:
       labels: {app: rayrdma-redis}
     spec:
-      affinity:  # If it were required, the head could find no machine among three.
+      affinity:  # Only preferred: with three hosts, a hard rule could leave the head pod unschedulable.
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
             - weight: 100
@@ -70,7 +70,7 @@ spec:
       containers:
         - name: redis
           image: redis:7.2
-          args: [--dir, /data, --appendonly, "yes", --appendfsync, always]  # It has all that it confirmed after a restart.
+          args: [--dir, /data, --appendonly, "yes", --appendfsync, always]  # Acknowledged writes survive a restart.
           readinessProbe:
             tcpSocket: {port: 6379}
           resources:
@@ -99,7 +99,7 @@ spec:
     - {port: 6379}
 ---
 apiVersion: networking.k8s.io/v1
-kind: NetworkPolicy  # This Redis has no password, so only the pods of this Ray may reach it.
+kind: NetworkPolicy  # This Redis has no password, so only this Ray cluster's pods may reach it.
 metadata:
   name: rayrdma-redis
 spec:

@@ -1,7 +1,7 @@
-# A job on the machines of raycluster.yaml, which stay, and so do the objects on them:
+# Run a job on the cluster of raycluster.yaml. The cluster and its replicated actors outlive the job:
 #   kubectl create -f clusters/manifests/rayjob.yaml
-# Kubernetes brings no files along: the image in raycluster.yaml has to have this package, as the one that Dockerfile makes,
-# and your own code. docs/operations/deploy.md says how to submit a job without such an image.
+# Kubernetes uploads no files, so the image in raycluster.yaml must contain rayrdma (see Dockerfile) and your own
+# code. docs/operations/deploy.md says how to submit a job without such an image.
 apiVersion: ray.io/v1
 kind: RayJob
 metadata:

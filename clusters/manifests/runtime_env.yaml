@@ -1,5 +1,5 @@
-# Brings this package to a Ray cluster that does not have it, with what it needs beside Ray.
-py_modules: [rayrdma]  # the folder, from where `ray job submit` is called; `make setup` has compiled its kernels
+# Ships rayrdma and its dependencies (other than Ray) to a cluster that does not have them installed.
+py_modules: [rayrdma]  # relative to where you run `ray job submit`; run `make setup` first to compile the kernels
 excludes: [__pycache__]
 pip:
   - cloudpickle>=3

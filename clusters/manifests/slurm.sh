@@ -1,16 +1,16 @@
 #!/bin/bash
-# Runs a command on the first of three machines, with a Ray on all of them that ends with it:
+# Start Ray on three nodes, run a command on the first, and stop Ray when the command exits:
 #   sbatch clusters/manifests/slurm.sh python examples/jobs.py
 #SBATCH --nodes=3
 #SBATCH --ntasks-per-node=1
 #SBATCH --cpus-per-task=4
 #SBATCH --exclusive
 
-# The first address in the input that is neither a loopback nor one of a single link; fails if there is none.
+# Print the first address on stdin that is neither loopback nor link-local. Fail if there is none.
 reachable() { awk '$1 ~ /[.:]/ && $1 !~ /^(127\.|169\.254\.|::1$|::ffff:127\.|fe80:)/ && !found++ {print $1} END {exit !found}'; }
 
-# On Debian and Ubuntu a machine's own name is 127.0.1.1 to itself, and Ray would start no head. Then ask the other
-# machines for its address. If they do not know the name either, take the first address that the machine has.
+# On Debian and Ubuntu a host resolves its own name to 127.0.1.1, and Ray would not start a head there. In that case
+# resolve the name on the other nodes. If that fails too, use the first address of this host.
 head=$(getent ahosts "$SLURMD_NODENAME" | reachable ||
     srun getent ahosts "$SLURMD_NODENAME" 2>/dev/null | reachable ||
     hostname -I | tr ' ' '\n' | reachable) || {
@@ -19,15 +19,15 @@ head=$(getent ahosts "$SLURMD_NODENAME" | reachable ||
 }
 [[ $head == *:* ]] && head=[$head]
 
-# From Ray 2.61 no head starts without a token. Unless you name one, it is your own, or else a new one for this job.
+# Ray 2.61 and later require a token. If none is configured, use ~/.ray/auth_token, or generate one for this job.
 export RAY_AUTH_MODE=${RAY_AUTH_MODE:-token}
 if [[ $RAY_AUTH_MODE == token && -z $RAY_AUTH_TOKEN$RAY_AUTH_TOKEN_PATH ]]; then
     RAY_AUTH_TOKEN=$(cat ~/.ray/auth_token 2>/dev/null || od -An -N32 -tx1 /dev/urandom | tr -d ' \n')
     export RAY_AUTH_TOKEN
 fi
 
-export RAY_core_worker_internal_heartbeat_ms=50 # calls wait shorter for a dead process
-# symmetric-run ends with 0 where Ray did not start, so the command removes a file when it begins.
+export RAY_core_worker_internal_heartbeat_ms=50 # calls notice a dead process sooner
+# symmetric-run exits with 0 even if Ray fails to start. To detect that, the command first deletes a marker file.
 waiting=$(mktemp) || exit
 trap 'rm -f "$waiting"' EXIT
 srun --export=ALL --cpus-per-task="$SLURM_CPUS_PER_TASK" \

@@ -1,1 +1,1 @@
-"""What commands measure: one room a study, with how it is shown."""
+"""The laboratory's studies. Each module or subpackage holds one command's measurements and their presentation."""

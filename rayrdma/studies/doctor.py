@@ -1,4 +1,4 @@
-"""What works here, and why the rest does not: `rayrdma doctor`."""
+"""`rayrdma doctor`: check which features work on this host, and explain why the others do not."""
 
 from __future__ import annotations
 
@@ -17,11 +17,13 @@ from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.results.result import versions
 
 _REGISTERED = 1 << 20
-"""Bytes of a memory that is registered for a try: more than may be locked where nobody has raised the limit."""
+"""The size, in bytes, of a trial RDMA registration. It exceeds the default limit on locked memory, to expose that
+limit.
+"""
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """One thing that was looked at: whether it works, and what was seen or is missing."""
+    """The result of one check: what was checked, whether it works, and the details or the cause of the failure."""
 
     what: str
     works: bool
@@ -29,7 +31,7 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 def examine() -> list[Finding]:
-    """Try everything that a run may need; nothing stays behind."""
+    """Run all environment checks and return their results. The checks leave no files or processes behind."""
     return [_python(), _ray(), _shm(), _ray_channel(), _verbs(), _room(), _files()]
 
 
@@ -43,19 +45,19 @@ def _ray() -> Finding:
     if importlib.util.find_spec("ray") is None:
         return Finding("ray", False, "not installed: pip install 'ray[default]'")
     if not address:
-        return Finding("ray", True, "none announced: a run starts its own")
+        return Finding("ray", True, "RAY_ADDRESS is not set: a run starts its own Ray")
     from rayrdma.actors.ray_support.cluster import knock
 
     try:
         knock(address)
     except OSError as error:
-        return Finding("ray", False, f"RAY_ADDRESS names {address}, where nobody answers: {error}")
-    return Finding("ray", True, f"RAY_ADDRESS names {address}, which is joined")
+        return Finding("ray", False, f"RAY_ADDRESS names {address}, which is not reachable: {error}")
+    return Finding("ray", True, f"RAY_ADDRESS names {address}, which runs will connect to")
 
 
 def _shm() -> Finding:
     if not Path("/dev/shm").is_dir():
-        return Finding("transport shm", False, "/dev/shm is not there; --transport ray-channel needs none of ours")
+        return Finding("transport shm", False, "/dev/shm does not exist; use --transport ray-channel")
     folder = tempfile.mkdtemp(prefix="rayrdma-", dir="/dev/shm")
     try:
         from rayrdma.model.permissions import everyone
@@ -68,15 +70,15 @@ def _shm() -> Finding:
         return Finding("transport shm", False, str(error))
     finally:
         shutil.rmtree(folder, ignore_errors=True)
-    return Finding("transport shm", True, "a segment was made, mapped and removed")
+    return Finding("transport shm", True, "a segment was created, mapped and removed")
 
 
 def _ray_channel() -> Finding:
     try:
         from rayrdma.transports.ray_channel import CHANNEL
     except ImportError as error:
-        return Finding("transport ray-channel", False, f"this Ray has no channels as we know them: {error}")
-    return Finding("transport ray-channel", True, f"{CHANNEL}: on one node by channels, between nodes by tcp")
+        return Finding("transport ray-channel", False, f"this Ray version has no compatible channel API: {error}")
+    return Finding("transport ray-channel", True, f"{CHANNEL}: channels within a node, tcp between nodes")
 
 
 def _verbs() -> Finding:
@@ -93,15 +95,15 @@ def _verbs() -> Finding:
             device.close()
     except EnvironmentProblem as error:
         return Finding("transport verbs", False, str(error))
-    return Finding(
-        "transport verbs", True, f"{device}; permission to write is revoked by {Revocation.of(device).value}"
-    )
+    return Finding("transport verbs", True, f"{device}; write permission is revoked by {Revocation.of(device).value}")
 
 
 def _room() -> Finding:
-    place = "/dev/shm" if Path("/dev/shm").is_dir() else tempfile.gettempdir()
-    room = shutil.disk_usage(place)
-    return Finding("room", room.free > 256 * 2**20, f"{room.free >> 20} MiB of {room.total >> 20} MiB free in {place}")
+    directory = "/dev/shm" if Path("/dev/shm").is_dir() else tempfile.gettempdir()
+    usage = shutil.disk_usage(directory)
+    return Finding(
+        "room", usage.free > 256 * 2**20, f"{usage.free >> 20} MiB of {usage.total >> 20} MiB free in {directory}"
+    )
 
 
 def _files() -> Finding:
@@ -110,7 +112,7 @@ def _files() -> Finding:
 
 
 def show_findings(console: Console, findings: list[Finding]) -> None:
-    """What works here, one line each."""
+    """Print one line per check, with a pass or fail mark."""
     for finding in findings:
         mark = ("✓", "green") if finding.works else ("✗", "red")
         console.print(Text.assemble(mark, " ", (f"{finding.what:<22}", "bold"), finding.why), soft_wrap=True)

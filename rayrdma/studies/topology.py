@@ -1,4 +1,4 @@
-"""What a shared-memory graph tolerates, for people at a terminal."""
+"""Print the fault tolerance of a shared-memory graph, for `rayrdma topology`."""
 
 from __future__ import annotations
 
@@ -11,19 +11,20 @@ from rayrdma.protocols.mm_broadcast import liars
 from rayrdma.results.terminal import show_facts
 
 LISTED = 24
-"""Processes of a witness that are named; larger ones are in the JSON."""
+"""The largest set of processes that is listed by name. Larger sets are printed as a count; the JSON has them in full.
+"""
 HOW = {"exact": "exact", "certified": "certified: at least", "attack": "attack found: at most"}
 
 
 def show_tolerance(console: Console, tolerance: Tolerance) -> None:
-    """A graph in a dozen lines."""
+    """Print a summary of a graph and the crashes that it tolerates."""
     show_facts(console, tolerance.topology, ("", ""), _lines(tolerance), width=16)
 
 
 def _lines(of: Tolerance) -> Iterator[tuple[str, str]]:
     yield "processes", f"{of.n:,}, {of.edges:,} edges, {'connected' if of.connected else 'not connected'}"
     span = f"{of.degree_min:,}" if of.degree_min == of.degree_max else f"{of.degree_min:,} to {of.degree_max:,}"
-    yield "degree", f"{span}: so many connections has a NIC"
+    yield "degree", f"{span} (connections per NIC)"
     yield "spectral gap", f"{of.spectral_gap:.4g}"
     for expansion in filter(None, (of.expansion, of.expansion_attack)):
         yield "expansion h", _expansion(of, expansion)
@@ -38,11 +39,11 @@ def _lines(of: Tolerance) -> Iterator[tuple[str, str]]:
             f"formula; {opened} if it does not",
         )
     for hbo in filter(None, (of.hbo_tolerance, of.hbo_attack)):
-        blocked = f"; one more, and these alone wait for ever: {_members(of, hbo.witness)}" if hbo.witness else ""
+        blocked = f"; one more crash can block these survivors: {_members(of, hbo.witness)}" if hbo.witness else ""
         yield "Hybrid Ben-Or", f"tolerates {_count(hbo, of.n)}{blocked}"
     for partition in filter(None, (of.partition_bound, of.partition_attack)):
         yield "any algorithm", f"tolerates {_count(partition, of.n)}{_sides(of, partition)}"
-    yield "liars", f"are no crashes: mm-broadcast tolerates {liars(of.n, of.partition_bound.value):,} of {of.n:,}"
+    yield "Byzantine", f"mm-broadcast tolerates {liars(of.n, of.partition_bound.value):,} of {of.n:,} processes"
 
 
 def _expansion(of: Tolerance, expansion: Expansion) -> str:
@@ -60,7 +61,7 @@ def _sides(of: Tolerance, bound: CutBound) -> str:
     if cut is None:
         return ""
     return (
-        f"; one more, and S = {_members(of, cut.s)} and T = {_members(of, cut.t)} share no memory, "
+        f"; with one more crash, S = {_members(of, cut.s)} and T = {_members(of, cut.t)} share no memory, "
         f"with B1 = {_members(of, cut.b1)} and B2 = {_members(of, cut.b2)} between them crashed"
     )
 

@@ -47,7 +47,7 @@ def test_a_partition_is_told_by_its_quorums() -> None:
     assert measured.disagreements > 0
     assert (
         measured.why
-        == "p0 decided 'v0', accepted by {p0, p1}; p1 asked {p2, p3}, who had heard of nothing, and decided 'v1'"
+        == "p0 decided 'v0', accepted by {p0, p1}; p1 asked {p2, p3}, who had not accepted it, and decided 'v1'"
     )
 
 

@@ -74,7 +74,7 @@ def test_what_is_measured_is_counted(simulated: Table) -> None:
     best = cells(simulated, "Best-case round trips")
     assert [f"{finding.what}: {finding.found}" for finding in best["RDMA Full"].findings] == [
         "common case: 1 round trip (2 delays)",
-        "after a take-over: 4 round trips (8 delays)",
+        "after a failover: 4 round trips (8 delays)",
         "fast-and-robust, Byzantine: 1 round trip (2 delays)",
         "fast-and-robust after a panic: 38 round trips (76 delays)",
     ]
@@ -150,7 +150,9 @@ def test_rdma_scale_is_measured_at_its_exact_bound_and_past_it(simulated: Table)
     assert (
         crashes["petersen, mixed-consensus, beyond the talk: 9 of 10 crashed, x = 0"] == "decided in 30 of 30 schedules"
     )
-    assert re.match(r"two decisions in [1-9]\d* of 30 schedules", crashes["ring(n=8), cut in two, if half is enough"])
+    assert re.match(
+        r"two decisions in [1-9]\d* of 30 schedules", crashes["ring(n=8), partitioned, with quorums of half"]
+    )
     assert findings(simulated, "Best-case round trips", "RDMA Scale").startswith(
         "common case: 3 round trips (6 delays)"
     )
@@ -186,7 +188,7 @@ def test_a_cell_that_is_not_as_claimed_says_so(simulated: Table) -> None:
     page = render(table)
     assert 'class="broken"' in page
     assert "<details open>" in page
-    assert "not as claimed" in page
+    assert "do not match the claims" in page
     assert cells(table, "Crash tolerance")["RDMA Full"].findings[0].holds
 
 
@@ -217,7 +219,7 @@ def test_what_was_measured_is_kept_when_ray_is_not_there(tmp_path: Path, monkeyp
     with pytest.raises(EnvironmentProblem) as raised:
         measure_table("both", tmp_path, schedules=2, sizes=())
     [note] = raised.value.__notes__
-    folder = Path(note.removeprefix("what it had is in "))
+    folder = Path(note.removeprefix("partial results are in "))
     table = json.loads((folder / "table.json").read_text())
     assert table["unfinished"] == "Ray could not be started on this machine: no room"
     assert len(table["bounds"]) == len(BOUNDS) + len(graph_bounds())

@@ -37,4 +37,4 @@ def test_what_is_not_as_claimed_is_said_below(simulated: Table) -> None:
     text = " ".join(" ".join(shown(msgspec.structs.replace(simulated, rows=rows, holds=False), 120)).split())
     assert "✗ 4 of 5" in text
     assert "✗ Shared memory, crash tolerance, at the bound, n = f+1: blocked in 1 of 30 schedules" in text
-    assert "something that was measured is not as claimed" in text
+    assert "some measurements do not match the claims" in text

@@ -85,7 +85,7 @@ USAGE = [
     (["topology", "complete", "--processes", "10000000"], ["would take about"]),
     (["topology", "petersen", "--seconds", "-1"], ["seconds"]),
     (["impossibility", "paxos"], ["paxos has none"]),
-    (["impossibility", "hybrid-ben-or"], ["memories that all share"]),
+    (["impossibility", "hybrid-ben-or"], ["memories that all processes share"]),
     (["impossibility", "disk-paxos", "--processes", "1"], ["1 processes", "--processes 2"]),
     (["impossibility", "disk-paxos", "--memories", "0"], ["needs memories"]),
     (["impossibility", "raft"], ["'raft'"]),

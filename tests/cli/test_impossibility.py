@@ -85,7 +85,7 @@ def test_a_disagreement_can_be_replayed(rayrdma: Command) -> None:
 def test_compare_and_swap_escapes(rayrdma: Command) -> None:
     shown = rayrdma("impossibility", OWN)
     assert (shown.code, shown.errors) == (0, "")
-    assert "compare-and-swap is no operation of a register" in shown.output
+    assert "compare-and-swap is not a register operation" in shown.output
 
 
 class Raising(ProtectedMemoryPaxos):

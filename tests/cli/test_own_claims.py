@@ -158,7 +158,7 @@ def test_an_attack_of_ones_own(rayrdma: Command) -> None:
     (wrong,) = found["found"]
     assert [fault.partition(":")[2] for fault in wrong["result"]["faults"]] == ["lies"]
     refused = rayrdma("explore", "paxos", "--byzantine", "silent")
-    assert "paxos promises nothing if processes are Byzantine; leave out --byzantine" in refused.errors
+    assert "paxos does not tolerate Byzantine processes; remove --byzantine" in refused.errors
 
 
 def test_a_message_that_was_not_declared_is_sent_in_the_simulator(rayrdma: Command) -> None:

@@ -23,9 +23,9 @@ def test_a_graph_for_people(rayrdma: Command) -> None:
         "10, 15 edges, connected",
         "4/5 = 0.8 (exact",
         "paper tolerates 7 crashes of 10 (exact)",
-        "Hybrid Ben-Or tolerates 8 crashes of 10 (exact); one more, and these alone wait for ever: {",
+        "Hybrid Ben-Or tolerates 8 crashes of 10 (exact); one more crash can block these survivors: {",
         "any algorithm tolerates 9 crashes of 10 (exact)",
-        "liars are no crashes: mm-broadcast tolerates 4 of 10",
+        "Byzantine mm-broadcast tolerates 4 of 10 processes",
     ):
         assert part in text
 
@@ -59,7 +59,7 @@ def test_a_file_that_can_be_meant_in_two_ways_says_how_it_was_read(rayrdma: Comm
     assert "4, 4 edges" in guessed.output
     assert (
         guessed.errors
-        == "rayrdma: warning: line 1 of pandas.csv is read as an edge; if it names columns, say --columns 0,1\n"
+        == "rayrdma: warning: line 1 of pandas.csv is read as an edge; if it is a header, pass --columns 0,1\n"
     )
     assert "4, 3 edges" in shown(rayrdma, "file", "--file", "pandas.csv", "--columns", "0, 1")
 
@@ -69,7 +69,7 @@ def test_a_graph_from_a_file_is_told_by_its_names(rayrdma: Command, tmp_path: Pa
     file.write_text("Ann,New York\nNew York,Bob\nEve,\n")
     text = shown(rayrdma, "file", "--file", str(file))
     assert "4, 2 edges, not connected" in text
-    assert "these alone wait for ever: {Eve}" in text
+    assert "can block these survivors: {Eve}" in text
     assert "S = {Eve} and T = {Ann, New York, Bob} share no memory" in text
     found = rayrdma("topology", "file", "--file", str(file), "--json").json
     (alone,) = found["hbo_tolerance"]["witness"]  # a number, as --crash takes it

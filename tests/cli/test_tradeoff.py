@@ -19,7 +19,7 @@ def test_it_prints_a_line_for_each_graph_and_where_the_page_is(rayrdma: Command,
     assert [line.split()[0] for line in lines if line.startswith(("message", "degree", "RDMA", "n ="))] == [
         *["n", "message", "degree", "degree", "RDMA"] * 2
     ]
-    assert "every run of HBO ended as the bounds say" in done.output
+    assert "every run of Hybrid Ben-Or (HBO) matched the bounds" in done.output
     [page] = [line.split()[1].rstrip(",") for line in lines if line.startswith("page ")]
     assert (tmp_path / page).is_file()
 
@@ -55,16 +55,16 @@ def test_as_json_it_is_one_object(rayrdma: Command) -> None:
     ("arguments", "said"),
     [
         (["--processes", "10", "--degrees", "12"], ["no graph of 10 processes has degree 12"]),
-        (["--processes", "9", "--degrees", "3"], ["9 processes can not have 3 connections each"]),
+        (["--processes", "9", "--degrees", "3"], ["9 processes cannot have 3 connections each"]),
         (["--processes", ""], ["--processes", "is invalid"]),
         (["--degrees", ""], ["--degrees", "is invalid"]),
         (["--degrees", "4,many"], ["--degrees 4,many is invalid"]),
-        (["--degrees", "0"], ["degrees are 1 or more, not 0"]),
+        (["--degrees", "0"], ["degrees must be 1 or more, not 0"]),
         (["--processes", "-5", "--degrees", "2"], ["no graph of -5 processes"]),
         (["--nic-cache-entries", "-1"], ["entries of a NIC's cache must be 0 or more, not -1"]),
         (["--nic-hit-ns", "-1"], ["hit_ns of a NIC's cache must be 0 or more, not -1"]),
         (["--nic-miss-ns", "nan"], ["miss_ns of a NIC's cache must be 0 or more, not nan"]),
-        (["--seed", "-1"], ["a seed is 0 or more, not -1"]),
+        (["--seed", "-1"], ["the seed must be 0 or more, not -1"]),
     ],
 )
 def test_what_can_not_be_is_refused_in_a_line(

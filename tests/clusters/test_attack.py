@@ -94,5 +94,5 @@ def test_processes_within_two() -> None:
 
 @pytest.mark.parametrize("survivors", [0, -1, 9])
 def test_at_least_one_process_survives_and_at_most_all(survivors: int) -> None:
-    with pytest.raises(UsageError, match=f"1 to 8 processes can survive, not {survivors}"):
+    with pytest.raises(UsageError, match=f"the number of survivors must be 1 to 8, not {survivors}"):
         attack(ZOO["C_8"], survivors)

@@ -92,13 +92,13 @@ def test_a_file_that_is_no_graph(content: bytes, suffix: str, tmp_path: Path) ->
 def test_files_that_can_not_be_read(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match=r"cannot read .*: No such file or directory"):
         make_topology("file", file=tmp_path / "missing.gml")
-    with pytest.raises(UsageError, match=r"has no suffix of a graph; .adjlist, .csv, .edgelist"):
+    with pytest.raises(UsageError, match=r"has an unknown suffix; use one of .adjlist, .csv, .edgelist"):
         make_topology("file", file=tmp_path / "missing.png")
     (tmp_path / "folder.gml").mkdir()
     with pytest.raises(UsageError, match=r"cannot read .*: Is a directory"):
         make_topology("file", file=tmp_path / "folder.gml")
     (tmp_path / "two.g6").write_bytes(b">>graph6<<A_\n>>graph6<<A_\n")
-    with pytest.raises(UsageError, match="holds 2 graphs; one is needed"):
+    with pytest.raises(UsageError, match="holds 2 graphs; save exactly one"):
         make_topology("file", file=tmp_path / "two.g6")
 
 
@@ -178,57 +178,61 @@ def test_a_file_is_read_as_it_was_meant(suffix: str, content: str, edges: str, e
 
 REFUSED = [
     # suffix, what the file holds, what is said of it
-    ("edgelist", "0 1\n0 2 7\n", "line 2 of .* has '7' behind the two names of an edge; leave out weights"),
-    ("edgelist", "0: 1\n1: 2\n", "line 1 of .* has the name '0:'; .* a list of neighbours is an .adjlist"),
+    ("edgelist", "0 1\n0 2 7\n", "line 2 of .* has '7' after the two names of an edge; remove .* weights"),
+    ("edgelist", "0: 1\n1: 2\n", "line 1 of .* has the name '0:'; .* save lists of neighbours as .adjlist"),
     ("edgelist", "a #4\nb a\n", "line 1 of .* has the name '#4'; put a name with '#' in quotes"),
     ("edgelist", "0-1\n1-2\n", "has no line with two names; write an edge as: ann bob"),
-    ("edgelist", "4 3\n0 1\n1 2\n2 3\n", "line 1 of .* may say how many nodes there are"),
-    ("edgelist", "0 1\n01 2\n", "has the nodes '1' and '01'; write a name in one way"),
+    ("edgelist", "4 3\n0 1\n1 2\n2 3\n", "line 1 of .* may be a node count"),
+    ("edgelist", "0 1\n01 2\n", "has the nodes '1' and '01'; use one spelling"),
     ("edgelist", "ann bob\nBob cid\n", "has the nodes 'bob' and 'Bob'"),
     ("edgelist", "ann bob\nbob, cid\n", "line 1 of .* has no ',', which separates names elsewhere"),
-    ("edgelist", "0 1, 1 2\n", "line 1 of .* has the name '0 1'; write one edge a line"),
-    ("edgelist", "\x1b[1mann bob\n", "none that controls a terminal"),
-    ("csv", "Name,Friend\nAnn,Bob\nBob,Cid\n", "line 1 of .* may be a title, .* say --columns Name,Friend, or"),
+    ("edgelist", "0 1, 1 2\n", "line 1 of .* has the name '0 1'; write one edge per line"),
+    ("edgelist", "\x1b[1mann bob\n", "or contain control characters"),
+    ("csv", "Name,Friend\nAnn,Bob\nBob,Cid\n", "line 1 of .* may be a title, .* pass --columns Name,Friend if"),
     (
         "csv",
         "Friends,,\nsource,target\nAnn,Bob\n",
-        "line 2 of .* seems to name the columns, .* leave out what is above",
+        "line 2 of .* looks like a header, .* remove the lines above",
     ),
-    ("csv", "source,target\nsource,a\na,target\n", "line 1 of .* or say --columns source,target"),
+    ("csv", "source,target\nsource,a\na,target\n", "line 1 of .* or pass --columns source,target"),
     ("csv", "source,target,type\na,b,Directed\n", "line 2 of .* has a directed edge from 'a' to 'b' and none back"),
-    ("csv", "source,target\nSmith, Al,Bo\n", "line 2 of .* has 'Bo' behind its last column"),
+    ("csv", "source,target\nSmith, Al,Bo\n", "line 2 of .* has 'Bo' after its last column"),
     ("csv", "a;b,c\nb;c,d\n", "may separate names by ';' or ','"),
     ("csv", "a,b c\na,b d\n", "may separate names by ',' or a space"),
     ("csv", ",b\nb,c\n", "line 1 of .* has 'b', but not the other end of an edge; write both names in each line"),
-    ("csv", "source,target,calls\nAnn,Bob,3\nTotal,,3\n", "line 3 of .* has 'Total', but .* leave out totals"),
+    ("csv", "source,target,calls\nAnn,Bob,3\nTotal,,3\n", "line 3 of .* has 'Total', but .* remove totals"),
     ("csv", "source,target\nAnn,Bob\nDee,-\n", "line 3 of .* has the name '-'; leave the cell empty"),
-    ("csv", 'Ann,"Bob, Cy"\nBob,Ann\nCy,Ann\n', "line 1 of .* has 'Bob, Cy' in one cell, and each is a node"),
-    ("csv", 'Ann,"Bob\nby"\nBob,Ann\n', "line 1 of .* has the name 'Bob.nby'; a name has .* none that controls"),
+    ("csv", 'Ann,"Bob, Cy"\nBob,Ann\nCy,Ann\n', "line 1 of .* has 'Bob, Cy' in one cell, and each part is a node"),
+    ("csv", 'Ann,"Bob\nby"\nBob,Ann\n', "line 1 of .* has the name 'Bob.nby'; a name cannot .* control characters"),
     (
         "csv",
         "Person,Friend,Start,End\nAnn,Bob,2019,2021\nBob,Cy,2020,2022\n",
-        "line 1 of .* has several columns that may be the ends of edges; say which: --columns Person,Friend",
+        "line 1 of .* has several columns that may be the ends of edges; choose two with --columns Person,Friend",
     ),
-    ("csv", '"a,b\nb,c\n', "line 1 of .* has quotes that make no sense"),
-    ("adjlist", "0: 1\n1 2\n", "line 2 of .* has no ':' behind its node, but other lines have"),
+    ("csv", '"a,b\nb,c\n', "line 1 of .* has malformed quotes"),
+    ("adjlist", "0: 1\n1 2\n", "line 2 of .* has no ':' after its node, but other lines do"),
     ("adjlist", "0:1 2\n1:2\n", "line 1 of .* has '0:1', which may be a node and its neighbour"),
-    ("adjlist", "New York Rome\nRome\n", "line 1 of .* has 'York', which may be a part of a name"),
-    ("graphml", XML.format("", ENDS + "<edge source='a' target='x'/>"), "an edge to 'x', which is none of its nodes"),
-    ("graphml", XML.format("", f"<node id='g'><graph>{ENDS}</graph></node>"), "holds 2 graphs; one is needed"),
-    ("graphml", XML.format("", ENDS + "<hyperedge/>"), "an edge of more than two nodes"),
-    ("net", "*Vertices 2\n*Edges\n1 3\n", "line 3 of .* has an edge to '3', which is none of its nodes"),
+    ("adjlist", "New York Rome\nRome\n", "line 1 of .* has 'York', which may be part of a name"),
+    (
+        "graphml",
+        XML.format("", ENDS + "<edge source='a' target='x'/>"),
+        "an edge to 'x', which is not one of its nodes",
+    ),
+    ("graphml", XML.format("", f"<node id='g'><graph>{ENDS}</graph></node>"), "holds 2 graphs; save exactly one"),
+    ("graphml", XML.format("", ENDS + "<hyperedge/>"), "has a hyperedge"),
+    ("net", "*Vertices 2\n*Edges\n1 3\n", "line 3 of .* has an edge to '3', which is not one of its nodes"),
     ("net", "*Vertices 9999999999999\n", "would take about"),
-    ("net", "*Vertices 2\n3 Ann\n", "line 2 of .* has vertex '3', but there are 1 to 2"),
+    ("net", "*Vertices 2\n3 Ann\n", "line 2 of .* has vertex '3'; use a number from 1 to 2"),
     ("net", "*Vertices 2\n*Partition\n", "line 2 of .* has '\\*Partition'"),
-    ("net", "*Vertices 2\n*Vertices 2\n", "line 2 of .* begins no network"),
+    ("net", "*Vertices 2\n*Vertices 2\n", "line 2 of .* is malformed or repeated"),
     ("json", '{"nodes": [{"id": "a"}, {"id": "a"}], "edges": []}', "has a second node 'a'"),
-    ("json", '{"nodes": [{"id": "a"}], "arcs": []}', "there are no edges; right is"),
-    ("g6", "&A_", "is neither graph6 nor sparse6, which have no '&'"),
-    ("g6", "D~", "was cut, or is neither graph6 nor sparse6"),
+    ("json", '{"nodes": [{"id": "a"}], "arcs": []}', "there are no edges; expected a graph like"),
+    ("g6", "&A_", "is neither graph6 nor sparse6, which cannot contain '&'"),
+    ("g6", "D~", "is truncated, or is neither graph6 nor sparse6"),
     ("s6", ":~~~~~~~~", "would take about"),
     ("adjlist", "4 3\n2\n1 3 4\n2\n2\n", "line 4 of .* begins with '2', as line 2 does"),
-    ("edgelist", "1" * 5000 + " 1\n", "has a name of over 1000 letters"),
-    ("net", "*Vertices 4 2\n*Matrix\n0 1\n1 0\n", "line 1 of .* begins a network of two modes"),
+    ("edgelist", "1" * 5000 + " 1\n", "has a name of over 1000 characters"),
+    ("net", "*Vertices 4 2\n*Matrix\n0 1\n1 0\n", "line 1 of .* begins a two-mode network"),
 ]
 
 
@@ -260,12 +264,12 @@ def test_the_columns_can_be_said(content, columns, edges, tmp_path):
 @pytest.mark.parametrize(
     ("suffix", "columns", "said"),
     [
-        ("csv", ("b", "x"), r"line 1 of .* has no columns called 'x'; give two of \['a', 'b', 'a', 'c'\]"),
+        ("csv", ("b", "x"), r"line 1 of .* has no columns called 'x'; choose two of \['a', 'b', 'a', 'c'\]"),
         ("csv", ("b", "a"), "line 1 of .* has 2 columns called 'a'"),
-        ("txt", ("b", "c"), "line 3 of .* names the columns again"),
-        ("csv", ("b", "B"), "the ends of the edges are in two columns"),
-        ("csv", "ab", "the ends of the edges are in two columns"),
-        ("gexf", ("a", "b"), "is no table, as a .csv is; leave out --columns"),
+        ("txt", ("b", "c"), "line 3 of .* repeats the header"),
+        ("csv", ("b", "B"), "columns must be two different names"),
+        ("csv", "ab", "columns must be two different names"),
+        ("gexf", ("a", "b"), "is not a table such as a .csv; omit --columns"),
     ],
 )
 def test_columns_that_are_not_there(suffix, columns, said, tmp_path):
@@ -276,5 +280,5 @@ def test_columns_that_are_not_there(suffix, columns, said, tmp_path):
 
 def test_a_third_column_of_friends_is_not_left_out_without_a_word(tmp_path):
     (tmp_path / "wide.csv").write_text("Name,Friend 1,Friend 2\nAnn,Bob,Cy\nBob,Cy,Eve\n")
-    with pytest.warns(UserWarning, match="the column 'Friend 2' of .* is left out, though it has names of nodes"):
+    with pytest.warns(UserWarning, match="the column 'Friend 2' of .* is ignored, although it contains node names"):
         assert edges_of(tmp_path / "wide.csv", ("Name", "Friend 1")) == "Ann-Bob Bob-Cy"

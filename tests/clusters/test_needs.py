@@ -41,10 +41,10 @@ def test_this_machine_comes_first_and_a_lost_one_is_not_chosen() -> None:
 @pytest.mark.parametrize(
     ("count", "needs", "message"),
     [
-        (4, {}, "it is to be on 4 machines, and Ray has 3 that can be reached; start more, or ask for fewer"),
-        (3, {"labels": {"rack": "b"}}, "it is to be on 3 machines with rack=b, and Ray has 2 that can be reached"),
-        (None, {"labels": {"rack": "c"}}, "no machine that can be reached has rack=c; there are rack=a, rack=b"),
-        (1, {"resources": {"rdma": 3}}, "no machine that can be reached has rdma=3; there are CPU=4, rdma=1, rdma=2"),
+        (4, {}, "4 nodes are required, but Ray can reach only 3; start more nodes, or request fewer"),
+        (3, {"labels": {"rack": "b"}}, "3 nodes with rack=b are required, but Ray can reach only 2"),
+        (None, {"labels": {"rack": "c"}}, "no reachable node has rack=c; available: rack=a, rack=b"),
+        (1, {"resources": {"rdma": 3}}, "no reachable node has rdma=3; available: CPU=4, rdma=1, rdma=2"),
     ],
 )
 def test_machines_that_are_not_there(count: int | None, needs: Any, message: str) -> None:

@@ -135,7 +135,7 @@ def test_names_tell_the_parameters() -> None:
 @pytest.mark.parametrize(
     ("parameters", "said"),
     [
-        ({"name": "expander"}, "there is no topology 'expander'; barbell, bridged-cliques, chordal-cycle"),
+        ({"name": "expander"}, "there is no topology 'expander'; choose from barbell, bridged-cliques, chordal-cycle"),
         ({"name": "ring"}, "the topology ring lacks processes; it takes processes"),
         ({"name": "circulant"}, "lacks processes and offsets"),
         ({"name": "petersen", "processes": 10}, "the topology petersen does not take processes; it takes no parameter"),
@@ -147,25 +147,25 @@ def test_names_tell_the_parameters() -> None:
         ({"name": "torus", "sizes": 16}, "sizes must be whole numbers, not 16"),
         ({"name": "torus", "sizes": (4, 1)}, "sizes of 2 or more, such as 4,4, not 4,1"),
         ({"name": "torus", "sizes": ()}, "not nothing"),
-        ({"name": "hypercube", "processes": 12}, "a power of two of processes, 8 or 16, not 12"),
-        ({"name": "random-regular", "processes": 5, "degree": 3}, "take 6 processes or degree 4"),
-        ({"name": "random-regular", "processes": 3, "degree": 1}, "take 4 processes or degree 2"),
-        ({"name": "random-regular", "processes": 5, "degree": 5}, "a process of 5 has 0 to 4 neighbours, not 5"),
-        ({"name": "random-regular", "processes": 5, "degree": -2}, "a process of 5 has 0 to 4 neighbours, not -2"),
+        ({"name": "hypercube", "processes": 12}, "must be a power of two, such as 8 or 16, not 12"),
+        ({"name": "random-regular", "processes": 5, "degree": 3}, "use 6 processes or degree 4"),
+        ({"name": "random-regular", "processes": 3, "degree": 1}, "use 4 processes or degree 2"),
+        ({"name": "random-regular", "processes": 5, "degree": 5}, "the degree must be 0 to 4, not 5"),
+        ({"name": "random-regular", "processes": 5, "degree": -2}, "the degree must be 0 to 4, not -2"),
         (
             {"name": "random-regular", "processes": 5, "degree": 2, "seed": 2**63},
-            "a seed is 0 or more, and below 2^63, not 9",
+            "the seed must be 0 or more and below 2^63, not 9",
         ),
-        ({"name": "margulis-gabber-galil", "processes": 8}, "a square of processes, 4 or 9, not 8"),
-        ({"name": "chordal-cycle", "processes": 9}, "a prime number of processes, 7 or 11, not 9"),
-        ({"name": "paley", "processes": 9}, "a prime number 4k + 1 of processes, 5 or 13, not 9"),
-        ({"name": "paley", "processes": 7}, "5 or 13, not 7: elsewhere its edges have a direction"),
-        ({"name": "paley", "processes": 3}, "of processes, 5, not 3"),
-        ({"name": "circulant", "processes": 8, "offsets": (5,)}, "different numbers from 1 to 4, not 5"),
-        ({"name": "circulant", "processes": 8, "offsets": (1, 1)}, "different numbers from 1 to 4, not 1,1"),
-        ({"name": "circulant", "processes": 8, "offsets": (0,)}, "different numbers from 1 to 4, not 0"),
+        ({"name": "margulis-gabber-galil", "processes": 8}, "must be a square, such as 4 or 9, not 8"),
+        ({"name": "chordal-cycle", "processes": 9}, "must be a prime, such as 7 or 11, not 9"),
+        ({"name": "paley", "processes": 9}, "a prime of the form 4k + 1, such as 5 or 13, not 9"),
+        ({"name": "paley", "processes": 7}, "5 or 13, not 7: other sizes give directed edges"),
+        ({"name": "paley", "processes": 3}, "such as 5, not 3"),
+        ({"name": "circulant", "processes": 8, "offsets": (5,)}, "distinct numbers from 1 to 4, not 5"),
+        ({"name": "circulant", "processes": 8, "offsets": (1, 1)}, "distinct numbers from 1 to 4, not 1,1"),
+        ({"name": "circulant", "processes": 8, "offsets": (0,)}, "distinct numbers from 1 to 4, not 0"),
         ({"name": "complete-bipartite", "sizes": (3,)}, "needs two sizes, such as 3,3, not 3"),
-        ({"name": "bridged-cliques", "processes": 7}, "an even number of processes, 6 or 8, not 7"),
+        ({"name": "bridged-cliques", "processes": 7}, "an even number of processes, such as 6 or 8, not 7"),
         ({"name": "barbell", "sizes": (0, 2)}, "such as 5,2, not 0,2"),
         ({"name": "disjoint-clusters", "sizes": (3, 0)}, "sizes of 1 or more, such as 5,1,1, not 3,0"),
         ({"name": "file"}, "the topology file lacks file; it takes file"),
@@ -185,7 +185,7 @@ def test_a_graph_too_large_for_the_memory_is_refused_with_the_estimate(monkeypat
     with pytest.raises(UsageError) as error:
         make_topology("complete", processes=100_000)
     assert str(error.value) == (
-        "a graph of 100,000 processes and 4,999,950,000 edges would take about 372.5 GiB, and 3.0 GiB are free here"
+        "a graph of 100,000 processes and 4,999,950,000 edges would take about 372.5 GiB, but only 3.0 GiB are free"
     )
 
 
@@ -214,7 +214,7 @@ def test_what_is_free_here_is_a_sensible_number() -> None:
         (3, [(0, 3)], "has processes 0 to 2, but an edge names 3"),
         (3, [(-1, 0)], "but an edge names -1"),
         (3, [(1, 1)], "process 1 of a graph has an edge to itself"),
-        (3, [(0, 1, 2)], "edges are pairs of processes"),
+        (3, [(0, 1, 2)], "edges must be pairs of processes"),
     ],
 )
 def test_bad_edges(n: int, edges: list[tuple[int, ...]], said: str) -> None:

@@ -143,7 +143,7 @@ def test_the_command_tells_a_decision(rayrdma: Command) -> None:
     finished = rayrdma(*run, "--crash", "random", "--fraction", "0.7")
     assert finished.code == 0
     assert finished.output.startswith("mm-paxos  decided\n")
-    assert "memories had accepted the value of p0 when that died, and p" in finished.output
+    assert "memories had accepted the value of p0 when it crashed, and p" in finished.output
     told = rayrdma(*run, "--crash", "random", "--fraction", "0.98", "--json")
     assert told.code == 2
     assert told.json["reason"] == f"represented {told.json['represented']} of 2000, needs > 1000"

@@ -20,7 +20,7 @@ def test_its_summary(rayrdma: Command) -> None:
     assert finished.code == 0
     assert finished.output.startswith("hybrid-ben-or  decided\n")
     for line in (
-        "topology    random-regular(n=300, degree=6, seed=2); 6 connections a NIC",
+        "topology    random-regular(n=300, degree=6, seed=2); 6 connections per NIC",
         "survivors   120 of 300 (40.0%); crashes at random",
         "run         common coin, an extension of the paper; asynchronous arrival; seed 2",
         "shards      1, engine sim",
@@ -52,7 +52,7 @@ def test_a_blocked_run_says_why(rayrdma: Command) -> None:
 def test_a_run_that_takes_too_many_rounds_is_given_up(rayrdma: Command) -> None:
     finished = rayrdma(*RUN, "--max-rounds", "3", "--coin", "local")
     assert finished.code == 2
-    assert "nobody decided in 3 rounds" in finished.output
+    assert "no process decided in 3 rounds" in finished.output
 
 
 USAGE = [  # what the command alone knows of, or else `test_scale` has it
@@ -60,7 +60,7 @@ USAGE = [  # what the command alone knows of, or else `test_scale` has it
     (["--crash", "everybody"], ["'everybody'", "none, random"]),
     (["--processes", "301", "--degree", "5"], ["301 processes of degree 5", "must be even"]),
     (["--processes", "0"], ["1 or more"]),
-    (["--degree", "300"], ["0 to 299 neighbours, not 300"]),
+    (["--degree", "300"], ["the degree must be 0 to 299, not 300"]),
 ]
 
 
@@ -82,6 +82,6 @@ def test_what_does_not_fit_into_memory_is_refused_with_the_estimate(
     finished = rayrdma(*RUN)
     assert finished.code == 64
     assert re.fullmatch(
-        r"a run of 300 processes, 300 of them alive, would take about 15.* KiB, and 97.7 KiB are free here\n",
+        r"a run of 300 processes, 300 of them alive, would take about 15.* KiB, but only 97.7 KiB are free\n",
         finished.said(),
     )

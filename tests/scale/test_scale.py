@@ -142,8 +142,8 @@ def test_several_machines_have_a_line_each() -> None:
     show_scale(console, result)
     shown = console.file.getvalue()  # type: ignore[attr-defined]
     assert "  lost        50 during the run, and their memories with them\n" in shown
-    assert "  machine     10.0.0.1: 300 processes, busy for 2.5 s, 1.0 MiB, 1.0 KiB exchanged\n" in shown
-    assert "  machine     10.0.0.2: 100 processes (50 lost), busy for 1 s, 2.0 MiB, 2.0 KiB exchanged\n" in shown
+    assert "  node        10.0.0.1: 300 processes, busy for 2.5 s, 1.0 MiB, 1.0 KiB exchanged\n" in shown
+    assert "  node        10.0.0.2: 100 processes (50 lost), busy for 1 s, 2.0 MiB, 2.0 KiB exchanged\n" in shown
 
 
 def test_what_is_told_of_a_run() -> None:
@@ -168,15 +168,15 @@ def test_what_is_told_of_a_run() -> None:
         ({"inputs": [0, 1]}, "400 processes need 400 inputs, one each; 2 were given"),
         ({"inputs": [2] * 400}, "every input must be 0 or 1"),
         ({"crash": "random"}, "random crashes need the fraction"),
-        ({"fraction": 0.5}, "a fraction of the processes crashes only"),
-        ({"crash": "random", "fraction": 1.0}, "0 or more, and less than 1, not 1"),
-        ({"crash": "random", "fraction": -0.1}, "0 or more, and less than 1, not -0.1"),
-        ({"crash": "random", "fraction": float("nan")}, "0 or more, and less than 1, not nan"),
+        ({"fraction": 0.5}, "a crash fraction was given, but crash is 'none'"),
+        ({"crash": "random", "fraction": 1.0}, "0 or more and less than 1, not 1"),
+        ({"crash": "random", "fraction": -0.1}, "0 or more and less than 1, not -0.1"),
+        ({"crash": "random", "fraction": float("nan")}, "0 or more and less than 1, not nan"),
         ({"crash": "random", "fraction": 0.9999}, "crashes all of 400 processes; at least one must survive"),
-        ({"crash": "random", "fraction": 0.5, "survivors": [1]}, "either given or chosen"),
+        ({"crash": "random", "fraction": 0.5, "survivors": [1]}, "survivors and crash cannot be combined"),
         ({"survivors": []}, "one or more of the processes 0 to 399"),
         ({"survivors": [400]}, "one or more of the processes 0 to 399"),
-        ({"seed": -1}, "a seed is 0 or more"),
+        ({"seed": -1}, "the seed must be 0 or more"),
         ({"seed": 2**63}, "below 2^63"),
         ({"shards": 0}, "shards must be 1 or more, not 0"),
         ({"max_rounds": 0}, "max_rounds must be 1 or more, not 0"),

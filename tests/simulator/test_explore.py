@@ -139,7 +139,7 @@ def test_what_shows_by_its_own_delays_alone_is_told_by_its_seed(monkeypatch: pyt
     ((what, *rest),) = map(msgspec.structs.astuple, told.found)
     assert rest == [0, None, None]
     assert what
-    alone = re.compile(r" \(seed \d+, by the delays of its own schedule alone: no replay\)$")
+    alone = re.compile(r" \(seed \d+, occurs only with that schedule's timing: no replay\)$")
     assert all(map(alone.search, what))
 
 

@@ -105,7 +105,7 @@ def test_the_page_needs_nothing_else(page: str) -> None:
 
 def test_the_page_has_every_row(swept: Tradeoff, page: str) -> None:
     assert page.count("<tr>") == 1 + len(swept.processes) + len(swept.points)
-    assert "ended as the bounds say" in page
+    assert "matched the bounds" in page
     assert "--processes 10,20 --degrees 3,4 --seed 1 --nic-cache-entries 8" in page
 
 
@@ -115,7 +115,7 @@ def test_a_page_of_a_run_that_went_wrong_says_so(swept: Tradeoff) -> None:
     wrong = msgspec.structs.replace(last, inside=msgspec.structs.replace(last.inside, verdict="blocked"))
     broken = msgspec.structs.replace(swept, points=[*others, wrong], holds=False)
     page = render(broken, draw(broken.points, broken.nic, broken.delays))
-    assert "did not end as its bound says" in page
+    assert "did not match its bound" in page
     assert 'class="number bad"' in page
 
 

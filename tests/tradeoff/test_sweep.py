@@ -144,12 +144,12 @@ def test_numbers_are_swept_once_and_in_order() -> None:
     [
         ((), (4,), 0, "at least one number of processes and one degree"),
         ((10,), (), 0, "at least one number of processes and one degree"),
-        ((10,), (10,), 0, "no graph of 10 processes has degree 10; it takes 11 or more"),
+        ((10,), (10,), 0, "no graph of 10 processes has degree 10; use 11 or more processes"),
         ((0,), (4,), 0, "no graph of 0 processes"),
-        ((100, 9), (4, 3), 0, "9 processes can not have 3 connections each"),
-        ((10,), (0,), 0, "degrees are 1 or more, not 0; message passing"),
-        ((10,), (-4,), 0, "degrees are 1 or more, not -4"),
-        ((10,), (4,), -1, "a seed is 0 or more, not -1"),
+        ((100, 9), (4, 3), 0, "9 processes cannot have 3 connections each"),
+        ((10,), (0,), 0, "degrees must be 1 or more, not 0; degree 0 .message passing"),
+        ((10,), (-4,), 0, "degrees must be 1 or more, not -4"),
+        ((10,), (4,), -1, "the seed must be 0 or more, not -1"),
     ],
 )
 def test_a_sweep_that_can_not_be_is_refused(

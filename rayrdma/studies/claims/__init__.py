@@ -1,1 +1,1 @@
-"""The talk's comparison table: what it claims, measured."""
+"""`rayrdma table`: check each claim in the talk's comparison table by measurement."""

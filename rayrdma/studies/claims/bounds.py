@@ -1,7 +1,7 @@
-"""Fault tolerance by measurement: every system at its bound, and one failure past it, under an adversary.
+"""Measure fault tolerance: run each protocol at its claimed bound and one failure past it, under an adversary.
 
-At the bound every schedule must decide; past it something must go wrong, and the run says what: a wait that
-can never end, or, where a smaller quorum is forced, two decisions.
+At the bound, every schedule must decide. Past the bound, the run must fail and show how: it blocks forever or, in a
+variant with deliberately undersized quorums, it decides two different values.
 """
 
 from __future__ import annotations
@@ -46,11 +46,11 @@ from rayrdma.simulator.schedule import Schedule
 AT, PAST = "at", "past"
 LONG = 5
 LATEST_CRASH = 60
-"""Delays: later than that an adversarial run has mostly decided."""
+"""Timed crashes happen within this many delays, because most adversarial runs have decided by then."""
 
 
 class ForcedPaxos(Paxos):
-    """Paxos that counts n - f = n/2 answers as a quorum, to have it decide at n = 2f. It must not."""
+    """Deliberately unsafe Paxos that accepts n - f = n/2 responses as a quorum, so that it decides at n = 2f."""
 
     name = "paxos-with-half-a-quorum"
 
@@ -60,7 +60,7 @@ class ForcedPaxos(Paxos):
 
 
 class DisksAlone(DiskPaxos):
-    """Disk Paxos in the disk model proper, which has no links: who wants to know the decision leads a ballot."""
+    """Disk Paxos in the pure disk model, which has no messages: a process learns the decision by leading a ballot."""
 
     name = "disk-paxos-without-links"
 
@@ -73,7 +73,7 @@ class DisksAlone(DiskPaxos):
 
 
 class PBFTPastItsBound(PBFT):
-    """PBFT that is to tolerate f Byzantine processes of n = 3f, with the quorums that this would take."""
+    """PBFT configured for f Byzantine processes out of only n = 3f, with the quorum sizes that safety requires."""
 
     name = "pbft-past-its-bound"
 
@@ -83,10 +83,10 @@ class PBFTPastItsBound(PBFT):
 
 
 class ForcedPBFT(PBFTPastItsBound):
-    """The same with quorums of n - f = 2f, to have it decide at n = 3f. It must not."""
+    """Deliberately unsafe PBFT with quorums of n - f = 2f, so that it decides at n = 3f."""
 
     name = "pbft-with-quorums-of-2f"
-    first_time_out = 256  # so that a slow network does not hide it by changing views
+    first_time_out = 256  # long enough that a view change on a slow network does not hide the violation
 
     @classmethod
     def quorum_of(cls, n: int) -> int:
@@ -94,7 +94,7 @@ class ForcedPBFT(PBFTPastItsBound):
 
 
 def transmitter(more: int) -> type[Transmitter]:
-    """Messages with certificates of half of the processes, and some more."""
+    """Return a `Transmitter` class whose broadcast certificates need only n // 2 + ``more`` signers."""
 
     class Halved(Certified):
         def __init__(self, process: Process, deliver: Callable[[int, int, Any], None]) -> None:
@@ -108,45 +108,45 @@ def transmitter(more: int) -> type[Transmitter]:
 
 
 class PriorityPaxosPastItsBound(PriorityPaxos):
-    """It waits for the inputs of n - f = f processes."""
+    """Priority Paxos for n = 2f, which waits for the inputs of only n - f = f processes."""
 
     def inputs_needed(self) -> int:
         return self.process.n // 2
 
 
 class BackupPastItsBound(PreferentialPaxos):
-    """The backup of those."""
+    """The slow path (Preferential Paxos) of `FastAndRobustPastItsBound`, configured for n = 2f."""
 
     of = PriorityPaxosPastItsBound
-    over = transmitter(more=1)  # f+1 of n = 2f, of which f may be silent
+    over = transmitter(more=1)  # needs f + 1 of n = 2f signers, so it blocks if f are silent
 
 
 class FastAndRobustPastItsBound(FastAndRobust):
-    """Fast & Robust that is to tolerate f Byzantine processes of n = 2f, with the quorums that this would take."""
+    """Fast & Robust configured for f Byzantine processes out of only n = 2f, with the quorums that safety requires."""
 
     name = "fast-and-robust-past-its-bound"
     slow = BackupPastItsBound
 
 
 class ForcedBackup(RobustBackup):
-    """Robust Backup(Paxos) with quorums of f everywhere, to have it decide at n = 2f. It must not."""
+    """Deliberately unsafe Robust Backup(Paxos) with quorums of f everywhere, so that it decides at n = 2f."""
 
     name = "robust-backup-with-quorums-of-f"
     of = ForcedPaxos
-    over = transmitter(more=0)  # they prove nothing
+    over = transmitter(more=0)  # a certificate of f signers proves nothing: all of them may be Byzantine
 
 
 @dataclass(frozen=True)
 class Bound:
-    """One shape of a system, and how many of its parties crash or are Byzantine.
+    """One configuration to test: a protocol, the system's size, and how many processes and memories fail.
 
     Attributes:
-        side: ``at`` the bound or one failure ``past`` it.
-        expected: the verdict on every schedule, or, if ``violated``, on some.
-        byzantine: how many processes are Byzantine; each does one of the ``behaviours``.
-        lawless: which, if it can not be any.
-        asleep: a process that is slow.
-        one_in: of so many schedules one is run, because it takes long.
+        side: ``at`` the protocol's fault tolerance bound, or one failure ``past`` it.
+        expected: the verdict that every schedule must have. ``violated`` needs only one schedule with a disagreement.
+        byzantine: the number of Byzantine processes. Each gets a random one of ``behaviours``.
+        lawless: the ids of the Byzantine processes; empty to choose them at random.
+        asleep: pauses to inject, which make a process slow.
+        one_in: run only one in this many schedules, for configurations that are slow to simulate.
     """
 
     protocol: type[Protocol]
@@ -164,27 +164,29 @@ class Bound:
     one_in: int = 1
 
     def schedule_of(self, seed: int) -> Schedule | None:
-        """Who chooses, if it is none of the schedules that a scenario can name."""
+        """Return a custom schedule for this seed, or None to use the schedule that the scenario names."""
         return None
 
     def scenario(self, seed: int) -> Scenario:
-        """One seeded schedule: at the bound crashes strike at any moment, past it before anything happens."""
+        """Build the scenario for one seed. Crashes happen at random moments at the bound, and at time 0 past it."""
         rng = random.Random(f"{self.protocol.name}/{self.side}/{seed}")
         operation = "write" if self.memories else "send"
-        counted = 0.5 * (rng.random() < 0.5)  # in half of the schedules every crash has a time, and surely strikes
+        # The probability that a crash is triggered by an operation count. It is 0 in half of the schedules, so that all
+        # their crashes are timed and certain to happen.
+        by_count = 0.5 * (rng.random() < 0.5)
 
         def moment() -> float | After:
             if self.side == PAST:
                 return 0.0
-            if rng.random() < counted:  # between two operations of one step: there no time can strike
+            if rng.random() < by_count:  # crash between two operations of one step, which a timed crash cannot do
                 return After(operation, rng.randrange(1, 9))
             return float(rng.randrange(LATEST_CRASH))
 
         failing = rng.sample(range(self.processes), self.crashed_processes + self.byzantine)
-        processes, lawless = sorted(failing[: self.crashed_processes]), sorted(failing[self.crashed_processes :])
+        processes, byzantine_ids = sorted(failing[: self.crashed_processes]), sorted(failing[self.crashed_processes :])
         if self.byzantine and 0 not in failing and rng.random() < 0.5:
-            lawless[0] = 0  # the first leader is one of them more often than by chance
-        lawless = list(self.lawless) or lawless
+            byzantine_ids[0] = 0  # make the first leader Byzantine more often than chance would
+        byzantine_ids = list(self.lawless) or byzantine_ids
         memories = sorted(rng.sample(range(self.memories), self.crashed_memories))
         return Scenario(
             protocol=self.protocol,
@@ -193,7 +195,7 @@ class Bound:
             faults=(
                 *(Crash(process=number, at=moment()) for number in processes),
                 *(Crash(memory=number, at=moment()) for number in memories),
-                *(Byzantine(number, rng.choice(self.behaviours)) for number in lawless),
+                *(Byzantine(number, rng.choice(self.behaviours)) for number in byzantine_ids),
                 *self.asleep,
             ),
             seed=seed,
@@ -215,16 +217,20 @@ def _over_messages(protocol: type[Protocol], forced: type[Protocol]) -> Iterator
     for f in (1, 2, 3):
         yield Bound(protocol, PAST, 2 * f, 0, f, 0, BLOCKED)
     for f in (1, 2):
-        yield Bound(forced, PAST, 2 * f, 0, 0, 0, VIOLATED, "jitter")  # two leaders at a time
+        yield Bound(forced, PAST, 2 * f, 0, 0, 0, VIOLATED, "jitter")  # jitter produces two concurrent leaders
 
 
 def _over_agents() -> Iterator[Bound]:
-    """Any minority of processes and memories together; and what Protected Memory Paxos does in the same places."""
+    """Yield the cases for Aligned Paxos, which tolerates any minority of processes and memories combined.
+
+    The last case runs Protected Memory Paxos with the same crashes, for comparison.
+    """
     for processes, memories in ((2, 0), (1, 1), (0, 2)):
         yield Bound(AlignedPaxos, AT, 3, 2, processes, memories, DECIDED)
     for processes, memories in ((2, 1), (1, 2)):
         yield Bound(AlignedPaxos, PAST, 3, 2, processes, memories, BLOCKED)
-    yield Bound(AlignedPaxos, AT, 3, 3, 0, 2, DECIDED)  # a majority of the memories: it is among `_over_memories`
+    # A majority of the memories crashes, which blocks the protocols in `_over_memories`.
+    yield Bound(AlignedPaxos, AT, 3, 3, 0, 2, DECIDED)
     yield Bound(AlignedPaxos, AT, 3, 5, 1, 2, DECIDED)
     yield Bound(AlignedPaxos, PAST, 3, 5, 2, 2, BLOCKED)
     yield Bound(ProtectedMemoryPaxos, AT, 3, 5, 2, 2, DECIDED)
@@ -268,25 +274,26 @@ GROUPS: tuple[tuple[Bound, ...], ...] = (
     tuple(_byzantine_memories()),
     tuple(_over_agents()),
 )
-"""Those that belong together: a cell of the table takes a whole group."""
+"""All configurations, in groups. A table cell needs the results of a complete group."""
 
 BOUNDS = tuple(itertools.chain(*GROUPS))
 
 
 class BoundMeasured(msgspec.Struct, frozen=True):
-    """What came of the schedules of one `Bound`.
+    """The aggregated results of all schedules of one `Bound`.
 
     Attributes:
-        schedules: how many were run, each with a seed of its own.
-        all_crashed: in how many every planned crash struck; elsewhere a process did not come to the operation
-            after which it was to crash.
-        verdicts: how many schedules had which.
-        disagreements: in how many two processes decided differently.
-        why: what went wrong in the first schedule that went wrong, in a violated one that disagreed.
-        seed: of that schedule; else the first one's.
-        faults: of that schedule.
-        holds: it went as expected.
-        topology: the shared-memory graph, or empty.
+        schedules: the number of schedules run, each with its own seed.
+        all_crashed: the number of schedules in which every planned crash happened. In the others, a process never
+            reached the operation that would have triggered its crash.
+        verdicts: the number of schedules with each verdict.
+        disagreements: the number of schedules in which two processes decided different values.
+        why: the reason for the first schedule that did not decide cleanly. If a violation is expected, only schedules
+            with a disagreement count. Empty if there was no such schedule.
+        seed: the seed of the schedule that ``why`` describes, or else the first seed.
+        faults: the faults injected in the schedule that ``why`` describes.
+        holds: True if the outcome was the expected one.
+        topology: the name of the shared-memory graph; empty if there is none.
     """
 
     protocol: str
@@ -309,10 +316,10 @@ class BoundMeasured(msgspec.Struct, frozen=True):
 
 
 def measure(bound: Bound, seeds: Sequence[int], progress: Callable[[], None] = lambda: None) -> BoundMeasured:
-    """Run one schedule a seed; ``progress`` is called after each."""
+    """Simulate ``bound`` once per seed and aggregate the verdicts. ``progress`` is called after each run."""
     verdicts: dict[str, int] = {}
     all_crashed = disagreements = 0
-    wrong: tuple[int, str, list[str]] | None = None
+    first_failure: tuple[int, str, list[str]] | None = None
     for seed in seeds:
         scenario = bound.scenario(seed)
         simulated = next(simulate(scenario, by=bound.schedule_of(seed)))
@@ -324,11 +331,11 @@ def measure(bound: Bound, seeds: Sequence[int], progress: Callable[[], None] = l
         disagreements += disagreed
         struck = sum(isinstance(event, Crashed) for event in observation.trace or ())
         all_crashed += struck == bound.crashed_processes + bound.crashed_memories
-        if wrong is None and verdict != DECIDED and (disagreed or bound.expected != VIOLATED):
+        if first_failure is None and verdict != DECIDED and (disagreed or bound.expected != VIOLATED):
             why = tell_quorums(observation) if disagreed else reason
-            wrong = seed, why, [str(fault) for fault in scenario.faults]
+            first_failure = seed, why, [str(fault) for fault in scenario.faults]
         progress()
-    seed, why, faults = wrong or (seeds[0], "", [])
+    seed, why, faults = first_failure or (seeds[0], "", [])
     return BoundMeasured(
         protocol=bound.protocol.name,
         side=bound.side,
@@ -351,7 +358,10 @@ def measure(bound: Bound, seeds: Sequence[int], progress: Callable[[], None] = l
 
 
 def tell_quorums(observation: Observation) -> str:
-    """The two quorums of Paxos that should have met when two processes decided differently."""
+    """Explain a disagreement by naming the two Paxos quorums that failed to intersect.
+
+    If the trace contains no such pair, list the conflicting decisions instead.
+    """
     accepted: dict[int, set[int]] = {}
     promised: dict[int, set[int]] = {}
     proposed: dict[int, Value] = {}
@@ -360,7 +370,7 @@ def tell_quorums(observation: Observation) -> str:
         if isinstance(event, Sent) and isinstance(event.message, Accept):
             proposed[event.message.ballot] = event.message.value
         elif isinstance(event, Delivered) and isinstance(event.message, Promise):
-            if event.message.ballot not in proposed:  # a later promise was not waited for
+            if event.message.ballot not in proposed:  # ignore promises that arrive after the leader has proposed
                 promised.setdefault(event.message.ballot, set()).add(event.sender)
         elif isinstance(event, Delivered) and isinstance(event.message, Accepted):
             accepted.setdefault(event.message.ballot, set()).add(event.sender)
@@ -372,7 +382,7 @@ def tell_quorums(observation: Observation) -> str:
         if proposed[low] != proposed[high] and not accepted[low] & promised[high]:
             return (
                 f"p{decided[low].process} decided {proposed[low]!r}, accepted by {_members(accepted[low])}; "
-                f"p{decided[high].process} asked {_members(promised[high])}, who had heard of nothing, "
+                f"p{decided[high].process} asked {_members(promised[high])}, who had not accepted it, "
                 f"and decided {proposed[high]!r}"
             )
     first = {repr(event.value): event for event in reversed(observation.decisions)}

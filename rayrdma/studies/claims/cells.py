@@ -1,4 +1,4 @@
-"""The cells of the talk's comparison table, and all that is measured for them."""
+"""The data types of the talk's comparison table: columns, rows, cells and the measurements behind them."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from .live import Kill, Latency
 from .scalability import ScaleMeasured
 
 ENGINES = ("sim", "ray", "both")
-"""Where the cells can be measured."""
+"""The engines that can measure the table: the simulator, Ray, or both."""
 
 MEASURED, NOT_CLAIMED, NOT_MEASURED = "measured", "not claimed", "not measured"
 
 
 class System(msgspec.Struct, frozen=True):
-    """A column: the talk's name of it, and the protocol that stands for it."""
+    """A column of the table: the talk's name for a kind of system, and the protocol that represents it."""
 
     name: str
     protocol: str
@@ -30,7 +30,7 @@ class System(msgspec.Struct, frozen=True):
 
 
 class Finding(msgspec.Struct, frozen=True):
-    """One thing that was found for a cell, and whether it is as claimed; None: a figure without a claim of its own."""
+    """One result for a cell. ``holds`` is whether it matches the claim, or None if the figure is only informational."""
 
     what: str
     found: str
@@ -38,11 +38,11 @@ class Finding(msgspec.Struct, frozen=True):
 
 
 class Cell(msgspec.Struct, frozen=True):
-    """What the talk claims, and what was found.
+    """One of the talk's claims, with what was measured for it.
 
     Attributes:
-        measured: in a few words, or why there is nothing.
-        findings: each thing that was measured for it.
+        measured: a short summary of the result, or the reason why nothing was measured.
+        findings: the individual results behind the summary.
     """
 
     claim: str
@@ -52,17 +52,17 @@ class Cell(msgspec.Struct, frozen=True):
 
     @property
     def holds(self) -> bool | None:
-        """Everything that was held to a claim is as claimed; None: nothing was."""
+        """Whether every finding that tests the claim confirms it; None if no finding tests it."""
         judged = [finding.holds for finding in self.findings if finding.holds is not None]
         return all(judged) if judged else None
 
 
 class Row(msgspec.Struct, frozen=True):
-    """One property of all systems.
+    """A row of the table: one property, compared across all systems.
 
     Attributes:
-        measured: what the figures in its cells are.
-        beyond: the talk's table has no such row.
+        measured: a caption that explains the figures in the row's cells.
+        beyond: True if the row is an addition that the talk's table does not have.
     """
 
     name: str
@@ -72,7 +72,7 @@ class Row(msgspec.Struct, frozen=True):
 
 
 class Measurements(msgspec.Struct):
-    """What has been measured so far."""
+    """The measurements that have been collected so far."""
 
     bounds: list[BoundMeasured] = []
     delays: list[DelaysMeasured] = []
@@ -83,7 +83,7 @@ class Measurements(msgspec.Struct):
 
     @property
     def hold(self) -> bool:
-        """All of it is as claimed."""
+        """Whether something was measured and every measurement matches its claim."""
         held = [
             each.holds
             for measured in (self.bounds, self.delays, self.scales, self.latencies, self.kills)
@@ -97,12 +97,12 @@ MESSAGE_PASSING = System("Message passing", "paxos", "Paxos")
 RDMA_FULL = System("RDMA Full", "protected-memory-paxos", "Protected Memory Paxos")
 RDMA_SCALE = System("RDMA Scale", "hybrid-ben-or", "Hybrid Ben-Or on sparse graphs")
 BYZANTINE = {PBFT.name: "PBFT with n > 3f", FaB.name: "FaB with n > 5f"}
-"""What message passing takes to tolerate Byzantine processes."""
+"""The Byzantine-tolerant message-passing protocols, each with a label that gives the processes it needs."""
 SYSTEMS = [SHARED_MEMORY, MESSAGE_PASSING, RDMA_FULL, RDMA_SCALE]
 
 
 def cell_of(claim: str, measured: str, findings: Iterable[Finding]) -> Cell:
-    """The cell with this claim; without findings nothing was measured for it."""
+    """Build the cell for a claim. If there are no findings, the cell is marked as not measured."""
     findings = list(findings)
     if not findings:
         return Cell(claim, NOT_MEASURED, NOT_MEASURED, [])

@@ -1,4 +1,4 @@
-"""Latencies as one drawing: a logarithmic axis, a line from p50 to p99 for each protocol, a cross for its kill."""
+"""The latency chart: each protocol's p50 to p99 range on a log axis, and a cross for the round with a killed leader."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ WIDTH, LEFT, RIGHT, TOP, LINE = 900, 205, 40, 30, 38
 
 
 def draw_latencies(latencies: Sequence[Latency], kills: Sequence[Kill]) -> str:
-    """An SVG element; empty if nothing was measured."""
+    """Return the chart as an SVG element, or an empty string if no latency was measured."""
     killed = {kill.protocol: kill.seconds for kill in kills if kill.seconds}
     shown = [(latency.protocol, latency.p50, latency.p99) for latency in latencies if latency.p50 and latency.p99]
     values = [value for _, p50, p99 in shown for value in (p50, p99)] + list(killed.values())

@@ -1,4 +1,4 @@
-"""Delays to the first decision, counted in the simulator: the common case, and after a take-over."""
+"""Count the delays to the first decision in the simulator, in the common case and after a failover."""
 
 from __future__ import annotations
 
@@ -31,23 +31,26 @@ CLAIMED = {
     "hybrid-ben-or": (6, 6),
     "mm-paxos": (2, 4),
 }
-"""Delays in the common case, and those of the process that takes over, from its election on. P19 claims the
-common case; a take-over runs the phases that a leader agreed on beforehand may skip. Where there are time-outs
-instead of an election, waiting for one counts no delay; what Fast & Robust takes then is the price of its slow path.
-Those of the backup are for three processes: a message takes 10 delays there, the next one 12. Ben-Or's are for
-inputs that agree, and know no leader."""
+"""The expected delays of each protocol: (in the common case, after a failover, counted from the election).
+
+The paper (P19) claims the common case. A failover also runs the phases that a predetermined first leader may skip. In
+protocols that use timeouts instead of an election, the wait for a timeout counts as no delay. Fast & Robust's second
+figure is the cost of its slow path. The figures for the backup protocols assume three processes, where the first
+message takes 10 delays and the next one 12. Ben-Or has no leader, and its figures assume equal inputs.
+"""
 
 
 class DelaysMeasured(msgspec.Struct, frozen=True):
-    """One protocol with its usual number of processes and three memories.
+    """The delays of one protocol, run with its default number of processes and three memories.
 
     Attributes:
-        claimed: delays in the common case.
-        common_case: as counted: synchronous, nothing fails, process 0 leads.
-        operations: what the first to decide had issued by then, by kind.
-        claimed_take_over: delays after a take-over.
-        take_over: as counted: process 0 never lived, process 1 leads.
-        holds: both are as claimed.
+        claimed: the expected delays in the common case.
+        common_case: the delays counted in a synchronous run without failures, led by process 0; None without a
+            decision.
+        operations: how many operations of each type the first decider had issued when it decided.
+        claimed_take_over: the expected delays after a failover.
+        take_over: the delays counted when process 0 is crashed from the start and process 1 leads.
+        holds: True if both counts equal the expected values.
     """
 
     protocol: str
@@ -60,7 +63,7 @@ class DelaysMeasured(msgspec.Struct, frozen=True):
 
 
 def measure_delays() -> Iterator[DelaysMeasured]:
-    """Every protocol that a figure is claimed for."""
+    """Yield the measured delays of every protocol in `CLAIMED`."""
     for protocol, (claimed, claimed_take_over) in CLAIMED.items():
         common_case, operations = _first_decision(protocol)
         take_over, _ = _first_decision(protocol, Crash(process=0))
@@ -69,8 +72,10 @@ def measure_delays() -> Iterator[DelaysMeasured]:
 
 
 def _first_decision(protocol: str, *faults: Fault) -> tuple[int | None, dict[str, int]]:
-    made = PROTOCOLS[protocol]
-    scenario = Experiment(made, (1,) * made.usual_processes if made.binary else None, faults=faults).scenario()
+    protocol_class = PROTOCOLS[protocol]
+    scenario = Experiment(
+        protocol_class, (1,) * protocol_class.usual_processes if protocol_class.binary else None, faults=faults
+    ).scenario()
     trace: list[Event] = next(simulate(scenario)).observation.trace
     for position, event in enumerate(trace):
         if isinstance(event, Decided):

@@ -1,4 +1,4 @@
-"""What was found for each cell of the table, in words: the same measurements always make the same findings."""
+"""Turn measurements into the text of each table cell. The same measurements always give the same findings."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ PROCESSES, MEMORIES, BOTH = "processes", "memories", "processes and memories"
 
 
 def crash(found: Measurements, system: System) -> Iterator[Finding]:
-    """Both sides of a bound on crashed processes, and a real crash."""
+    """Yield the findings on process crashes: simulated at and past the bound, and with a leader killed on Ray."""
     messages = system is MESSAGE_PASSING
     at, past = _sides(found, system.protocol)
     yield from _ended(f"at the bound, n = {'2f' if messages else 'f'}+1", at)
@@ -36,27 +36,27 @@ def crash(found: Measurements, system: System) -> Iterator[Finding]:
 
 
 def _sides(found: Measurements, protocol: str) -> tuple[list[BoundMeasured], list[BoundMeasured]]:
-    """What was measured at the bounds of a protocol, and past them."""
+    """Return a protocol's results as two lists: those at its fault tolerance bound, and those past it."""
     measured = [bound for bound in found.bounds if bound.protocol == protocol]
     return [bound for bound in measured if bound.side == AT], [bound for bound in measured if bound.side == PAST]
 
 
 def _ended(what: str, bounds: Sequence[BoundMeasured]) -> Iterator[Finding]:
-    """That they all decided, or past a bound, why they blocked."""
+    """Yield one finding that counts the schedules that decided or, past a bound, that blocked and why."""
     if bounds:
         past = bounds[0].side == PAST
         verdict, why = (BLOCKED, f": {explain(bounds[0])}") if past else (DECIDED, "")
         count = sum(bound.verdicts.get(verdict, 0) for bound in bounds)
-        told = f"{verdict} in {count:,} of {sum(bound.schedules for bound in bounds):,} schedules{why}"
-        yield Finding(what, told, all(bound.holds for bound in bounds))
+        text = f"{verdict} in {count:,} of {sum(bound.schedules for bound in bounds):,} schedules{why}"
+        yield Finding(what, text, all(bound.holds for bound in bounds))
 
 
 def _disagreed(what: str, found: Measurements, forced: type[Protocol], why: bool = False) -> Iterator[Finding]:
-    """That two processes decided differently where too few have to agree."""
+    """Yield one finding that counts the disagreements of ``forced``, a deliberately unsafe protocol variant."""
     if bounds := [bound for bound in found.bounds if bound.protocol == forced.name]:
         disagreements, of = sum(bound.disagreements for bound in bounds), sum(bound.schedules for bound in bounds)
-        told = f"two decisions in {disagreements:,} of {of:,} schedules{f': {bounds[0].why}' if why else ''}"
-        yield Finding(what, told, all(bound.holds for bound in bounds))
+        text = f"two decisions in {disagreements:,} of {of:,} schedules{f': {bounds[0].why}' if why else ''}"
+        yield Finding(what, text, all(bound.holds for bound in bounds))
 
 
 def _kills(found: Measurements, system: System) -> Iterator[Finding]:
@@ -66,7 +66,7 @@ def _kills(found: Measurements, system: System) -> Iterator[Finding]:
 
 
 def without_permissions(found: Measurements) -> Iterator[Finding]:
-    """The plain disk model: one Byzantine process may write every block."""
+    """Return the finding for the plain disk model, where one Byzantine process can overwrite every block."""
     return _disagreed("one process that overwrites blocks", found, DisksAlone, why=True)
 
 
@@ -78,14 +78,22 @@ def byzantine(
     bound: str,
     with_quorums: str,
 ) -> Iterator[Finding]:
-    """Every attack at the bound; past it the block, and with smaller quorums two decisions."""
+    """Yield the findings on Byzantine tolerance.
+
+    ``protocol`` must decide under every attack at the bound. Past the bound, ``past_its_bound`` must block, and
+    ``forced``, which has undersized quorums, must decide two different values.
+    """
     yield from _ended(f"{protocol.name} at the bound, {bound}+1", _sides(found, protocol.name)[0])
     yield from _ended(f"one past it, {bound}", _sides(found, past_its_bound.name)[1])
     yield from _disagreed(with_quorums, found, forced, why=True)
 
 
 def crash_on_graphs(found: Measurements) -> Iterator[Finding]:
-    """HBO at the exact bound of each graph and past it; what is beyond the talk; and what less than a majority does."""
+    """Yield the findings on crashes in shared-memory graphs.
+
+    They cover Hybrid Ben-Or and the protocols beyond the talk, at and past each graph's exact bound. They also cover
+    the disagreement that results if half of the processes, instead of a majority, count as a quorum.
+    """
     beyond = ((of, f", {of.name}, beyond the talk") for of in (MMPaxos, MixedConsensus, MMPaxosOptimal))
     for protocol, what in ((HybridBenOr, ""), *beyond):
         at, past = _sides(found, protocol.name)
@@ -95,44 +103,50 @@ def crash_on_graphs(found: Measurements) -> Iterator[Finding]:
             yield from _ended(f"{bound.topology}{what}: {lost}", [bound])
             yield from _ended("one more", [one_more for one_more in past if one_more.topology == bound.topology])
     for graph in {bound.topology for bound in found.bounds if bound.protocol == ForcedHybridBenOr.name}:
-        yield from _disagreed(f"{graph}, cut in two, if half is enough", found, ForcedHybridBenOr)
+        yield from _disagreed(f"{graph}, partitioned, with quorums of half", found, ForcedHybridBenOr)
     if any(bound.topology for bound in found.bounds):
         yield from _kills(found, RDMA_SCALE)
 
 
 def scalability(found: Measurements, system: System) -> Iterator[Finding]:
-    """What a NIC has to hold, and what that costs by a model; of RDMA Scale, HBO itself."""
+    """Yield the state that a NIC must hold and the modelled cost of an operation.
+
+    For RDMA Scale, also yield the result of running Hybrid Ben-Or at each size.
+    """
     scales = found.scales
     if not scales:
         return
     for what, counts in (
-        ("connections of a memory's NIC", [scale.connections for scale in scales]),
-        ("permission entries in it", [scale.permissions for scale in scales]),
+        ("connections per NIC", [scale.connections for scale in scales]),
+        ("permission entries per NIC", [scale.permissions for scale in scales]),
     ):
         held = [(count[system.protocol], scale.processes) for count, scale in zip(counts, scales, strict=True)]
         yield Finding(what, ", ".join(f"{count:,} at n = {n:,}" for count, n in held), None)
     first, last = scales[0], scales[-1]
     small, large = (scale.operation_ns[system.protocol] * 1e-9 for scale in (first, last))
     modelled = f"{seconds(small)} at n = {first.processes:,}, {seconds(large)} at n = {last.processes:,}"
-    yield Finding("an operation, by a model of the NIC's cache", modelled, None)
+    yield Finding("time per operation, from a model of the NIC's cache", modelled, None)
     if system is RDMA_SCALE:
         for scale in scales:
             yield Finding(
                 f"n = {scale.processes:,}, degree {scale.degree}, {scale.survivors:,} survive",
-                f"{scale.verdict}, {scale.arrival}; rounds: {scale.rounds}, of {seconds(scale.seconds)} here",
+                f"{scale.verdict}, {scale.arrival}; rounds: {scale.rounds}, {seconds(scale.seconds)} each",
                 scale.holds,
             )
 
 
 def memories(found: Measurements, system: System) -> Iterator[Finding]:
-    """Both sides of the bound on crashed memories."""
+    """Yield the findings on memory crashes, at and past the bound."""
     at, past = _sides(found, system.protocol)
     yield from _ended("at the bound, f of 2f+1", at)
     yield from _ended("one past it, f+1 of 2f+1", [bound for bound in past if bound.crashed_memories])
 
 
 def together(found: Measurements) -> Iterator[Finding]:
-    """Aligned Paxos without so many of all agents, and Protected Memory Paxos without the same ones."""
+    """Yield the findings on combined process and memory crashes in Aligned Paxos.
+
+    If Protected Memory Paxos was run with the same crashes, its result follows for comparison.
+    """
     shapes: dict[tuple[int, int, str], list[BoundMeasured]] = {}
     for bound in found.bounds:
         if bound.protocol == AlignedPaxos.name:
@@ -148,13 +162,13 @@ def together(found: Measurements) -> Iterator[Finding]:
 
 
 def _places(other: BoundMeasured, bounds: list[BoundMeasured]) -> bool:
-    """Whether the same parties are there, and crash, as in one of these."""
+    """Return True if ``other`` has the same system size and crash counts as one of ``bounds``."""
     shape = (other.processes, other.memories, other.crashed_processes, other.crashed_memories)
     return shape in [(b.processes, b.memories, b.crashed_processes, b.crashed_memories) for b in bounds]
 
 
 def best_case(found: Measurements, system: System) -> Iterator[Finding]:
-    """Round trips to the first decision, counted, and what they take on Ray."""
+    """Yield the round trips to the first decision, as counted in the simulator, and the latency on Ray."""
     beside = {
         MESSAGE_PASSING.name: {name: f"{what}, Byzantine" for name, what in BYZANTINE.items()},
         RDMA_SCALE.name: {MMPaxos.name: f"{MMPaxos.name}, beyond the talk"},
@@ -166,7 +180,7 @@ def best_case(found: Measurements, system: System) -> Iterator[Finding]:
         what = "common case" if measured in own else beside[system.name][measured.protocol]
         yield Finding(what, _trips(measured.common_case), measured.common_case == measured.claimed)
         if measured in own or measured.protocol == FastAndRobust.name:
-            what = "after a take-over" if measured in own else f"{measured.protocol} after a panic"
+            what = "after a failover" if measured in own else f"{measured.protocol} after a panic"
             yield Finding(what, _trips(measured.take_over), measured.take_over == measured.claimed_take_over)
     for latency in found.latencies:
         if latency.protocol == system.protocol:
@@ -178,13 +192,13 @@ def _trips(delays: int | None) -> str:
 
 
 def explain(bound: BoundMeasured) -> str:
-    """What went wrong past a bound, in a few words; ``bound.why`` has the run's own."""
+    """Return a short reason for a failure past a bound, extracted from the full text in ``bound.why``."""
     lacking = re.search(r"needs \d+ of \d+ \w+, \d+ alive|(represented|answers) [\w ]+, needs [> ]*\d+", bound.why)
     return lacking[0] if lacking else bound.why
 
 
 def tell_latency(latency: Latency) -> str:
-    """One protocol's latency on Ray, in a few words."""
+    """Summarise one protocol's latency on Ray in one line."""
     if latency.p50 is None or latency.p99 is None:
         return f"{latency.verdict}: {latency.reason}"
     counted = " or ".join(sorted(latency.delays, key=int))
@@ -192,7 +206,7 @@ def tell_latency(latency: Latency) -> str:
 
 
 def tell_kill(kill: Kill) -> str:
-    """What the survivors of one kill did, in a few words."""
+    """Summarise in one line what the survivors decided after their leader was killed."""
     if kill.first_decider is None or kill.seconds is None:
         return f"{kill.verdict}: {kill.reason}"
     value = next(iter(kill.decisions.values()))
@@ -200,7 +214,10 @@ def tell_kill(kill: Kill) -> str:
 
 
 def broken(found: Measurements) -> str:
-    """How many Byzantine processes plain disks survive: none, if one that overwrites blocks is enough."""
+    """Return the Byzantine processes that plain disks tolerate, such as ``0 of 3``; empty if it was not measured.
+
+    The count is 0 if one process that overwrites blocks caused a disagreement.
+    """
     for bound in found.bounds:
         if bound.protocol == DisksAlone.name:
             return f"{0 if bound.disagreements else bound.byzantine} of {bound.processes}"
@@ -208,7 +225,10 @@ def broken(found: Measurements) -> str:
 
 
 def survived(found: Measurements, protocol: type[Protocol], who: str = PROCESSES) -> str:
-    """Of the parties of a system, the largest share without which it still decided: ``4 of 5``."""
+    """Return the highest proportion of failures tested at the protocol's bound, such as ``4 of 5``.
+
+    ``who`` selects whether processes, memories or both are counted. The result is empty if nothing was measured.
+    """
     shapes = []
     for bound in found.bounds:
         if bound.protocol == protocol.name and bound.side == AT:
@@ -222,14 +242,14 @@ def survived(found: Measurements, protocol: type[Protocol], who: str = PROCESSES
 
 
 def counted(found: Measurements, system: System) -> str:
-    """Round trips to the first decision, and their time on Ray."""
+    """Return the cell text for best-case speed: the round trips to the first decision, and the median time on Ray."""
     delays = [each.common_case for each in found.delays if each.protocol == system.protocol]
     times = [each.p50 for each in found.latencies if each.protocol == system.protocol]
-    told = " in ".join([f"{count / 2:g}" for count in delays if count] + [seconds(time) for time in times if time])
+    text = " in ".join([f"{count / 2:g}" for count in delays if count] + [seconds(time) for time in times if time])
     beyond = [each.common_case for each in found.delays if each.protocol == MMPaxos.name and system is RDMA_SCALE]
-    return "; ".join([told, *(f"{count / 2:g} beyond the talk" for count in beyond if count)])
+    return "; ".join([text, *(f"{count / 2:g} beyond the talk" for count in beyond if count)])
 
 
 def connected(found: Measurements, system: System) -> str:
-    """Connections that a NIC holds with the most processes that were looked at."""
+    """Return the cell text for scalability: the connections per NIC at the largest measured size."""
     return f"{found.scales[-1].connections[system.protocol]:,} per NIC" if found.scales else ""

@@ -1,7 +1,8 @@
-"""RDMA Scale by measurement: HBO on sparse graphs, at the exact bound with the worst survivors, and one crash past it.
+"""Measure the talk's "RDMA Scale" claim: Hybrid Ben-Or (HBO) on sparse shared-memory graphs.
 
-Where crashes can partition the system, a smaller threshold makes two decisions of it (P18's SM-cut). And beyond the
-talk: what tolerates all that a graph can tolerate at all.
+Each graph runs at its exact crash bound, with the worst survivors found, and with one more crash. If crashes can split
+the survivors into two sides that share no memory (P18's SM-cut), a smaller quorum leads to two different decisions. The
+module also tests protocols beyond the talk, which reach the highest tolerance that a graph allows.
 """
 
 from __future__ import annotations
@@ -27,11 +28,11 @@ from rayrdma.simulator.schedule import Apart, Schedule
 from .bounds import AT, LATEST_CRASH, PAST, Bound
 
 HELD_BACK = 1_000
-"""Delays that messages between the sides of a cut take: longer than either side needs to decide."""
+"""The time, in delays, until which messages across a cut are held back: longer than either side needs to decide."""
 
 
 class ForcedHybridBenOr(HybridBenOr):
-    """HBO that is content with half of the processes. It must not be."""
+    """Deliberately unsafe HBO that accepts half of the processes as a quorum instead of a majority."""
 
     name = "hybrid-ben-or-with-half"
 
@@ -41,12 +42,12 @@ class ForcedHybridBenOr(HybridBenOr):
 
 @dataclass(frozen=True)
 class GraphBound(Bound):
-    """A shared-memory graph, and who survives on it.
+    """A `Bound` on a shared-memory graph, with a fixed set of survivors.
 
     Attributes:
-        survivors: who does not crash.
-        divided: one side of an SM-cut. It starts with 0, the others with 1, and messages between them take long; else
-            inputs are drawn.
+        survivors: the processes that do not crash.
+        divided: one side of an SM-cut. Its processes propose 0, all others propose 1, and messages between the sides
+            are held back. If empty, the inputs are random.
     """
 
     graph: Graph = field(kw_only=True)
@@ -57,7 +58,7 @@ class GraphBound(Bound):
         return Apart(seed, self.divided, until=HELD_BACK) if self.divided else None
 
     def scenario(self, seed: int) -> Scenario:
-        """One seeded schedule: at the bound crashes strike at any moment, past it before anything happens."""
+        """Build the scenario for one seed. Crashes happen at random moments at the bound, and at time 0 past it."""
         rng = random.Random(f"{self.protocol.name}/{self.graph.name}/{self.side}/{seed}")
         early = rng.random() < 0.5
 
@@ -82,7 +83,7 @@ class GraphBound(Bound):
 
 @cache
 def graph_bounds() -> tuple[GraphBound, ...]:
-    """All of them, from the exact tolerance of each graph."""
+    """Return all graph configurations to test. Their crash counts come from each graph's exact tolerance."""
     zoo = {name: make_topology(name, processes=8) for name in ("ring", "star", "hypercube")} | {
         "petersen": make_topology("petersen")
     }
@@ -99,7 +100,9 @@ def graph_bounds() -> tuple[GraphBound, ...]:
 
 
 def _represented(protocol: type[Protocol], topology: Topology) -> Iterator[GraphBound]:
-    """Of one that goes on while the survivors and their neighbours are more than half of all."""
+    """Yield the cases at and past the bound for a protocol that needs the survivors and their neighbours to be a
+    majority.
+    """
     tolerance = hbo_tolerance(topology)
     f = tolerance.value
     yield _bound(protocol, topology, AT, f, attack(topology, topology.n - f), DECIDED)
@@ -107,7 +110,7 @@ def _represented(protocol: type[Protocol], topology: Topology) -> Iterator[Graph
 
 
 def _connected(protocol: type[Protocol], topology: Topology) -> Iterator[GraphBound]:
-    """Of one that goes on while any two sets of so many survivors reach a common memory."""
+    """Yield the cases at and past the bound for a protocol that needs any two quorums to reach a common memory."""
     f = partition_bound(topology).value
     yield _bound(protocol, topology, AT, f, attack(topology, topology.n - f), DECIDED)
     if f < topology.n - 1:
@@ -115,7 +118,7 @@ def _connected(protocol: type[Protocol], topology: Topology) -> Iterator[GraphBo
 
 
 def _divided(topology: Topology) -> GraphBound:
-    """Two sides that share no memory, with messages between them that are slow."""
+    """Return the case that makes `ForcedHybridBenOr` disagree: two sides with no shared memory and slow messages."""
     cut = partition_bound(topology).witness
     assert cut is not None
     crashed = topology.n - len(cut.s) - len(cut.t)

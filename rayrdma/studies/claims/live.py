@@ -1,4 +1,4 @@
-"""The live part of the table: every protocol with real actors on Ray, and its leader killed in mid-round."""
+"""The table's measurements on Ray: each protocol's latency with real actors, and a leader killed in mid-round."""
 
 from __future__ import annotations
 
@@ -20,19 +20,20 @@ from rayrdma.results.result import DECIDED, Result
 from .delays import CLAIMED
 
 INPUTS = ("lock=ana", "lock=ben", "lock=cleo")
-"""Three processes ask for one lock."""
+"""The values that the three processes propose. Each requests the same lock for a different owner."""
 TRANSPORT = "shm"
 ROUNDS = 200
 
 
 class Latency(msgspec.Struct, frozen=True):
-    """One protocol, many rounds on the same actors.
+    """One protocol's latency over many rounds on the same actors.
 
     Attributes:
-        transports: how many (process, memory) pairs used which; ``messages``: what carried messages.
-        seconds: from the first decider's call of the protocol to its decision, each round.
-        delays: how many rounds decided first after so many delays ("2" -> 200).
-        holds: every round decided, most of them after the claimed delays.
+        transports: the number of (process, memory) pairs that used each transport.
+        messages: the transport that carried the messages.
+        seconds: for each round, the time from the first decider's call of the protocol to its decision.
+        delays: the number of rounds by the delays to their first decision, such as ``{"2": 200}``.
+        holds: True if every round decided and the most frequent delay count is the claimed one.
     """
 
     protocol: str
@@ -49,13 +50,13 @@ class Latency(msgspec.Struct, frozen=True):
 
 
 class Kill(msgspec.Struct, frozen=True):
-    """One protocol, a round after those; the leader's process is killed with SIGKILL in the middle of it.
+    """The result of one extra round in which the leader's OS process is killed with SIGKILL.
 
     Attributes:
-        fault: when.
-        decisions: "p1" -> value, of the survivors.
-        seconds: from the start of the round to the first survivor's decision.
-        holds: the survivors, all of them, decided the same.
+        fault: the crash, as text that says after which operation it happened.
+        decisions: the value that each survivor decided, keyed by process name, such as "p1".
+        seconds: the time from the start of the round to the first survivor's decision.
+        holds: True if all survivors decided the same value.
     """
 
     protocol: str
@@ -71,12 +72,16 @@ class Kill(msgspec.Struct, frozen=True):
 
 
 def measure_live(protocol: str, rounds: int = ROUNDS, kill: bool = True) -> tuple[Latency, Kill | None]:
-    """Run a protocol in the common case, and once more with its leader killed, all on the same parties."""
-    from rayrdma.actors.laboratory.coordinator import Coordinator  # Ray is imported only where it is used
+    """Time ``rounds`` failure-free rounds on Ray and then, if ``kill`` is set, one round whose leader is killed.
 
-    made = PROTOCOLS[protocol]
+    All rounds use the same actors. The second result is None if ``kill`` is False or a failure-free round did not
+    decide.
+    """
+    from rayrdma.actors.laboratory.coordinator import Coordinator  # import Ray only when it is needed
+
+    protocol_class = PROTOCOLS[protocol]
     run = RunConfig("ray", TRANSPORT, rounds=rounds)
-    scenario = Experiment(protocol, _inputs(made), run=run).scenario()
+    scenario = Experiment(protocol, _inputs(protocol_class), run=run).scenario()
     with Coordinator.start(scenario) as coordinator:
         common_case = Recording(scenario, "ray", None)
         common_case.transports, common_case.messages = coordinator.transports, coordinator.messages
@@ -86,7 +91,7 @@ def measure_live(protocol: str, rounds: int = ROUNDS, kill: bool = True) -> tupl
         latency = _latency(protocol, common_case.result())
         if not kill or latency.verdict != DECIDED:
             return latency, None
-        operation = "swap" if made.needs_graph else "write" if made.needs_memories else "send"
+        operation = "swap" if protocol_class.needs_graph else "write" if protocol_class.needs_memories else "send"
         after = After(operation, 2)
         coordinator.crash_after(0, after)
         killed = Recording(scenario, "ray", None)
@@ -132,7 +137,10 @@ def _kill(protocol: str, fault: str, result: Result) -> Kill:
 
 
 def _inputs(protocol: type[Protocol]) -> tuple[Value, ...]:
-    """What is proposed in the common case: in that of Fast Paxos values do not collide, though all propose at once."""
+    """Return the inputs for the common case.
+
+    Fast Paxos gets equal values, because all its processes propose at once and its common case has no collision.
+    """
     if protocol.binary:
         return (1,) * len(INPUTS)
     return INPUTS[:1] * len(INPUTS) if issubclass(protocol, FastPaxos) else INPUTS

@@ -1,4 +1,4 @@
-"""Everything that the table's cells take, measured: in the simulator on all cores, then on Ray, alone."""
+"""Run all measurements for the table: first in the simulator on all cores, then on Ray with nothing else running."""
 
 from __future__ import annotations
 
@@ -35,15 +35,15 @@ SIMULATING = "simulating crashes and attacks on every protocol"
 LIVE = "timing real processes on Ray, and killing their leaders"
 SCHEDULES, THOROUGH = 200, 1000
 PICTURED = 100
-"""Processes of the graphs in the picture."""
+"""The number of processes in the graphs of the tolerance chart."""
 DEGREES = (0, 4, 8, 16, 32, PICTURED - 1)
 
 Progress = Callable[[str, int, int], None]
-"""Called with (what is measured, steps done, steps)."""
+"""A callback that receives (description of the current stage, steps done, total steps)."""
 
 
 class Part(NamedTuple):
-    """What is measured together: calls in workers, whose results go to one list of `Measurements`."""
+    """A group of worker calls whose results are published together, in the `Measurements` list named ``kept_in``."""
 
     kept_in: str
     calls: Sequence[Callable[[], Any]]
@@ -61,19 +61,21 @@ def measure_table(
     sizes: Sequence[int] = SIZES,
     seed: int = 0,
 ) -> Table:
-    """Measure everything there is and assemble the table.
+    """Run all measurements and assemble the table.
 
     Args:
         engine: ``sim``, ``ray`` or ``both``.
-        storage: where to make a run folder, with ``table.json`` and ``table.html``; None: nothing is written.
-        show: called with what there is of the table whenever a part of it was measured.
-        thorough: 1,000 schedules a bound instead of 200, and every protocol on Ray instead of the table's.
-        schedules: of a bound; of one that takes long a fifth of them. ``rounds``: of each protocol on Ray.
-        sizes: numbers of processes that HBO runs with.
-        seed: of the first schedule.
+        storage: the directory in which to create a run folder with ``table.json`` and ``table.html``. None writes
+            nothing.
+        show: called with the partial table each time a group of measurements completes.
+        thorough: run 1,000 schedules per bound instead of 200, and time more protocols on Ray than the table's own.
+        schedules: the number of schedules per bound. Slow configurations run a fifth of them.
+        rounds: the number of rounds per protocol on Ray.
+        sizes: the numbers of processes with which to run Hybrid Ben-Or.
+        seed: the seed of the first schedule.
     Raises:
-        UsageError: there is no such engine.
-        EnvironmentProblem: Ray can not be started or reached; what was measured before is written all the same.
+        UsageError: the engine is unknown.
+        EnvironmentProblem: Ray cannot be started or reached. The results so far are still written.
     """
     choose("engine", engine, ENGINES)
     schedules = schedules or (THOROUGH if thorough else SCHEDULES)
@@ -107,18 +109,19 @@ def measure_table(
                 found.delays.extend(measure_delays())
                 measured(SIMULATING, 0, len(planned))
                 with _all_cores(planned) as parts:
-                    if engine == "both":  # Ray starts while the workers simulate
+                    if engine == "both":  # start Ray while the workers simulate
                         try:
                             stack.enter_context(_ray())
                         except EnvironmentProblem as error:
                             no_ray = error
-                    whole: dict[int, list[Any]] = {}
+                    completed: dict[int, list[Any]] = {}
                     for number, results in parts:
-                        whole[number] = results
-                        kept_in = planned[number].kept_in  # in the same order, whichever part is whole first
-                        same = [whole[other] for other in sorted(whole) if planned[other].kept_in == kept_in]
+                        completed[number] = results
+                        # Rebuild the list in plan order, so that it does not depend on which part finishes first.
+                        kept_in = planned[number].kept_in
+                        same = [completed[other] for other in sorted(completed) if planned[other].kept_in == kept_in]
                         setattr(found, kept_in, list(chain(*same)))
-                        measured(SIMULATING, len(whole), len(planned))
+                        measured(SIMULATING, len(completed), len(planned))
             if no_ray is not None:
                 raise no_ray
             if engine != "sim":
@@ -126,25 +129,25 @@ def measure_table(
     except (RayrdmaError, KeyboardInterrupt) as error:
         finish(str(error) or "interrupted")
         if folder is not None:
-            error.add_note(f"what it had is in {folder.path}")
+            error.add_note(f"partial results are in {folder.path}")
         raise
     return finish()
 
 
 def _parts(seeds: range, sizes: Sequence[int]) -> list[Part]:
-    """What the simulator measures, in the order in which it begins: what takes one core long comes early."""
+    """Return the simulator's work in submission order. Calls that occupy one core for a long time come early."""
     bounds = [
         Part("bounds", [partial(measure, bound, seeds[:: bound.one_in]) for bound in group])
         for group in (*GROUPS, graph_bounds())
     ]
     scales = Part("scales", [partial(measure_scale, n) for n in sizes])
-    looks = [partial(look_at, PICTURED, degree, 0, NicCache()) for degree in DEGREES]
-    return [*bounds[:3], scales, *bounds[3:], Part("points", looks)]
+    graphs = [partial(look_at, PICTURED, degree, 0, NicCache()) for degree in DEGREES]
+    return [*bounds[:3], scales, *bounds[3:], Part("points", graphs)]
 
 
 @contextmanager
 def _all_cores(parts: Sequence[Part]) -> Iterator[Iterator[tuple[int, list[Any]]]]:
-    """Begin all of it; each part's number comes with its results as soon as it is whole."""
+    """Submit all parts to a process pool, and provide an iterator of (part index, results) in order of completion."""
     with processes() as pool:
         begun = {number: [pool.submit(call) for call in part.calls] for number, part in enumerate(parts)}
 
@@ -158,14 +161,15 @@ def _all_cores(parts: Sequence[Part]) -> Iterator[Iterator[tuple[int, list[Any]]
 
 
 def _ray() -> AbstractContextManager[bool]:
-    from rayrdma.actors.ray_support.cluster import ray_session  # Ray is imported only where it is used
+    from rayrdma.actors.ray_support.cluster import ray_session  # import Ray only when it is needed
 
     return ray_session()
 
 
 def _measure_live(found: Measurements, rounds: int, thorough: bool, tell: Progress) -> None:
     systems = [system.protocol for system in SYSTEMS]
-    # Of the Byzantine protocols only the one that the talk is about: the others are counted in the simulator.
+    # Fast & Robust, the subject of the talk, is the only Byzantine protocol timed on Ray. The others are only
+    # simulated.
     others = [name for name in CLAIMED if name not in systems and not PROTOCOLS[name].byzantine] if thorough else []
     timed = [*systems, FastAndRobust.name, *others]
     tell(LIVE, 0, len(timed))

@@ -1,4 +1,4 @@
-"""The table as one self-contained HTML page. Every figure on it is in the JSON beside it."""
+"""Render the comparison table as a self-contained HTML page. Every figure on it is also in ``table.json``."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ TALK = "RDMA: Provably More Powerful Communication"
 
 
 def render(table: Table) -> str:
-    """The page."""
+    """Return the complete HTML page for the table."""
     sections = [
         _head(table),
         _comparison(table),
@@ -41,20 +41,20 @@ def _head(table: Table) -> str:
     if table.unfinished is not None:
         verdict = tell_verdict(f"Unfinished: {table.unfinished}", False)
     elif table.holds:
-        verdict = tell_verdict(f"Everything that was measured is as claimed: {tell_size(table)}.", True)
+        verdict = tell_verdict(f"All measurements match the claims: {tell_size(table)}.", True)
     else:
-        verdict = tell_verdict("Something that was measured is not as claimed: see the crosses.", False)
+        verdict = tell_verdict("Some measurements do not match the claims: see the crosses.", False)
     return (
         f"<header><h1>{TALK}, measured</h1>"
         '<p class="lead">The comparison table of the talk. Each cell has its claim and, below it, what running the '
         "protocols showed: in a simulator under an adversary that chooses delays, leaders and crashes "
-        f"({table.schedules:,} schedules a bound; <code>rayrdma table --thorough</code> runs 1,000), and with real "
-        f"processes on Ray. n processes, m memories, f of them fail.</p>{verdict}</header>"
+        f"({table.schedules:,} schedules per bound; <code>rayrdma table --thorough</code> runs 1,000), and with real "
+        f"processes on Ray. There are n processes and m memories, and f of them fail.</p>{verdict}</header>"
     )
 
 
 def _comparison(table: Table) -> str:
-    """The talk's table: each cell has its claim, a mark, and what was measured in a few words."""
+    """Render the talk's table. Each cell shows its claim, a pass or fail mark, and a summary of the measurement."""
 
     def tell(cell: Cell) -> str:
         kind = _mark(cell.holds) if cell.status == MEASURED else "pending"
@@ -62,10 +62,10 @@ def _comparison(table: Table) -> str:
 
     shown = _compare(table, [row for row in table.rows if not row.beyond], tell)
     return (
-        f'{shown}<p class="footnote">What shared memory and RDMA Full tolerate, they do with a minority of the '
-        "memories crashed, m&nbsp;≥&nbsp;2f&nbsp;+&nbsp;1, as the footnote of the talk says. A round trip is two "
-        "delays: a message takes one, an operation on a memory two, a local step none. x, from 0 to f, depends on the "
-        "graph.</p>"
+        f'{shown}<p class="footnote">Shared memory and RDMA Full keep their tolerance while a minority of the '
+        "memories has crashed (m&nbsp;≥&nbsp;2f&nbsp;+&nbsp;1), as the talk's footnote says. A round trip is two "
+        "delays: a message takes one, a memory operation two, and a local step none. The value x, between 0 and f, "
+        "depends on the graph.</p>"
     )
 
 
@@ -96,15 +96,15 @@ def _tolerance(table: Table) -> str:
         return ""
     drawing = inline(draw(table.points, NicCache())["tolerance"], "tolerance", "Tolerance against connections per NIC")
     caption = (
-        f"What {table.points[0].processes} processes survive, by the connections of each NIC. Filled: so many crashes "
-        "are survived, whoever they are. Hollow: with so many an attack blocks; between both nobody knows. Hybrid "
-        "Ben-Or was run on both sides."
+        f"Crashes that {table.points[0].processes} processes tolerate, by connections per NIC. Filled markers: any "
+        "set of this many crashes is tolerated. Hollow markers: a known attack blocks with this many. The range in "
+        "between is unknown. Hybrid Ben-Or was run at both markers."
     )
     return figure(drawing, caption)
 
 
 def _findings(table: Table) -> str:
-    """Everything that a mark stands for."""
+    """Render a collapsible table of the findings behind each cell. It starts expanded if any claim failed."""
 
     def tell(cell: Cell) -> str:
         return (
@@ -118,7 +118,7 @@ def _findings(table: Table) -> str:
 
     broken = any(cell.holds is False for row in table.rows for cell in row.cells)
     compared = _compare(table, table.rows, tell)
-    return folded("What was measured for each cell, and beyond the talk", compared, open=broken)
+    return folded("Findings for each cell, and rows beyond the talk", compared, open=broken)
 
 
 def _bounds(table: Table) -> str:
@@ -132,11 +132,11 @@ def _bounds(table: Table) -> str:
         rows.extend(_bound(bound) for bound in table.bounds if bound.protocol == protocol)
     return folded(
         "At the bound, and one past it",
-        f"<p>{table.schedules:,} seeded schedules each, a fifth of that where a run takes long. At the bound the "
-        "crashes strike at any moment, between the operations of one step too; past it the parties are gone from the "
-        "start. A Byzantine process follows one of the attacks that fit its protocol, drawn anew for each schedule; "
-        "past the bound it is silent, or equivocates where quorums are too small, or overwrites what it may. Every run "
-        "is held against agreement, validity, the rules of the model and the invariants of its protocol.</p>",
+        f"<p>{table.schedules:,} seeded schedules each, or a fifth of that for slow runs. At the bound, crashes "
+        "happen at any moment, even between the operations of one step. Past the bound, they happen at the start. "
+        "A Byzantine process follows an attack that applies to its protocol, chosen at random for each schedule. "
+        "Past the bound it stays silent, equivocates if quorums are too small, or overwrites whatever it can. Every "
+        "run is checked for agreement, validity, the rules of the model and the invariants of its protocol.</p>",
         grid(heads, rows),
     )
 
@@ -156,9 +156,9 @@ def _bound(bound: BoundMeasured) -> list[Told]:
 
 def _why(bound: BoundMeasured) -> str:
     if not bound.why and bound.byzantine:
-        return "all correct processes decide, under every attack that fits"
+        return "all correct processes decide, under every applicable attack"
     if not bound.why:
-        return f"all decide; in {bound.all_crashed:,} schedules every planned crash struck"
+        return f"all decide; in {bound.all_crashed:,} schedules every planned crash happened"
     if bound.disagreements:
         return (
             f"two decisions in {bound.disagreements:,} schedules, a broken invariant in the other violated ones; "
@@ -171,7 +171,7 @@ def _scales(table: Table) -> str:
     if not table.scales:
         return ""
     heads = [">n", ">connections, all to all", ">connections, sparse", ">permissions, all to all"]
-    heads += [">permissions, sparse", ">survivors", ">rounds", ">a round took", ">messages of a phase", "result"]
+    heads += [">permissions, sparse", ">survivors", ">rounds", ">time per round", ">messages per phase", "result"]
     rows: list[list[Told]] = [
         [
             f"{scale.processes:,}",
@@ -190,11 +190,10 @@ def _scales(table: Table) -> str:
     ]
     return folded(
         "How many processes fit",
-        "<p>What the NIC of one memory has to hold if everybody shares memory with everybody, and on a random regular "
-        "graph; and a run of Hybrid Ben-Or on that graph, every process with its own input and, up to "
-        f"{MOST_ASYNCHRONOUS:,} of them, its own order of messages, the others crashed before the start, with a coin "
-        "that all see alike. It ran in one process of the operating system; <code>rayrdma scale</code> divides it over "
-        "a cluster.</p>",
+        "<p>The state that one memory's NIC must hold, with all-to-all sharing and on a random regular graph. Each "
+        "row also has a run of Hybrid Ben-Or on that graph, with a common coin and all crashes before the start. "
+        f"Every survivor has its own input and, for n up to {MOST_ASYNCHRONOUS:,}, its own message order. The run "
+        "used one OS process; <code>rayrdma scale</code> distributes it over a cluster.</p>",
         grid(heads, rows),
     )
 
@@ -211,11 +210,11 @@ def _delays(table: Table) -> str:
         ]
         for measured in table.delays
     ]
-    heads = ["`protocol", ">claimed", ">counted", ">round trips", ">take-over, claimed", ">counted", ">round trips"]
+    heads = ["`protocol", ">claimed", ">counted", ">round trips", ">failover, claimed", ">counted", ">round trips"]
     return folded(
         "Delays to the first decision",
-        "<p>Three processes, three memories, every leg takes one delay. A best case is not an always: beside it stands "
-        "what a process needs that takes over from a dead leader, from its election on.</p>",
+        "<p>Three processes and three memories; each one-way trip takes one delay. The first columns show the best "
+        "case. The failover columns show what a new leader needs after a crash, counted from its election.</p>",
         grid([*heads, "issued by the first to decide"], rows),
     )
 
@@ -250,18 +249,18 @@ def _live(table: Table) -> str:
         for kill in table.kills
     ]
     caption = (
-        "Time to the first decision, logarithmic: dot p50, bar p99; cross: the round in which the leader was killed, "
-        "the wait for its heartbeats included."
+        "Time to the first decision, on a logarithmic axis. The dot is p50 and the bar p99. The cross is the round "
+        "in which the leader was killed, including the heartbeat timeout."
     )
     return folded(
         "On Ray, with real processes",
-        f"<p>Three process actors and three memory actors on this machine, {table.latencies[0].rounds} rounds on "
-        "the same actors; the time is from the call of the protocol to the decision, at whoever decides first.</p>",
+        f"<p>Three process actors and three memory actors on this host, {table.latencies[0].rounds} rounds on "
+        "the same actors; times run from the call of the protocol to the decision, in the first process to decide.</p>",
         figure(draw_latencies(table.latencies, table.kills), caption),
         grid(["`protocol", ">delays", ">p50", ">p99", "memories over", "messages over"], latencies),
         "<h3>The leader killed in mid-round</h3>"
         "<p>Its process gets SIGKILL right after its second write or message. Its heartbeats stop, another process is "
-        "elected without being told, and the survivors decide.</p>",
+        "elected automatically, and the survivors decide.</p>",
         grid(["`protocol", "`killed", ">after", ">delays", "survivors decided"], kills),
     )
 
@@ -275,9 +274,9 @@ def _reproduce(table: Table) -> str:
             f"--schedule adversary --seed {blocked.seed} --crash {','.join(blocked.faults)}\n"
         )
     return folded(
-        "To see it again",
-        "<p>The simulated part is the same, run for run, wherever and whenever it is repeated; "
-        "times on Ray are those of this machine.</p>",
+        "Reproduce these results",
+        "<p>The simulated runs are deterministic and give the same results everywhere. "
+        "The times on Ray depend on the host.</p>",
         reproduce(
             command,
             table.machine,

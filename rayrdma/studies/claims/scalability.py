@@ -1,6 +1,7 @@
-"""How many processes fit in a network: what each NIC has to hold, counted, and HBO itself for up to 100,000 processes.
+"""Measure the talk's scalability row: count the state per NIC, and run Hybrid Ben-Or with up to 100,000 processes.
 
-That a NIC with many connections is slow is an argument about hardware and no theorem: see `rayrdma.clusters.nic`.
+The claim that many connections slow a NIC down is about hardware and is not a theorem. `rayrdma.clusters.nic` models
+it.
 """
 
 from __future__ import annotations
@@ -22,18 +23,20 @@ CRASHED = 0.7
 
 
 class ScaleMeasured(msgspec.Struct, frozen=True):
-    """One number of processes.
+    """The scalability results for one number of processes.
 
     Attributes:
-        degree: of the sparse graph, a random regular one.
-        connections: that the NIC of a memory has to hold, to its users other than the owner, by the protocol.
-        permissions: entries (process, region) that it has to hold, by the protocol.
-        operation_ns: what an operation costs by the model of the NIC's cache, by the protocol.
-        survivors: of the run of HBO, in which the others crashed before the start.
-        arrival: of messages: ``asynchronous``, each process in an order of its own, or ``synchronous``, all at once.
-        rounds: that it took, and the mean ``seconds`` of one.
-        messages: that a process takes in a phase, in the mean.
-        holds: all survivors decided.
+        degree: the degree of the random regular graph on which Hybrid Ben-Or runs.
+        connections: per protocol, the connections from a memory's NIC to the memory's users, other than its owner.
+        permissions: per protocol, the (process, region) permission entries that a memory's NIC must hold.
+        operation_ns: per protocol, the cost of an operation according to the NIC cache model.
+        survivors: the number of live processes in the run. The others crashed before the start.
+        arrival: ``asynchronous`` if each process receives messages in its own order; ``synchronous`` if all arrive at
+            once.
+        rounds: the number of rounds that the run took.
+        seconds: the mean duration of a round.
+        messages: the mean number of messages that a process receives in a phase.
+        holds: True if all survivors decided.
     """
 
     processes: int
@@ -52,18 +55,18 @@ class ScaleMeasured(msgspec.Struct, frozen=True):
 
 
 def measure_scale(n: int) -> ScaleMeasured:
-    """Count what the NICs of ``n`` processes hold, and run HBO once, in this process."""
+    """Count the state per NIC for ``n`` processes, and run Hybrid Ben-Or once in the current OS process."""
 
-    # Compiled kernels are loaded only where they are used.
+    # These imports load compiled kernels, so defer them until they are needed.
     from rayrdma.simulator.batch.shard import ASYNCHRONOUS, SYNCHRONOUS
     from rayrdma.studies.scale.run import ScaleConfig, run_scale
     from rayrdma.studies.tradeoff.sweep import MOST_ASYNCHRONOUS
 
-    degree = min(DEGREE, n // 2 - 1)  # of ten processes, 4
+    degree = min(DEGREE, n // 2 - 1)  # keep small graphs sparse: ten processes get degree 4
     topology = make_topology("random-regular", processes=n, degree=degree)
     arrival = ASYNCHRONOUS if n <= MOST_ASYNCHRONOUS else SYNCHRONOUS
     result = run_scale(ScaleConfig(topology, "random", CRASHED, coin="common", arrival=arrival, engine="sim"))
-    # Where all share all a memory has n users; on a graph its owner and the neighbours.
+    # With all-to-all sharing, a memory has n users. On a graph, its users are its owner and the owner's neighbours.
     users: dict[type[Protocol], int] = {DiskPaxos: n, Paxos: 0, ProtectedMemoryPaxos: n, HybridBenOr: degree + 1}
     connections = {protocol.name: max(0, count - 1) for protocol, count in users.items()}
     model = NicCache()
@@ -85,7 +88,7 @@ def measure_scale(n: int) -> ScaleMeasured:
 
 
 def _entries(protocol: type[Protocol], users: int) -> int:
-    """Who may do something in which region of a memory with so many users."""
+    """Count the (process, region) permission entries of a memory that ``users`` processes share."""
     if not users:
         return 0
     return sum(len(region.permission.readers | region.permission.write) for region in protocol.regions(users))

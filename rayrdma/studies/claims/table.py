@@ -1,6 +1,6 @@
-"""The talk's comparison table, reproduced by measurement: each cell has the claim and what was measured.
+"""Assemble the talk's comparison table from measurements. Each cell has the claim and the measured result.
 
-Assembly is apart from measuring: the same measurements always make the same table.
+Assembly is separate from measurement, so the same measurements always give the same table.
 """
 
 from __future__ import annotations
@@ -65,11 +65,12 @@ class Table(msgspec.Struct, frozen=True):
     """Everything that ``rayrdma table`` measured.
 
     Attributes:
-        points: what graphs tolerate for their connections.
-        schedules: of a bound, and fewer where they take long; ``seed``: of the first, the others count on from it.
-        elapsed: seconds for all of it.
-        unfinished: why a part is missing, or None.
-        holds: everything that was measured is as claimed.
+        points: the crash tolerance and the connections per NIC of several graphs, for the chart.
+        schedules: the number of schedules per bound. Slow configurations run fewer.
+        seed: the seed of the first schedule. The others use consecutive seeds.
+        elapsed: the total time, in seconds.
+        unfinished: the reason why some measurements are missing, or None if all are complete.
+        holds: True if every measurement matches its claim.
     """
 
     engine: str
@@ -100,7 +101,7 @@ def assemble(
     unfinished: str | None = None,
     folder: RunFolder | None = None,
 ) -> Table:
-    """The table that these measurements make."""
+    """Build the table from the measurements in ``found``."""
     return Table(
         engine=engine,
         seed=seed,
@@ -133,7 +134,7 @@ def _rows(found: Measurements) -> list[Row]:
     of_memories = byzantine(
         found, FastAndRobust, FastAndRobustPastItsBound, ForcedBackup, "n = 2f", "with quorums of f"
     )
-    lies = [
+    byzantine_cells = [
         cell_of("N/A", broken(found), without_permissions(found)),
         cell_of("n > 3f", survived(found, PBFT), of_messages),
         cell_of("n > 2f", survived(found, FastAndRobust), of_memories),
@@ -153,21 +154,21 @@ def _rows(found: Measurements) -> list[Row]:
         cell_of("m > 2f", survived(found, ProtectedMemoryPaxos, MEMORIES), memories(found, RDMA_FULL)),
         Cell("none fails", NOT_CLAIMED, "memories outlive their owners here", []),
     ]
-    alike = [Cell("-", NOT_CLAIMED, NOT_CLAIMED, []) for _ in SYSTEMS]
-    alike[SYSTEMS.index(RDMA_FULL)] = cell_of("n + m > 2f", survived(found, AlignedPaxos, BOTH), together(found))
-    largest = f" with {found.scales[-1].processes:,} of them" if found.scales else ""
+    combined = [Cell("-", NOT_CLAIMED, NOT_CLAIMED, []) for _ in SYSTEMS]
+    combined[SYSTEMS.index(RDMA_FULL)] = cell_of("n + m > 2f", survived(found, AlignedPaxos, BOTH), together(found))
+    largest = f" at n = {found.scales[-1].processes:,}" if found.scales else ""
     return [
         Row("Crash tolerance", "crashes survived", crashes),
-        Row("Byzantine tolerance", "liars survived", lies),
+        Row("Byzantine tolerance", "Byzantine faults survived", byzantine_cells),
         Row("Best-case round trips", "to the first decision, and its time on Ray", best),
         Row("Processes in network", f"connections{largest}", sizes),
         Row("Memories", "crashes of memories", failing, beyond=True),
-        Row("Processes and memories", "crashes of both", alike, beyond=True),
+        Row("Processes and memories", "crashes of both", combined, beyond=True),
     ]
 
 
 def tell_size(table: Table) -> str:
-    """How much was run, in a few words."""
+    """Summarise how much was run: the number of simulated runs, and of rounds and leader kills on Ray."""
     simulated = sum(bound.schedules for bound in table.bounds) + 2 * len(table.delays)
     rounds = sum(latency.rounds for latency in table.latencies)
     parts = [f"{simulated:,} simulated runs"] if simulated else []

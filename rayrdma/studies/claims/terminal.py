@@ -1,4 +1,4 @@
-"""The comparison table for people at a terminal: on one screen, and what is not as claimed below it."""
+"""Print the comparison table on one terminal screen, followed by any findings that contradict a claim."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ NAMES = 24
 
 
 def show_table(console: Console, table: Table) -> None:
-    """The talk's table, tolerance against connections, whatever is not as claimed, and where all the rest is."""
+    """Print the table, the tolerance chart, any failed findings, and the path of the detailed report."""
     console.print(draw_table(table), "")
     if table.points:
         console.print(_tolerance(table.points), "")
@@ -29,25 +29,25 @@ def show_table(console: Console, table: Table) -> None:
                     what = f"{system.name}, {row.name.lower()}, {finding.what}: {finding.found}"
                     print_indented(console, Text("✗ ", "red"), what)
     if table.holds:
-        console.print(Text(f"everything that was measured is as claimed: {tell_size(table)}", "bold green"))
+        console.print(Text(f"all measurements match the claims: {tell_size(table)}", "bold green"))
     else:
-        console.print(Text("something that was measured is not as claimed", "bold red"))
-    schedules = f"{table.schedules:,} schedules a bound, seeds from {table.seed}"
+        console.print(Text("some measurements do not match the claims", "bold red"))
+    schedules = f"{table.schedules:,} schedules per bound, seeds from {table.seed}"
     console.print(f"took {seconds(table.elapsed)}; {schedules}; --thorough runs 1,000 and every protocol on Ray")
     if table.folder is not None:
-        console.print(f"details {table.folder}/table.html, figures table.json beside it", soft_wrap=True)
+        console.print(f"details {table.folder}/table.html (raw data in table.json)", soft_wrap=True)
 
 
 def draw_table(table: Table) -> Grid:
-    """The talk's rows: in each cell the claim, and below it what was measured so far."""
-    made = grid("", *(system.name for system in table.columns))
-    made.columns[0].max_width = NAMES
-    for column in made.columns[1:]:
+    """Build the terminal table for the talk's rows. Each cell has the claim and, below it, the result so far."""
+    result = grid("", *(system.name for system in table.columns))
+    result.columns[0].max_width = NAMES
+    for column in result.columns[1:]:
         column.min_width = len("10,000-100,000")
     for row in table.rows:
         if not row.beyond:
-            made.add_row(Text.assemble((row.name, "bold"), "\n", (row.measured, "dim")), *map(_cell, row.cells))
-    return made
+            result.add_row(Text.assemble((row.name, "bold"), "\n", (row.measured, "dim")), *map(_cell, row.cells))
+    return result
 
 
 def _cell(cell: Cell) -> Text:
@@ -58,8 +58,8 @@ def _cell(cell: Cell) -> Text:
 
 
 def _tolerance(points: list[Point]) -> Grid:
-    """A bar for each graph: the share of the processes that may crash, whoever they are."""
-    title = f"Crashes that {points[0].processes} processes survive, by the connections of each"
+    """Build a bar chart with one bar per graph: the fraction of processes that may crash, in any combination."""
+    title = f"Crashes that {points[0].processes} processes survive, by connections per NIC"
     grid = Grid(box=None, padding=(0, 1), pad_edge=False, title=title, title_justify="left", title_style="bold")
     for head in ("", "connections", "", "survived"):
         grid.add_column(head, justify="right" if head else "left", header_style="dim", no_wrap=True)

@@ -1,1 +1,1 @@
-"""The search for schedules that break a protocol."""
+"""`rayrdma explore`: search for schedules that break a protocol."""

@@ -1,4 +1,4 @@
-"""`rayrdma explore --strategy exhaustive`: every schedule of a small system, and the first one that goes wrong."""
+"""`rayrdma explore --strategy exhaustive`: check every schedule of a small system, and report the first violation."""
 
 from __future__ import annotations
 
@@ -21,15 +21,16 @@ DEFAULT_BOUNDS = Bounds()
 
 
 class Exhaustion(Found, frozen=True, kw_only=True):
-    """What came of looking at every schedule of small systems.
+    """The result of an exhaustive search.
 
     Attributes:
-        systems: how many were looked at: without a Byzantine process, and with each attack by one.
-        finished: nothing is left within these bounds.
-        states: that those systems can be in.
-        steps: from one of them to another.
-        schedules: that those steps make up; too many to run, and none of them can come to anything else.
-        outcomes: what they came to; each was run once, and checked.
+        systems: the number of configurations searched: one without a Byzantine process, and one per attack.
+        finished: True if every schedule within the bounds was covered.
+        states: the number of reachable states in those configurations.
+        steps: the number of transitions between the states.
+        schedules: the number of schedules that the transitions form. They are too many to run, but each ends in one of
+            the outcomes.
+        outcomes: the number of distinct outcomes. Each was run once and checked.
     """
 
     protocol: str
@@ -61,35 +62,38 @@ def explore_all(
     storage: Path | str | None = None,
     progress: Callable[[Exhausted, float], None] = lambda so_far, seconds: None,
 ) -> Exhaustion:
-    """Look at every schedule of a small system: what can happen, and not only what did.
+    """Model-check a small system: cover every possible schedule instead of a random sample.
 
-    What is shown so is safety. That processes and memories may crash is part of it, for nothing tells a slow one from
-    one that crashed; with `Bounds.crashes` they do so in a search without reduction.
+    The search establishes safety only. It covers crashes of processes and memories implicitly, because a crash is
+    indistinguishable from slowness. `Bounds.crashes` adds explicit crashes to a search without reduction.
 
     Args:
-        protocol: a built-in name, ``path/to/file.py:ClassName``, or a class of your own.
-        budget: ``60s``, or a number of states.
-        processes, memories: how many; None: as few as make sense.
-        bounds: on what may happen.
-        faults: with ``byzantine`` among them, a protocol for Byzantine processes is also attacked by one.
-        reduce: leave out what makes no difference.
-        enough: so many outcomes that go wrong end it.
-        storage: the folder in which to make a run folder for one that goes wrong; None: nothing is written.
+        protocol: a built-in name, ``path/to/file.py:ClassName``, or a protocol class.
+        budget: a duration such as ``60s``, or a number of states.
+        processes, memories: the size of the system. None selects the smallest useful size.
+        bounds: limits on what a schedule may contain, such as elections and preemptions.
+        faults: the fault kinds. If ``byzantine`` is included, a Byzantine-tolerant protocol is also searched with one
+            Byzantine process.
+        reduce: skip schedules that are equivalent to one already covered.
+        enough: stop after this many outcomes with a violation.
+        storage: the directory in which to create a run folder for a violation. None writes nothing.
     Raises:
-        UsageError: that makes no sense.
+        UsageError: an argument is invalid, or the protocol never terminates.
     """
-    found = resolve(protocol) if isinstance(protocol, str) else check_protocol(protocol)
+    protocol_class = resolve(protocol) if isinstance(protocol, str) else check_protocol(protocol)
     _, faults = offered("exhaustive", faults)
     check_kinds(faults)
-    if found.clients:
-        raise UsageError(f"{found.name} never ends, so not all its schedules can be tried; use another strategy")
-    least = shapes_of(found)[0]
-    n = least.n if processes is None else processes
-    shape = Shape(n, memories if memories is not None else n if found.needs_graph else least.memories)
+    if protocol_class.clients:
+        raise UsageError(
+            f"{protocol_class.name} never ends, so it cannot be searched exhaustively; use another strategy"
+        )
+    smallest_shape = shapes_of(protocol_class)[0]
+    n = smallest_shape.n if processes is None else processes
+    shape = Shape(n, memories if memories is not None else n if protocol_class.needs_graph else smallest_shape.memories)
     limit = Budget.parse(budget)
     began = time.monotonic()
-    looked = exhaust(
-        scenarios_of(found, faults, shape),
+    searched = exhaust(
+        scenarios_of(protocol_class, faults, shape),
         bounds,
         reduce=reduce,
         seconds=limit.seconds,
@@ -98,9 +102,9 @@ def explore_all(
         progress=progress,
     )
     seconds = time.monotonic() - began
-    smallest = [shrink(finding) for finding in looked.findings[:1]]
+    smallest = [shrink(finding) for finding in searched.findings[:1]]
     return Exhaustion(
-        protocol=found.name,
+        protocol=protocol_class.name,
         processes=shape.n,
         memories=shape.memories,
         elections=bounds.elections,
@@ -108,13 +112,13 @@ def explore_all(
         preemptions=bounds.preemptions,
         reduced=reduce,
         seconds=seconds,
-        systems=len(looked.spaces),
-        finished=looked.finished,
-        states=looked.states,
-        steps=looked.steps,
-        schedules=float(looked.schedules),
-        outcomes=looked.outcomes,
-        violations=len(looked.findings),
-        skipped=sorted(looked.skipped.values()),
+        systems=len(searched.spaces),
+        finished=searched.finished,
+        states=searched.states,
+        steps=searched.steps,
+        schedules=float(searched.schedules),
+        outcomes=searched.outcomes,
+        violations=len(searched.findings),
+        skipped=sorted(searched.skipped.values()),
         found=[Wrong.of(finding, storage) for finding in smallest],
     )

@@ -1,4 +1,4 @@
-"""`rayrdma explore`: look for a schedule that breaks a protocol, and keep the smallest one that does."""
+"""`rayrdma explore`: search for a schedule that breaks a protocol, then shrink and save it."""
 
 from __future__ import annotations
 
@@ -27,20 +27,23 @@ from rayrdma.simulator.explore.views import LOCK, common_case
 from rayrdma.simulator.explore.workers import Workers
 
 PLAY = "play.txt"
-"""The file in a run folder."""
+"""The name of the file, in a run folder, that holds the failing schedule as editable text."""
 RACE = "permission-race"
 SMALLER_SECONDS = 30.0
-"""In which what was found is made smaller."""
+"""The total time limit for shrinking the failing schedules that a search found."""
 
 
 class Wrong(msgspec.Struct, frozen=True):
-    """A run that goes wrong.
+    """A run that violates a check.
 
     Attributes:
-        what: the checks say of it.
-        events: it has so many; 0: it only shows under its own schedule.
-        result: None if it only shows so, or if the protocol did what no protocol may do.
-        play: its schedule as somebody may read and change it; also in the run folder. None if no play can tell it.
+        what: the messages of the violated checks.
+        events: the number of events in the run. 0 if the violation occurs only under the original schedule's timing and
+            cannot be replayed.
+        result: the result of replaying the run. None if it cannot be replayed, or if the protocol broke the rules of
+            the model.
+        play: the schedule as editable text for ``rayrdma play``, also saved in the run folder. None if that format
+            cannot express it.
     """
 
     what: list[str]
@@ -50,7 +53,7 @@ class Wrong(msgspec.Struct, frozen=True):
 
     @classmethod
     def of(cls, finding: Finding, storage: Path | str | None) -> Wrong:
-        """What a search found, run once more and kept."""
+        """Replay a finding and, unless ``storage`` is None, save it in a new run folder."""
         result, play = keep(finding, storage), write_play(finding)
         if result is not None and result.folder is not None and play is not None:
             (Path(result.folder) / PLAY).write_text(play)
@@ -58,13 +61,13 @@ class Wrong(msgspec.Struct, frozen=True):
 
 
 class Found(msgspec.Struct, frozen=True, kw_only=True):
-    """What goes wrong, as every search tells it.
+    """The violations that a search found. Both the random and the exhaustive search report these fields.
 
     Attributes:
-        violations: how many schedules, or outcomes, went wrong.
-        found: the smallest run of each kind that goes wrong.
-        wrong, smallest_events, smallest: of the first of them ``what``, ``events`` and ``result``.
-        skipped: one line for each Byzantine behaviour of the library that does not fit the protocol.
+        violations: the number of schedules (or, in an exhaustive search, outcomes) with a violation.
+        found: the smallest failing run for each violated check.
+        wrong, smallest_events, smallest: copies of ``what``, ``events`` and ``result`` from ``found[0]``.
+        skipped: one line for each built-in Byzantine behaviour that does not apply to the protocol.
     """
 
     violations: int
@@ -82,14 +85,15 @@ class Found(msgspec.Struct, frozen=True, kw_only=True):
 
 
 class Exploration(Found, frozen=True, kw_only=True):
-    """What came of a search.
+    """The result of a random search.
 
     Attributes:
-        schedules: that were run.
-        events: in all of them.
-        ended: in how many nothing more could happen, or that were ended at their last decision.
-        goals: of what should happen sometimes, in how many schedules it did.
-        hint: if nothing was found, what the protocol could tell the search to help it.
+        schedules: the number of schedules run.
+        events: the total number of events in those schedules.
+        ended: the number of schedules that ran until nothing more could happen, or were stopped at their last decision.
+        goals: for each coverage goal (a situation that should sometimes occur), the number of schedules that reached
+            it.
+        hint: if no violation was found, advice on how to annotate the protocol to guide the search; otherwise None.
     """
 
     protocol: str
@@ -107,13 +111,13 @@ class Exploration(Found, frozen=True, kw_only=True):
 
 
 def offered(strategy: str, faults: Sequence[str]) -> tuple[str, list[str]]:
-    """What is tried where an earlier release offered more. Standard error says so in one line."""
+    """Replace the strategy and drop the fault kind that earlier releases accepted, with a notice on stderr for each."""
     if strategy == "pct":
-        print("--strategy pct is gone, and swarm looks instead: it finds the same mistakes sooner", file=sys.stderr)
+        print("--strategy pct was removed; using swarm, which finds the same bugs sooner", file=sys.stderr)
         strategy = "swarm"
     if RACE in faults:
         print(
-            f"{RACE} is no kind of fault any more: leaders that follow each other are a part of swarm", file=sys.stderr
+            f"{RACE} is no longer a fault kind and is ignored: swarm already covers competing leaders", file=sys.stderr
         )
     return strategy, [kind for kind in faults if kind != RACE]
 
@@ -134,24 +138,24 @@ def explore(
     progress: Progress = lambda tally, seconds: None,
     found: Callable[[Wrong], None] = lambda wrong: None,
 ) -> Exploration:
-    """Run schedule after schedule of a protocol, until one goes wrong or the budget is spent.
+    """Run random schedules of a protocol until enough of them violate a check or the budget is spent.
 
     Args:
-        protocol: a built-in name, ``path/to/file.py:ClassName``, or a class of your own.
-        budget: ``60s``, or a number of schedules.
-        strategy: ``swarm``, or ``random`` alone.
-        faults: the kinds that may occur.
-        byzantine: the only behaviours of Byzantine processes: built-in ones, or ``path/to/file.py:ClassName``.
-        seed: of the first schedule.
-        engine: ``sim``: processes of this machine look; ``ray``: tasks on a cluster do.
-        jobs: how many look at a time; None: as many as there are cores, or CPUs in the cluster.
-        address: of a Ray cluster; None: the one that is there, else one of its own on this machine.
-        enough: so many schedules that go wrong end it; one of each kind is kept.
-        storage: the folder in which to make run folders for what is found; None: nothing is written.
-        found: is told at once of what goes wrong, before a smaller run is looked for.
+        protocol: a built-in name, ``path/to/file.py:ClassName``, or a protocol class.
+        budget: a duration such as ``60s``, or a number of schedules.
+        strategy: ``swarm``, which mixes several kinds of schedule, or ``random``.
+        faults: the fault kinds that may be injected.
+        byzantine: restrict Byzantine processes to these behaviours: built-in names or ``path/to/file.py:ClassName``.
+        seed: the seed of the first schedule.
+        engine: ``sim`` searches in local OS processes; ``ray`` searches in tasks on a Ray cluster.
+        jobs: the number of parallel workers. None uses one per local core, or one per CPU of the cluster.
+        address: the address of a Ray cluster. None uses the running cluster, or starts a local one.
+        enough: stop after this many failing schedules. One is kept for each violated check.
+        storage: the directory in which to create run folders for failing runs. None writes nothing.
+        found: called as soon as a failing run is found, before it is shrunk.
     Raises:
-        UsageError: that makes no sense.
-        EnvironmentProblem: there is no Ray to be had.
+        UsageError: an argument is invalid.
+        EnvironmentProblem: Ray cannot be started or reached.
     """
     choose("engine", engine, ENGINES)
     strategy, faults = offered(strategy, faults)
@@ -160,7 +164,7 @@ def explore(
         faults = [*(kind for kind in faults if kind != BYZANTINE), _attacks(checked, byzantine, engine)]
     search = Search(checked, strategy, tuple(faults), seed, jobs, enough)
     limits = Budget.parse(budget)
-    first: dict[str, tuple[Finding, Wrong]] = {}  # that goes wrong by each check
+    first: dict[str, tuple[Finding, Wrong]] = {}  # the first failing run reported for each check
 
     def look(tally: Tally, seconds: float) -> None:
         for finding in _new(tally, first):
@@ -177,7 +181,8 @@ def explore(
         began = time.monotonic()
         tally = search.run(limits, look, workers)
         seconds = time.monotonic() - began
-    kinds = _new(tally, ())  # of several workers another one may have been first to tell
+    # Select again by seed: with several workers, the first run reported may not have the lowest seed.
+    kinds = _new(tally, ())
     smaller = [search.smallest(finding, SMALLER_SECONDS / len(kinds)) for finding in kinds]
     return Exploration(
         protocol=checked.name,
@@ -195,36 +200,42 @@ def explore(
         goals={goal: tally.goals[goal] for goal in goals_of(checked)},
         hint=None if tally.findings else _hint(checked, strategy),
         found=[
-            next((wrong for told, wrong in first.values() if told == least), None) or Wrong.of(least, storage)
-            for least in smaller
+            next((wrong for reported, wrong in first.values() if reported == shrunk), None) or Wrong.of(shrunk, storage)
+            for shrunk in smaller
         ]
         or _untold(tally),
     )
 
 
 def _hint(protocol: type[Protocol], strategy: str) -> str | None:
-    """For a user's protocol that changes views by time-outs, and notes no locks. The library's are not the user's."""
+    """Suggest lock annotations if a user's protocol changes views on timeouts and does not note its locks.
+
+    Return None otherwise. Built-in protocols get no hint because the user cannot change them.
+    """
     if strategy != "swarm" or protocol.propose.__module__.startswith("rayrdma.") or not goes_by_timers(protocol):
         return None
     common = common_case(protocol, shapes_of(protocol)[-1].n)
     if common.locks or not common.waits:
         return None
-    return f'mistakes of a view change show sooner with process.note("{LOCK}", value) where a process locks a value'
+    return f'to find view change bugs sooner, call process.note("{LOCK}", value) where a process locks a value'
 
 
 def _attacks(protocol: type[Protocol], behaviours: Sequence[str], engine: str) -> str:
-    """The kind of fault that stands for these behaviours."""
+    """Validate the Byzantine behaviours and encode them as one fault kind, ``byzantine:a,b``."""
     if not protocol.byzantine:
-        raise UsageError(f"{protocol.name} promises nothing if processes are Byzantine; leave out --byzantine")
+        raise UsageError(f"{protocol.name} does not tolerate Byzantine processes; remove --byzantine")
     for name in behaviours:
         fits(resolve_behaviour(name), protocol)
         if engine != "sim" and ":" in name:
-            raise UsageError(f"{name} is a file of this machine; with --engine {engine} name built-in behaviours")
+            raise UsageError(f"{name} is a local file, which --engine {engine} cannot load; use a built-in behaviour")
     return f"{BYZANTINE}:{','.join(behaviours)}"
 
 
 def _new(tally: Tally, known: Container[str]) -> list[Finding]:
-    """The first run that went wrong by each check that is not known; what else was wrong with it does not matter."""
+    """Return the lowest-seed failing run for each check that is not in ``known``.
+
+    A run is classified by its first violation only.
+    """
     first: dict[str, Finding] = {}
     for _, finding in sorted(tally.findings.items()):
         if finding is not None and finding.wrong[0].check not in known:
@@ -233,9 +244,9 @@ def _new(tally: Tally, known: Container[str]) -> list[Finding]:
 
 
 def _untold(tally: Tally) -> list[Wrong]:
-    """What was wrong with the first of those that a list of choices does not tell."""
+    """Report the first failing run that cannot be replayed from its recorded choices; empty if there is none."""
     for seed, wrong in sorted(tally.untold.items()):
-        why = f"(seed {seed}, by the delays of its own schedule alone: no replay)"
+        why = f"(seed {seed}, occurs only with that schedule's timing: no replay)"
         return [Wrong([f"{violation} {why}" for violation in wrong], 0)]
     return []
 
@@ -243,6 +254,6 @@ def _untold(tally: Tally) -> list[Wrong]:
 def _workers(engine: str, jobs: int | None, address: str | None) -> AbstractContextManager[Workers | None]:
     if engine == "sim":
         return nullcontext()
-    from rayrdma.actors.laboratory.ray_workers import workers_on_ray  # Ray is imported only where it is used
+    from rayrdma.actors.laboratory.ray_workers import workers_on_ray  # import Ray only when it is needed
 
     return workers_on_ray(jobs, address)

@@ -1,4 +1,4 @@
-"""What came of a search, for people at a terminal."""
+"""Print the progress and the results of `rayrdma explore`."""
 
 from __future__ import annotations
 
@@ -14,25 +14,25 @@ from .exhaustion import Exhaustion
 from .exploration import PLAY, Exploration
 
 READABLE = 100
-"""Events of a run that is printed line by line."""
+"""The longest run, in events, that is printed in full when it is also saved to a file."""
 
 
 def tell_rate(tally: Tally, elapsed: float) -> str:
-    """How far a search is."""
+    """Return the progress line of a random search."""
     rate = f"{tally.schedules / max(elapsed, 1e-9):,.0f} schedules/s"
     return f"{rate}, {len(tally.findings)} wrong, {len(tally.goals)} goals met"
 
 
 def show_exploration(console: Console, found: Exploration) -> None:
-    """A few lines; and if there is one, the smallest run that goes wrong."""
+    """Print a summary of a random search, followed by the smallest failing runs, if there are any."""
     rate = found.schedules / max(found.seconds, 1e-9)
-    size = f"{found.schedules:,} schedules, {found.events:,} events in {seconds(found.seconds)}, {rate:,.0f} a second"
+    size = f"{found.schedules:,} schedules, {found.events:,} events in {seconds(found.seconds)}, {rate:,.0f} per second"
     jobs = f"{found.jobs} jobs" if found.engine == "sim" else f"{found.jobs} tasks at a time on Ray"
     verdict = ("nothing wrong", "bold green") if not found.violations else (f"{found.violations:,} wrong", "bold red")
     searched = f"{size} ({found.strategy}, seeds from {found.seed}, {jobs})"
     show_facts(console, found.protocol, verdict, [("searched", searched)])
     if not (found.ended or found.violations):
-        console.print(Text("  none came to an end, so nothing shows that a decision comes", "yellow"))
+        console.print(Text("  no schedule ran to completion, so termination was not tested", "yellow"))
     for goal, schedules in found.goals.items():
         console.print(Text(f"  {schedules:>11,} {goal}", "" if schedules else "yellow"))
     if found.hint is not None:
@@ -40,14 +40,14 @@ def show_exploration(console: Console, found: Exploration) -> None:
     _show_wrong(console, found)
 
 
-def tell_states(looked: Exhausted, elapsed: float) -> str:
-    """How far it is."""
-    rate = f"{looked.states / max(elapsed, 1e-9):,.0f} states/s"
-    return f"{rate}, {len(looked.spaces)} systems, {looked.outcomes} outcomes, {len(looked.findings)} wrong"
+def tell_states(searched: Exhausted, elapsed: float) -> str:
+    """Return the progress line of an exhaustive search."""
+    rate = f"{searched.states / max(elapsed, 1e-9):,.0f} states/s"
+    return f"{rate}, {len(searched.spaces)} systems, {searched.outcomes} outcomes, {len(searched.findings)} wrong"
 
 
 def show_exhaustion(console: Console, found: Exhaustion) -> None:
-    """A few lines; and if there is one, a run that goes wrong."""
+    """Print a summary of an exhaustive search, followed by a failing run, if there is one."""
     if found.violations:
         verdict = (f"{found.violations:,} outcomes wrong", "bold red")
     else:
@@ -73,13 +73,13 @@ def _show_wrong(console: Console, found: Exploration | Exhaustion) -> None:
             console.print(Text(f"  {what}", "red"), soft_wrap=True)
         folder = wrong.result.folder if wrong.result is not None else None
         if wrong.events:
-            console.print(f"the smallest run found that goes wrong so, of {wrong.events} events:\n")
+            console.print(f"the smallest failing run found has {wrong.events} events:\n")
         if wrong.result is not None:
             show_result(console, wrong.result)
         if wrong.play is not None:
             if wrong.events <= READABLE or folder is None:
                 console.print(Text(f"{'' if wrong.result is None else chr(10)}{wrong.play}"), soft_wrap=True)
-            file = "FILE, once these lines are in it," if folder is None else f"{folder}/{PLAY}"
-            console.print(f"rayrdma play {file} runs this, also with other lines", soft_wrap=True)
+            file = "FILE (save the lines above in it)" if folder is None else f"{folder}/{PLAY}"
+            console.print(f"rayrdma play {file} runs this schedule, which you can edit", soft_wrap=True)
         if folder is not None:
             console.print(f"rayrdma replay {folder}/replay.json runs it again", soft_wrap=True)

@@ -1,1 +1,1 @@
-"""Theorem 6.1: without changes of permission two delays are too few."""
+"""Demonstrate Theorem 6.1 of P19: without permission changes, shared memory cannot decide in two delays."""

@@ -1,8 +1,8 @@
-"""`rayrdma impossibility`: theorem 6.1 of P19, run.
+"""`rayrdma impossibility`: run the adversary from the proof of Theorem 6.1 in P19.
 
-Where permissions never change, no consensus algorithm over registers decides after 2 delays and tolerates a crash. In a
-protocol that does decide so soon, the adversary of the proof finds two decisions; against one that changes permissions,
-or that takes a second round trip, it fails.
+If permissions never change, no consensus algorithm over registers can both decide in 2 delays and tolerate a crash. The
+adversary holds back the operations of process 0 while the others decide. That forces two different decisions in any
+protocol that is this fast. It fails against a protocol that changes permissions or takes a second round trip.
 """
 
 from __future__ import annotations
@@ -35,22 +35,22 @@ from rayrdma.simulator.explore.shrink import shrink
 from rayrdma.simulator.explore.solo import hold_back
 
 EXAMPLES: tuple[type[Protocol], ...] = (*NAIVE, ProtectedMemoryPaxos, DiskPaxos)
-"""Three that are wrong, one that changes permissions, one that takes a second round trip."""
+"""The default protocols: three incorrect ones, one that changes permissions, and one that takes a second round trip."""
 ROUND_TRIP = 2
-"""Delays."""
+"""The length of one round trip, in delays."""
 
 
 class Demonstration(msgspec.Struct, frozen=True):
-    """What the adversary came to against one protocol.
+    """The result of running the adversary against one protocol.
 
     Attributes:
-        static_permissions: no change of permission is legal in any of its regions.
-        registers_only: it was not seen to use compare-and-swap, which is no operation of a register.
-        delays: to the first decision when nothing goes wrong; None if there was none.
-        schedules: that the adversary tried.
-        disagreements: in how many of them two processes decided differently.
-        refused: in how many an operation of the process that was held back was refused.
-        example: one disagreement, made small.
+        static_permissions: True if none of the protocol's regions allows a permission change.
+        registers_only: True if the protocol was never seen to use compare-and-swap, which plain registers do not offer.
+        delays: the delays to the first decision in a failure-free run; None if there was no decision.
+        schedules: the number of schedules that the adversary tried.
+        disagreements: the number of schedules in which two processes decided different values.
+        refused: the number of schedules in which a memory rejected an operation of the held-back process.
+        example: one run with a disagreement, after shrinking; None if there was none.
     """
 
     protocol: str
@@ -64,36 +64,36 @@ class Demonstration(msgspec.Struct, frozen=True):
 
     @property
     def theorem_applies(self) -> bool:
-        """Whether the theorem says that it must be wrong."""
+        """Whether the protocol meets the theorem's conditions, and so must be incorrect."""
         quick = self.delays is not None and self.delays <= ROUND_TRIP
         return quick and self.static_permissions and self.registers_only
 
     @property
     def as_proved(self) -> bool:
-        """Whether it is wrong if it must be."""
+        """Whether the result agrees with the theorem: if the theorem applies, a disagreement was found."""
         return not self.theorem_applies or self.disagreements > 0
 
 
 def demonstrate(
     protocol: str | type[Protocol], processes: int = 2, memories: int = 3, storage: Path | str | None = None
 ) -> Demonstration:
-    """Set the adversary of the theorem on a protocol.
+    """Run the theorem's adversary against a protocol.
 
     Args:
-        protocol: a built-in name, ``path/to/file.py:ClassName``, or a class of your own.
-        storage: the folder in which to make a run folder for a disagreement; None: nothing is written.
+        protocol: a built-in name, ``path/to/file.py:ClassName``, or a protocol class.
+        storage: the directory in which to create a run folder for a disagreement. None writes nothing.
     Raises:
-        UsageError: it can not be run so.
-        ProtocolError: the protocol did what no protocol may do.
+        UsageError: the protocol does not use memories that all processes share, or the system size is invalid.
+        ProtocolError: the protocol broke the rules of the model.
     """
-    found = resolve(protocol) if isinstance(protocol, str) else check_protocol(protocol)
-    if not found.needs_memories or found.needs_graph:
-        raise UsageError(f"the theorem is about memories that all share; {found.name} has none")
+    protocol_class = resolve(protocol) if isinstance(protocol, str) else check_protocol(protocol)
+    if not protocol_class.needs_memories or protocol_class.needs_graph:
+        raise UsageError(f"the theorem is about memories that all processes share; {protocol_class.name} has none")
     if processes < 2:
-        raise UsageError(f"{processes} processes can not disagree; give at least 2 (--processes 2)")
+        raise UsageError(f"a disagreement needs at least 2 processes, not {processes}; pass --processes 2")
     check_size(processes, memories)
-    inputs = tuple(process % 2 if found.binary else f"v{process}" for process in range(processes))
-    scenario = Scenario(found, inputs, memories)
+    inputs = tuple(process % 2 if protocol_class.binary else f"v{process}" for process in range(processes))
+    scenario = Scenario(protocol_class, inputs, memories)
     schedules = disagreements = refused = 0
     swapped, example = False, None
     for held in hold_back(scenario):
@@ -109,7 +109,7 @@ def demonstrate(
             if example is None:
                 example = Finding(held.case, held.course.choices, (violation,), len(held.course.numbers))
     return Demonstration(
-        protocol=found.name,
+        protocol=protocol_class.name,
         static_permissions=all(region.legal_change is static for region in scenario.regions()),
         registers_only=not swapped,
         delays=_delays(scenario),
@@ -121,13 +121,13 @@ def demonstrate(
 
 
 def _delays(scenario: Scenario) -> int | None:
-    """To the first decision in the common case."""
+    """Return the delays to the first decision in a failure-free run, or None if no process decides."""
     (round,) = simulate(scenario)
     return min((decided.depth for decided in round.observation.decisions), default=None)
 
 
 def show_impossibility(console: Console, shown: Sequence[Demonstration]) -> None:
-    """A row a protocol, and under it a disagreement of each that has one."""
+    """Print a table with one row per protocol, followed by an explanation of each result."""
     heads = ("permissions", "delays", "schedules", "two decisions in", "first process refused in")
     table = grid("protocol", *(f">{head}" for head in heads))
     for each in shown:
@@ -146,9 +146,9 @@ def _tell(each: Demonstration) -> str:
     if each.example is not None:
         return each.example.violations[0]
     if each.theorem_applies:
-        return "no disagreement was found, though it can not be right: is it a consensus protocol?"
+        return "no disagreement was found, although the theorem predicts one; check that it is a consensus protocol"
     if not each.static_permissions:
-        return "what was held back was refused: the others had taken the permission"
+        return "the held-back operations were refused because another process had taken the permission"
     if not each.registers_only:
-        return "compare-and-swap is no operation of a register, and escapes the theorem"
-    return f"it takes {each.delays} delays, and the second round trip meets what the others wrote"
+        return "the theorem does not apply because compare-and-swap is not a register operation"
+    return f"it takes {each.delays} delays, and the second round trip sees what the others wrote"

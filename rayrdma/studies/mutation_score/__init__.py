@@ -1,1 +1,1 @@
-"""Whether the checks catch every known mistake."""
+"""Mutation testing of the protocols: verify that the explorer and the checks catch every known bug."""

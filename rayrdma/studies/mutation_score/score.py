@@ -1,4 +1,4 @@
-"""`rayrdma mutants`: which of the known mistakes the explorer catches, and in how many schedules."""
+"""`rayrdma mutants`: report which mutants (protocols with a known bug) the explorer catches, and how quickly."""
 
 from __future__ import annotations
 
@@ -26,22 +26,22 @@ from rayrdma.simulator.explore.workers import processes
 CAUGHT, HARMLESS, MISSED, REFUTED = "caught", "harmless", "missed", "refuted"
 COLOURS = {CAUGHT: "green", HARMLESS: "dim", MISSED: "bold red", REFUTED: "bold red"}
 HARMLESS_SCHEDULES = 1_000
-"""The most in which a harmless mutant is looked at: there is nothing to be found."""
+"""The maximum number of schedules for a mutant that is declared harmless, because no violation is expected."""
 
 Progress = Callable[[str, int, int], None]
-"""Told of a mutant that is done, how many are, and of how many."""
+"""A callback that receives (the mutant just finished, mutants finished, total mutants)."""
 
 
 class Verdict(msgspec.Struct, frozen=True):
-    """What came of one mutant.
+    """The result of the search for one mutant.
 
     Attributes:
-        verdict: ``caught``, ``harmless``, ``missed``, or ``refuted``: it is said to be harmless, and is not.
-        schedules: that were run; in the last one it was caught.
-        seconds: that they took.
-        checks: the names of those that tell of it, or may.
-        wrong: what the checks say of the schedule that caught it.
-        argument: why it does no harm; None if it does.
+        verdict: ``caught``, ``harmless``, ``missed``, or ``refuted`` (declared harmless, but a violation was found).
+        schedules: the number of schedules run. If the mutant was caught, the last one caught it.
+        seconds: the time that those schedules took.
+        checks: the names of the checks that should catch the mutant or, if it is harmless, that it may violate.
+        wrong: the violations in the schedule that caught the mutant.
+        argument: the reason why the mutant is harmless; None if it is a real bug.
     """
 
     protocol: str
@@ -55,10 +55,10 @@ class Verdict(msgspec.Struct, frozen=True):
 
 
 class Score(msgspec.Struct, frozen=True):
-    """What came of all of them.
+    """The results for all selected mutants.
 
     Attributes:
-        budget: of each mutant.
+        budget: the search budget per mutant.
     """
 
     budget: str
@@ -67,12 +67,12 @@ class Score(msgspec.Struct, frozen=True):
     mutants: list[Verdict]
 
     def count(self, verdict: str) -> int:
-        """How many of the mutants came to this."""
+        """Return the number of mutants with the given verdict."""
         return sum(each.verdict == verdict for each in self.mutants)
 
     @property
     def holds(self) -> bool:
-        """None is missed, and whatever is said to be harmless seems so."""
+        """Whether every harmful mutant was caught and no harmless one was refuted."""
         return not self.count(MISSED) and not self.count(REFUTED)
 
 
@@ -83,20 +83,20 @@ def score(
     jobs: int | None = None,
     progress: Progress = lambda mutant, done, mutants: None,
 ) -> Score:
-    """Hunt for every mutant, each from the first seed on, by swarm.
+    """Search for a violation in each mutant, with the swarm strategy and seeds from 0.
 
     Args:
-        protocols: whose mutants; none: all that there are.
-        budget: of each mutant: ``60s``, or a number of schedules.
-        jobs: mutants that are hunted for at a time; None: as many as there are cores.
+        protocols: the protocols whose mutants to test. Empty selects all mutants.
+        budget: the limit per mutant: a duration such as ``60s``, or a number of schedules.
+        jobs: the number of mutants to search in parallel. None uses one job per core.
     Raises:
-        UsageError: that makes no sense.
+        UsageError: a protocol has no mutants, or ``budget`` or ``jobs`` is invalid.
     """
     check_jobs(jobs)
-    spent, mutants = Budget.parse(budget), select(protocols)
+    limits, mutants = Budget.parse(budget), select(protocols)
     began = time.monotonic()
     jobs = jobs or processors()
-    hunts = [_Hunt.of(number, spent) for number in mutants]
+    hunts = [_Hunt.of(number, limits) for number in mutants]
     verdicts: dict[int, Verdict] = {}
     for each in _alone(hunts) if jobs == 1 else _together(hunts, jobs):
         verdicts[each.number] = each.verdict()
@@ -105,17 +105,17 @@ def score(
 
 
 def select(protocols: Sequence[str]) -> list[int]:
-    """The places in `MUTANTS` of those of these protocols; of all if none is named."""
+    """Return the indices in `MUTANTS` of the given protocols' mutants, or all indices if ``protocols`` is empty."""
     known = dict.fromkeys(mutant.protocol.name for mutant in MUTANTS)
     for name in protocols:
         if name not in known:
-            raise UsageError(f"there are no mutants of {name!r}; choose of {', '.join(known)}")
+            raise UsageError(f"there are no mutants of {name!r}; choose from {', '.join(known)}")
     return [number for number, mutant in enumerate(MUTANTS) if mutant.protocol.name in (protocols or known)]
 
 
 @dataclass(frozen=True)
 class AllBut:
-    """The names of all checks but some."""
+    """A container that holds every check name except those in ``names``."""
 
     names: Collection[str]
 
@@ -125,7 +125,10 @@ class AllBut:
 
 @dataclass(frozen=True)
 class _Hunt:
-    """How far the hunt for one mutant is. It can be sent to a worker and back, which its class can not."""
+    """The progress of the search for one mutant.
+
+    The mutant is identified by its index in `MUTANTS`, because its class cannot be pickled and sent to a worker.
+    """
 
     number: int
     budget: Budget
@@ -148,7 +151,7 @@ class _Hunt:
         return bool(self.wrong or self.schedules >= self.budget.schedules or self.seconds >= self.budget.seconds)
 
     def go_on(self) -> _Hunt:
-        """For a while."""
+        """Continue the search for at most `CHUNK_SECONDS`, and return the updated progress."""
         mutant, began = self.mutant, time.monotonic()
         try:
             tally = hunt(
@@ -159,13 +162,13 @@ class _Hunt:
                 until=began + min(CHUNK_SECONDS, self.budget.seconds - self.seconds),
                 only=AllBut(mutant.shows) if mutant.harmless else mutant.shows,
             )
-        except NotGivingWay as error:  # no check need tell of that
+        except NotGivingWay as error:  # a mutant that never yields control counts as caught, without any check
             return replace(self, seconds=self.seconds + time.monotonic() - began, wrong=(str(error),))
-        # What can not be told by its choices has gone wrong all the same.
+        # A finding of None is a violation that cannot be replayed from its recorded choices. It still counts.
         wrong = [
             str(violation)
             for finding in tally.findings.values()
-            for violation in (finding.wrong if finding is not None else ["under its own schedule alone"])
+            for violation in (finding.wrong if finding is not None else ["a violation that cannot be replayed"])
         ]
         seconds = self.seconds + time.monotonic() - began
         return _Hunt(self.number, self.budget, self.schedules + tally.schedules, seconds, tuple(wrong))
@@ -192,12 +195,12 @@ def _alone(hunts: Sequence[_Hunt]) -> Iterator[_Hunt]:
 
 
 def _together(hunts: Sequence[_Hunt], jobs: int) -> Iterator[_Hunt]:
-    """By several workers, in bites: Ctrl-C waits for no more than one."""
+    """Run the searches in a process pool and yield each when it ends. They run in short chunks, so Ctrl-C is quick."""
     waiting = iter(hunts)
     with processes(jobs) as pool:
-        under_way: set[Future[_Hunt]] = {pool.submit(_Hunt.go_on, each) for each in islice(waiting, jobs)}
-        while under_way:
-            done, under_way = wait(under_way, return_when=FIRST_COMPLETED)
+        in_flight: set[Future[_Hunt]] = {pool.submit(_Hunt.go_on, each) for each in islice(waiting, jobs)}
+        while in_flight:
+            done, in_flight = wait(in_flight, return_when=FIRST_COMPLETED)
             for future in done:
                 each: _Hunt | None = future.result()
                 assert each is not None
@@ -205,12 +208,12 @@ def _together(hunts: Sequence[_Hunt], jobs: int) -> Iterator[_Hunt]:
                     yield each
                     each = next(waiting, None)
                 if each is not None:
-                    under_way.add(pool.submit(_Hunt.go_on, each))
+                    in_flight.add(pool.submit(_Hunt.go_on, each))
 
 
 def show_score(console: Console, score: Score) -> None:
-    """A row a mutant, and how many of them are of which kind."""
-    table = grid("protocol", "mutant", "", ">schedules", "what tells of it, or why nothing does")
+    """Print one row per mutant, followed by the totals for each verdict."""
+    table = grid("protocol", "mutant", "", ">schedules", "violation, or why it is harmless")
     for each in score.mutants:
         verdict = Text(each.verdict, COLOURS[each.verdict])
         why = each.wrong[0] if each.wrong else each.argument or ""

@@ -1,1 +1,1 @@
-"""Hybrid Ben-Or itself, with up to 100,000 processes."""
+"""`rayrdma scale`: run Hybrid Ben-Or and m&m Paxos on graphs of 100,000 processes and more."""

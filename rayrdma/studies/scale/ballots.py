@@ -1,4 +1,4 @@
-"""``run_ballots(ScaleConfig(...)) -> BallotsResult``: one decision of m&m Paxos with up to a million processes."""
+"""``run_ballots(ScaleConfig(...)) -> BallotsResult``: run one m&m Paxos decision with up to a million processes."""
 
 from __future__ import annotations
 
@@ -21,18 +21,19 @@ from .result import OnGraph, describe, tell_graph
 from .run import ScaleConfig, choose_survivors
 
 ENTRY_BYTES = 60
-"""Of memory, for each process and each memory in its reach."""
+"""The estimated RAM per pair of a process and a memory that the process can access."""
 
 
 class BallotsResult(OnGraph, frozen=True, kw_only=True):
-    """A finished run of m&m Paxos in the batch engine.
+    """The result of an m&m Paxos run in the batch engine.
 
     Attributes:
-        leader: who decided.
-        accepted: memories that had accepted the value of process 0 when that crashed.
-        adopted: whether that value was decided.
-        delays: to the decision.
-        taken, sent: messages that the leader took, and all that were sent, in each phase.
+        leader: the process that decided.
+        accepted: the number of memories that had accepted the value of process 0 when that process crashed.
+        adopted: True if the value of process 0 was decided.
+        delays: the number of delays to the decision.
+        taken: the number of messages that the leader received in each phase.
+        sent: the total number of messages sent in each phase.
     """
 
     protocol: str
@@ -45,10 +46,12 @@ class BallotsResult(OnGraph, frozen=True, kw_only=True):
 
 
 def run_ballots(config: ScaleConfig) -> BallotsResult:
-    """Run one decision, in this process; of the configuration the graph, the crashes, the seed and the folder matter.
+    """Run one decision in the current OS process.
+
+    Only the topology, the crash settings, the seed and the storage directory of ``config`` are used.
 
     Raises:
-        UsageError: it would not fit into memory; the message has the estimate.
+        UsageError: the run would not fit in memory. The message gives the estimate.
     """
     topology, n = config.topology, config.topology.n
     alive, crashed_by = choose_survivors(config)
@@ -86,7 +89,7 @@ def run_ballots(config: ScaleConfig) -> BallotsResult:
 
 
 def show_ballots(console: Console, result: BallotsResult) -> None:
-    """A decision at scale in a dozen lines."""
+    """Print a summary of an m&m Paxos run."""
     show_facts(console, result.protocol, (result.verdict, f"bold {COLOURS[result.verdict]}"), _lines(result))
 
 
@@ -94,9 +97,9 @@ def _lines(result: BallotsResult) -> Iterator[tuple[str, str]]:
     yield ("decision" if result.verdict == DECIDED else "why"), result.reason
     if result.accepted:
         adopted = f", and p{result.leader} adopted it" if result.adopted else ""
-        yield "before", f"{result.accepted:,} memories had accepted the value of p0 when that died{adopted}"
+        yield "before", f"{result.accepted:,} memories had accepted the value of p0 when it crashed{adopted}"
     yield from tell_graph(result)
-    yield "messages", f"{sum(result.sent):,} in all; p{result.leader} took {sum(result.taken):,}"
+    yield "messages", f"{sum(result.sent):,} in all; p{result.leader} received {sum(result.taken):,}"
     yield "time", f"{seconds(result.seconds)}, in this process"
     yield "memory", f"{tell_bytes(result.peak_bytes)} at the peak"
     if result.folder is not None:

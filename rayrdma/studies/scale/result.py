@@ -1,4 +1,4 @@
-"""What a run at scale returns, and how people see it."""
+"""The result types of `rayrdma scale`, and their terminal output."""
 
 from __future__ import annotations
 
@@ -18,13 +18,14 @@ from rayrdma.results.terminal import COLOURS, show_facts
 
 
 class Machine(msgspec.Struct, frozen=True):
-    """A machine of Ray, and its part in a run.
+    """One Ray node's share of a run. A shard is an actor that simulates a range of the processes.
 
     Attributes:
-        processes: in its shards; ``lost``: those of them whose shard was lost.
-        seconds: of a CPU that its shards took.
-        peak_bytes: the peaks of its shards, added up.
-        exchanged_bytes: that its shards published.
+        processes: the number of processes in the node's shards.
+        lost: how many of those processes were in a shard that was lost.
+        seconds: the CPU time of the node's shards.
+        peak_bytes: the sum of the peak memory use of the node's shards.
+        exchanged_bytes: the bytes that the node's shards published to other shards.
     """
 
     address: str
@@ -36,17 +37,21 @@ class Machine(msgspec.Struct, frozen=True):
 
 
 class OnGraph(msgspec.Struct, frozen=True, kw_only=True):
-    """What every run on a large graph tells.
+    """The result fields that all runs on a large shared-memory graph have in common.
 
     Attributes:
-        connected: whether the shared-memory graph is.
-        connections_per_nic: the mean number of neighbours; ``degree_min`` and ``degree_max`` are the extremes.
-        survivors: the processes that did not crash; ``represented``: those on whose behalf they can speak.
-        crashed_by: how those who crashed were chosen.
-        phase_seconds: of each phase; ``seconds``: of all, and of the setting up of the shards if there are any.
-        peak_bytes: the peaks of the driver and of every shard's actor, added up, with the object store as each maps it.
-        verdict: ``decided``, ``violated``, ``blocked`` or ``unknown``; ``reason`` is one line.
-        folder: where it was written, if it was.
+        connected: True if the graph is connected.
+        connections_per_nic: the mean number of neighbours. ``degree_min`` and ``degree_max`` are the extremes.
+        survivors: the number of processes that did not crash.
+        represented: the number of processes on whose behalf the survivors can act: themselves and their neighbours.
+        crashed_by: a description of how the crashed processes were chosen.
+        phase_seconds: the duration of each phase.
+        seconds: the total duration, including the startup of any shards.
+        peak_bytes: the sum of the peak memory use of the driver and of each shard actor, including the part of the
+            object store that each has mapped.
+        verdict: ``decided``, ``violated``, ``blocked`` or ``unknown``.
+        reason: a one-line explanation of the verdict.
+        folder: the run folder, or None if nothing was written.
     """
 
     processes: int
@@ -69,29 +74,32 @@ class OnGraph(msgspec.Struct, frozen=True, kw_only=True):
 
     @property
     def exit_code(self) -> int:
-        """0 decided, 1 violated, 2 blocked or unknown."""
+        """The exit code for the verdict: 0 for decided, 1 for violated, 2 for blocked or unknown."""
         return EXIT_CODES[self.verdict]
 
     def json(self) -> bytes:
-        """The result as one JSON object."""
+        """Encode the result as one JSON object."""
         return msgspec.json.encode(self)
 
 
 class ScaleResult(OnGraph, frozen=True, kw_only=True):
-    """A finished run of HBO in the batch engine.
+    """The result of a Hybrid Ben-Or run in the batch engine.
 
     Attributes:
-        lost: processes that were lost during the run, with their memories, because a shard or its machine was.
+        lost: the number of processes lost during the run, with their memories, because a shard or its node failed.
         crash: ``none``, ``random`` or ``worst``.
         coin: ``local``, or ``common``, which is an extension of the paper.
-        inputs: ``equal``, ``mixed`` or ``given``; ``input_counts``: live processes that start with 0, and with 1.
-        rounds: that were begun.
-        decision: the value, or None.
-        decided_own: survivors that decided by themselves; ``decided_told``: those that learned of it.
-        messages_mean: that a process takes in a phase; ``messages_p99``: what 99 % of them do not exceed.
-        exchanged_bytes: that shards published to each other.
-        machines: of Ray; none if all shards are in this process. ``nodes``: how many machines there were in all.
-        engine: ``ray``, or ``sim`` for all shards in this process.
+        inputs: ``equal``, ``mixed`` or ``given``.
+        input_counts: the numbers of live processes that start with 0 and with 1.
+        rounds: the number of rounds started.
+        decision: the decided value, or None if there is none.
+        decided_own: the number of survivors that reached the decision themselves.
+        decided_told: the number of survivors that learned the decision from another process.
+        messages_mean, messages_p99: the mean and the 99th percentile of the messages that a process receives per phase.
+        exchanged_bytes: the bytes that the shards published to each other.
+        machines: each Ray node's share of the run; empty if all shards ran in the driver.
+        nodes: the total number of nodes used.
+        engine: ``ray``, or ``sim`` if all shards ran in the driver.
     """
 
     lost: int
@@ -114,7 +122,7 @@ class ScaleResult(OnGraph, frozen=True, kw_only=True):
 
 
 def describe(topology: Topology, crashed_by: str, seed: int, folder: RunFolder | None) -> dict[str, Any]:
-    """The fields of an `OnGraph` that are known before the run."""
+    """Return the `OnGraph` fields that are known before the run starts, as keyword arguments."""
     return {
         "processes": topology.n,
         "topology": topology.name,
@@ -130,17 +138,17 @@ def describe(topology: Topology, crashed_by: str, seed: int, folder: RunFolder |
 
 
 def tell_graph(of: OnGraph) -> Iterator[tuple[str, str]]:
-    """The graph, who survived and why they, and on whose behalf they can speak."""
+    """Yield (label, text) lines for the graph, the survivors, and the processes that the survivors represent."""
     n, degree = of.processes, f"{of.degree_min:,}"
     if of.degree_max != of.degree_min:
-        degree += f" to {of.degree_max:,}, {of.connections_per_nic:,.1f} in the mean"
-    yield "topology", f"{of.topology}{'' if of.connected else ', not connected'}; {degree} connections a NIC"
+        degree += f" to {of.degree_max:,}, on average {of.connections_per_nic:,.1f}"
+    yield "topology", f"{of.topology}{'' if of.connected else ', not connected'}; {degree} connections per NIC"
     yield "survivors", f"{of.survivors:,} of {n:,} ({of.survivors / n:.1%}); {of.crashed_by}"
     yield "represented", f"{of.represented:,} ({of.represented / n:.1%}); more than {n // 2:,} are needed"
 
 
 def show_scale(console: Console, result: ScaleResult) -> None:
-    """A run of HBO in a dozen lines."""
+    """Print a summary of a Hybrid Ben-Or run."""
     show_facts(console, HybridBenOr.name, (result.verdict, f"bold {COLOURS[result.verdict]}"), _lines(result))
 
 
@@ -148,8 +156,8 @@ def _lines(result: ScaleResult) -> Iterator[tuple[str, str]]:
     if result.verdict != DECIDED:
         yield "why", result.reason
     else:
-        told = f", {result.decided_told:,} were told" if result.decided_told else ""
-        yield "decision", f"{result.decision} in round {result.rounds}: {result.decided_own:,} by themselves{told}"
+        learned = f", {result.decided_told:,} learned it from others" if result.decided_told else ""
+        yield "decision", f"{result.decision} in round {result.rounds}: {result.decided_own:,} by themselves{learned}"
     yield from tell_graph(result)
     if result.lost:
         yield "lost", f"{result.lost:,} during the run, and their memories with them"
@@ -157,8 +165,8 @@ def _lines(result: ScaleResult) -> Iterator[tuple[str, str]]:
     yield "run", f"{result.coin} coin{extension}; {result.arrival} arrival; seed {result.seed}"
     zeros, ones = result.input_counts
     yield "inputs", f"{result.inputs}: {zeros:,} start with 0, {ones:,} with 1"
-    per_phase = f"{result.messages_mean:,.0f} in the mean, p99 {result.messages_p99:,}"
-    yield "messages", f"{per_phase}, that a process takes in a phase"
+    per_phase = f"mean {result.messages_mean:,.0f}, p99 {result.messages_p99:,}"
+    yield "messages", f"{per_phase} received per process and phase"
     slowest = seconds(max(result.phase_seconds))
     yield "time", f"{seconds(result.seconds)}; {len(result.phase_seconds)} phases, the slowest {slowest}"
     yield "shards", f"{result.shards}, engine {result.engine}; {tell_bytes(result.exchanged_bytes)} exchanged"
@@ -167,6 +175,6 @@ def _lines(result: ScaleResult) -> Iterator[tuple[str, str]]:
         lost = f" ({machine.lost:,} lost)" if machine.lost else ""
         what = f"{machine.address}: {machine.processes:,} processes{lost}, busy for {seconds(machine.seconds)}"
         used = f"{tell_bytes(machine.peak_bytes)}, {tell_bytes(machine.exchanged_bytes)} exchanged"
-        yield "machine", f"{what}, {used}"
+        yield "node", f"{what}, {used}"
     if result.folder is not None:
         yield "folder", result.folder

@@ -1,7 +1,8 @@
-"""``run_scale(ScaleConfig(...)) -> ScaleResult``: HBO with 100,000 processes, every one with its own messages and coin.
+"""``run_scale(ScaleConfig(...)) -> ScaleResult``: run Hybrid Ben-Or (HBO) with 100,000 processes.
 
-The same algorithm as the protocol ``hybrid-ben-or``, phase by phase in `rayrdma.simulator.batch`, with the processes in
-shards, each an actor on Ray. See `rayrdma.simulator.batch.rounds` for what kind of run it is, and what it is not.
+The algorithm is that of the protocol ``hybrid-ben-or``, and each process has its own messages and coin.
+`rayrdma.simulator.batch` executes it phase by phase, with the processes divided into shards, each a Ray actor.
+`rayrdma.simulator.batch.rounds` describes what such a run does and does not model.
 """
 
 from __future__ import annotations
@@ -35,35 +36,36 @@ from .result import Machine, ScaleResult, describe
 CRASHES = ("none", "random", "worst")
 INPUTS = ("equal", "mixed")
 SOLVED = 64
-"""Processes up to which a solver finds the tolerance in some seconds; it is bounded by eigenvalues beyond."""
+"""The largest graph, in processes, whose tolerance the solver finds in seconds. Larger ones use eigenvalue bounds."""
 MOST = 2**63
-"""Seeds are below: they are mixed as numbers of 64 bits."""
+"""The exclusive upper limit for seeds, which the kernels mix as 64-bit integers."""
 
 Alive = npt.NDArray[np.bool_]
 Progress = Callable[[Stage], None]
-"""Called with how far the run is."""
+"""A callback that receives the current stage of the run."""
 
 
 @dataclass(frozen=True)
 class ScaleConfig:
-    """A run at scale.
+    """The configuration of a large-scale run.
 
     Args:
-        topology: the shared-memory graph, and with it the number of processes.
-        crash: who crashes before the start, while their memories stay: ``none``; ``random``; or ``worst``, the best
-            attack that is found. (A search, in `rayrdma.clusters.attack`: there may be a worse one.)
-        fraction: of the processes that crash; None with ``worst``: as many as are known to be tolerated.
-        survivors: the numbers of those who stay alive, instead of both.
-        coin: ``local``, everybody's own, as in the paper; or ``common``, one for all, shared beforehand.
-        arrival: ``asynchronous``: messages arrive in an order of each receiver's own, and it goes on as soon as it may;
-            ``synchronous``: it takes those of all survivors first.
-        inputs: ``equal``: 1; ``mixed``: a coin each; or 0 or 1 for every process.
-        seed: of everything random.
-        shards: into how many the processes are divided; None: as many as the cluster has CPUs.
-        max_rounds: after which a run is given up.
-        engine: ``ray``, each shard an actor; or ``sim``, all of them in this process.
-        address: of a Ray cluster; None: the one that is there, else one of its own on this machine.
-        storage: the folder in which to make a run folder; None: nothing is written.
+        topology: the shared-memory graph, which also sets the number of processes.
+        crash: which processes crash before the start: ``none``, ``random`` or ``worst``. Their memories stay available.
+            ``worst`` uses the heuristic search in `rayrdma.clusters.attack`, so a worse set may exist.
+        fraction: the fraction of the processes that crash. With ``worst``, None means as many as the graph is known to
+            tolerate.
+        survivors: the ids of the processes that stay alive, as an alternative to ``crash`` and ``fraction``.
+        coin: ``local`` gives each process its own coin, as in the paper. ``common`` gives all the same pre-shared coin.
+        arrival: with ``asynchronous``, each process receives messages in its own order and continues as soon as it has
+            enough. With ``synchronous``, it first receives the messages of all survivors.
+        inputs: ``equal`` (all 1), ``mixed`` (random), or a sequence with 0 or 1 for each process.
+        seed: the seed for all random choices.
+        shards: the number of shards to divide the processes into. None uses one per CPU of the cluster.
+        max_rounds: the number of rounds after which an undecided run stops.
+        engine: ``ray`` runs each shard as an actor; ``sim`` runs all shards in the current OS process.
+        address: the address of a Ray cluster. None uses the running cluster, or starts a local one.
+        storage: the directory in which to create a run folder. None writes nothing.
     """
 
     topology: Topology
@@ -86,24 +88,24 @@ class ScaleConfig:
         choose("arrival", self.arrival, ARRIVALS)
         choose("engine", self.engine, ENGINES)
         if not 0 <= self.seed < MOST:
-            raise UsageError(f"a seed is 0 or more, and below 2^63, not {self.seed}")
+            raise UsageError(f"the seed must be 0 or more and below 2^63, not {self.seed}")
         for what, count in (("shards", self.shards), ("max_rounds", self.max_rounds)):
             if count is not None and count < 1:
                 raise UsageError(f"{what} must be 1 or more, not {count}")
         if self.crash == "none" and self.fraction is not None:
-            raise UsageError("a fraction of the processes crashes only at random or as the worst; choose which")
+            raise UsageError("a crash fraction was given, but crash is 'none'; set crash to 'random' or 'worst'")
         if self.crash == "random" and self.fraction is None:
             raise UsageError("random crashes need the fraction of the processes that crash, such as 0.7")
         if self.crash != "none" and self.survivors is not None:
-            raise UsageError("who survives is either given or chosen; leave out survivors or crash")
+            raise UsageError("survivors and crash cannot be combined; pass only one of them")
 
 
 def run_scale(config: ScaleConfig, progress: Progress = lambda stage: None) -> ScaleResult:
-    """Run HBO once, and hold every phase against its invariants.
+    """Run HBO once, and check the protocol's invariants after every phase.
 
     Raises:
-        UsageError: the run makes no sense, or would not fit into memory; the message has the estimate.
-        EnvironmentProblem: there is no Ray, or a shard can not be started on it.
+        UsageError: the configuration is invalid, or the run would not fit in memory (the message gives the estimate).
+        EnvironmentProblem: Ray is unavailable, or a shard cannot be started.
     """
     topology = config.topology
     alive, crashed_by = choose_survivors(config)
@@ -111,10 +113,10 @@ def run_scale(config: ScaleConfig, progress: Progress = lambda stage: None) -> S
     began = time.perf_counter()
     with _shards(config, population) as shards:
         folder = None if config.storage is None else RunFolder(config.storage, "scale")
-        course = run_rounds(shards, config.max_rounds, progress)
+        run = run_rounds(shards, config.max_rounds, progress)
         seconds = time.perf_counter() - began
-    left, taken = shards.population, course.taken
-    verdict, reason = judge(course, config, len(left.senders))
+    left, taken = shards.population, run.taken
+    verdict, reason = judge(run, config, len(left.senders))
     machines = machines_of(shards)
     result = ScaleResult(
         **describe(topology, crashed_by, config.seed, folder),
@@ -126,13 +128,13 @@ def run_scale(config: ScaleConfig, progress: Progress = lambda stage: None) -> S
         arrival=config.arrival,
         inputs=config.inputs if isinstance(config.inputs, str) else "given",
         input_counts=population.input_counts(),
-        rounds=course.rounds,
-        decision=course.value,
-        decided_own=course.own,
-        decided_told=course.told,
+        rounds=run.rounds,
+        decision=run.value,
+        decided_own=run.own,
+        decided_told=run.told,
         messages_mean=float(taken @ np.arange(len(taken)) / max(1, taken.sum())),
         messages_p99=int(np.searchsorted(taken.cumsum(), 0.99 * taken.sum())),
-        phase_seconds=course.phase_seconds,
+        phase_seconds=run.phase_seconds,
         seconds=seconds,
         exchanged_bytes=shards.published.total(),
         peak_bytes=peak_bytes() + sum(summary.peak_bytes for summary in shards.told.values()),
@@ -150,52 +152,52 @@ def run_scale(config: ScaleConfig, progress: Progress = lambda stage: None) -> S
 
 
 def machines_of(shards: Shards) -> list[Machine]:
-    """What each machine had to do with the run."""
+    """Return each node's share of the run: its processes, CPU time, peak memory and published bytes."""
     machines = []
     for place in dict.fromkeys(shards.places.values()):
         spans = [span for span, where in shards.places.items() if where == place]
-        told = [shards.told[span] for span in spans if span in shards.told]
+        summaries = [shards.told[span] for span in spans if span in shards.told]
         machines.append(
             Machine(
                 address=place[1],
                 processes=sum(last - first for first, last in spans),
                 lost=sum(last - first for first, last in set(spans) - set(shards.spans)),
-                seconds=sum(summary.seconds for summary in told),
-                peak_bytes=sum(summary.peak_bytes for summary in told),
+                seconds=sum(summary.seconds for summary in summaries),
+                peak_bytes=sum(summary.peak_bytes for summary in summaries),
                 exchanged_bytes=sum(shards.published[span] for span in spans),
             )
         )
     return machines
 
 
-def judge(course: BatchRun, config: ScaleConfig, survivors: int) -> tuple[str, str]:
-    """The verdict, and its reason."""
+def judge(run: BatchRun, config: ScaleConfig, survivors: int) -> tuple[str, str]:
+    """Return the verdict of a run and a one-line reason."""
     n = config.topology.n
-    if course.violation is not None:
-        return VIOLATED, f"round {course.rounds}: {course.violation}"
-    if course.blocked:
-        return BLOCKED, f"represented {course.represented} of {n}, needs > {n // 2}"
-    if course.value is not None:
-        return DECIDED, f"{survivors} of {n} processes decided {course.value}"
-    reason = f"nobody decided in {course.rounds} rounds"
+    if run.violation is not None:
+        return VIOLATED, f"round {run.rounds}: {run.violation}"
+    if run.blocked:
+        return BLOCKED, f"represented {run.represented} of {n}, needs > {n // 2}"
+    if run.value is not None:
+        return DECIDED, f"{survivors} of {n} processes decided {run.value}"
+    reason = f"no process decided in {run.rounds} rounds"
     if config.coin == LOCAL and config.arrival == ASYNCHRONOUS:
-        reason += ": with local coins and asynchronous arrival it takes exponentially many in n; use --coin common"
+        reason += ": local coins with asynchronous arrival need exponentially many rounds in n; use --coin common"
     else:
         reason += "; allow more with --max-rounds"
     return UNKNOWN, reason
 
 
 def choose_survivors(config: ScaleConfig) -> tuple[Alive, str]:
-    """Of every process, whether it stays alive; and how those who crashed were chosen.
+    """Return a mask of the processes that stay alive, and a description of how the crashes were chosen.
 
     Raises:
-        UsageError: nobody would be left, or somebody that there is not.
+        UsageError: no process would survive, or a given survivor does not exist.
     """
     n = config.topology.n
     if config.survivors is not None:
         survivors = np.unique(np.asarray(config.survivors, np.int64))
         if not len(survivors) or survivors[0] < 0 or survivors[-1] >= n:
-            raise UsageError(f"survivors are one or more of the processes 0 to {n - 1}")
+            raise UsageError(f"survivors must be one or more of the processes 0 to {n - 1}")
         chosen = "given survivors"
     elif config.crash == "worst":
         count = certified_survivors(config.topology) if config.fraction is None else n - crashed_of(config.fraction, n)
@@ -215,20 +217,25 @@ def choose_survivors(config: ScaleConfig) -> tuple[Alive, str]:
 
 
 def certified_survivors(topology: Topology) -> int:
-    """So many survivors represent a majority, whoever they are: the fewest for which that is known in some seconds."""
+    """Return a number k such that any k survivors, with their neighbours, are a majority.
+
+    The result is the smallest such k that can be proved within a few seconds.
+    """
     if topology.n <= SOLVED:
         return topology.n - hbo_tolerance(topology).value
     return min(topology.n // 2, spectrum(topology).largest_blocking) + 1
 
 
 def crashed_of(fraction: float, n: int) -> int:
-    """How many processes such a fraction of them is: the nearest number.
+    """Return ``fraction`` of ``n``, rounded to the nearest number of processes.
 
     Raises:
-        UsageError: it is no fraction, or everybody.
+        UsageError: ``fraction`` is outside [0, 1), or all processes would crash.
     """
     if not 0 <= fraction < 1:
-        raise UsageError(f"the fraction of the processes that crash is 0 or more, and less than 1, not {fraction:g}")
+        raise UsageError(
+            f"the fraction of the processes that crash must be 0 or more and less than 1, not {fraction:g}"
+        )
     crashed = round(fraction * n)
     if crashed >= n:
         raise UsageError(f"a fraction of {fraction:g} crashes all of {n} processes; at least one must survive")
@@ -236,10 +243,10 @@ def crashed_of(fraction: float, n: int) -> int:
 
 
 def make_inputs(config: ScaleConfig) -> Votes:
-    """What each process starts with.
+    """Return the input value, 0 or 1, of each process.
 
     Raises:
-        UsageError: not one 0 or 1 for each.
+        UsageError: the inputs are neither a known keyword nor exactly one 0 or 1 per process.
     """
     n = config.topology.n
     if isinstance(config.inputs, str):

@@ -1,1 +1,1 @@
-"""The trade-off of fault tolerance against connections: its rows, as columns, drawn, on a page and at a terminal."""
+"""`rayrdma tradeoff`: measure fault tolerance against connections per NIC, and report it as data, charts and text."""

@@ -1,4 +1,4 @@
-"""The rows as columns, for whoever goes on with them: CSV for the eye, Parquet with types."""
+"""Export the results for further analysis, as readable CSV and as typed Parquet."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from .points import Point, Run
 
 
 def flat(point: Point) -> dict[str, Any]:
-    """A row without structure: what is in a run gets its side as a prefix, ``inside_crashed`` for one."""
+    """Flatten a point into one row. The fields of its two runs get a prefix, as in ``inside_crashed``."""
     row = msgspec.structs.asdict(point)
     for side in ("inside", "beyond"):
         run = row.pop(side)
@@ -20,7 +20,7 @@ def flat(point: Point) -> dict[str, Any]:
 
 
 def encode_columns(points: Sequence[Point]) -> dict[str, bytes]:
-    """The files by name: ``tradeoff.csv`` and ``tradeoff.parquet``."""
+    """Return the contents of ``tradeoff.csv`` and ``tradeoff.parquet``, keyed by file name."""
     import pyarrow as pa
     from pyarrow import csv, parquet
 
@@ -36,7 +36,7 @@ def encode_columns(points: Sequence[Point]) -> dict[str, bytes]:
 
 
 def _fields(pa: Any, struct: type[msgspec.Struct], prefix: str) -> list[Any]:
-    """Types from the struct, so that a column without any value has one too."""
+    """Return Arrow fields for a struct's scalar fields. Explicit types keep an all-null column from losing its type."""
     types = {int: pa.int64(), float: pa.float64(), str: pa.string(), int | None: pa.int64()}
     fields = msgspec.structs.fields(struct)
     return [pa.field(f"{prefix}{field.name}", types[field.type]) for field in fields if field.type in types]

@@ -1,4 +1,4 @@
-"""The pictures: what a graph tolerates for its connections, how fast that is, and what its connections cost."""
+"""Draw the three trade-off charts: tolerance against connections, tolerance against speed, and connection cost."""
 
 from __future__ import annotations
 
@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 
 PAPER, INK, QUIET, RULE, SHADE = "#fdfdfb", "#1d1f21", "#686d73", "#dcdcd6", "#f1f1ea"
 COLOURS = {MESSAGE_PASSING: "#8a6d1f", RDMA_SCALE: "#2b5c8a", RDMA_FULL: "#b3261e"}
-"""As pages have them in the light; a drawing is light in the dark too."""
+"""The colour of each system, from the HTML pages' light theme. Charts keep a light background in dark mode too."""
 LIGHTEST, DARKEST = "#9dc6e8", "#0f2f4f"
-"""Of the blues for n."""
+"""The two ends of the blue scale that encodes the number of processes."""
 STYLE: Any = {
     "font.family": "sans-serif",
     "font.size": 9.5,
@@ -44,37 +44,38 @@ STYLE: Any = {
     "legend.frameon": False,
     "xtick.color": QUIET,
     "ytick.color": QUIET,
-    "svg.fonttype": "path",  # the same letters wherever it is looked at
-    "svg.hashsalt": "rayrdma",  # the same file for the same points
+    "svg.fonttype": "path",  # draw text as outlines, so that it does not depend on the viewer's fonts
+    "svg.hashsalt": "rayrdma",  # fix the element ids, so that the same data gives an identical file
 }
 NO_METADATA = {"Creator": None, "Date": None, "Format": None, "Type": None}
-"""No date, and no link to the vocabularies of metadata."""
+"""Turns off SVG metadata, so that files contain no date and no links to metadata vocabularies."""
 MARKS = {MESSAGE_PASSING: "s", RDMA_SCALE: "o", RDMA_FULL: "D"}
 RUNS: dict[str, dict[str, Any]] = {
     DECIDED: {"marker": "o", "ms": 2.2, "mec": PAPER, "mfc": PAPER, "ls": "none"},
     BLOCKED: {"marker": "x", "ms": 4, "mec": COLOURS[RDMA_FULL], "mew": 1.3, "ls": "none"},
 }
-"""Drawn into the mark of what a run confirmed."""
+"""The small marker, by verdict, that is drawn inside a bound's marker when a run confirmed the bound."""
 
 
 def draw(
     points: Sequence[Point], nic: NicCache, delays: Mapping[str, Mapping[str, int]] = MappingProxyType({})
 ) -> dict[str, Figure]:
-    """The pictures by name: ``tolerance`` and ``cost``, and with ``delays``, as in a `Tradeoff`, ``speed``."""
+    """Return the charts by name: ``tolerance``, ``cost`` and, if ``delays`` (`Tradeoff.delays`) is given, ``speed``."""
     import matplotlib
 
     with matplotlib.rc_context(STYLE):
         figures = {"tolerance": _tolerance(points, nic), "cost": _cost(points, nic)}
         if delays:
             figures["speed"] = _speed(points, delays)
-        for figure in figures.values():  # laid out once, so that every file of it is the same picture
+        # Compute the layout once and freeze it, so that every export of a figure looks the same.
+        for figure in figures.values():
             figure.draw_without_rendering()
             figure.set_layout_engine("none")
     return figures
 
 
 def encode(figure: Figure, format: str) -> bytes:
-    """A file of the picture: ``png`` or ``svg``."""
+    """Return the figure as the contents of a ``png`` or ``svg`` file."""
     import matplotlib
 
     buffer = io.BytesIO()
@@ -87,7 +88,7 @@ def encode(figure: Figure, format: str) -> bytes:
 
 
 def inline(figure: Figure, name: str, label: str) -> str:
-    """The picture as an element of a page, which refers to nothing outside and shares no id with another one."""
+    """Return the figure as a self-contained ``<svg>`` element. Prefix its ids with ``name`` to keep them unique."""
     svg = encode(figure, "svg").decode()
     svg = re.sub(r"<metadata>.*?</metadata>|<!--.*?-->", "", svg[svg.index("<svg") :], flags=re.DOTALL)
     svg = re.sub(r'\b(id="|href="#|url\(#)', rf"\g<1>{name}-", svg).replace("xlink:href", "href")
@@ -110,15 +111,15 @@ def _tolerance(points: Sequence[Point], nic: NicCache) -> Figure:
     if 0 < nic.entries < right:
         axes.axvspan(nic.entries, right, color=SHADE, zorder=0)
         axes.text(
-            nic.entries, 0.015, f"  more connections than\n  the {nic.entries:,} that the NIC\n  caches, by the model",
+            nic.entries, 0.015, f"  more connections than\n  the {nic.entries:,} that the\n  modelled NIC caches",
             transform=axes.get_xaxis_transform(), color=QUIET, fontsize=8, va="bottom",
         )  # fmt: skip
-    looks = _looks(points)
-    for n, look in looks.items():
+    styles = _looks(points)
+    for n, style in styles.items():
         of_this_size = [point for point in points if point.processes == n]
-        _shade(axes, [point for point in of_this_size if point.system == RDMA_SCALE], look["mec"])
+        _shade(axes, [point for point in of_this_size if point.system == RDMA_SCALE], style["mec"])
         for point in of_this_size:
-            _mark(axes, point, look)
+            _mark(axes, point, style)
     _name(axes, points)
     ticks = sorted({point.connections_per_nic for point in points})
     axes.xaxis.set_major_locator(FixedLocator(ticks))
@@ -129,8 +130,8 @@ def _tolerance(points: Sequence[Point], nic: NicCache) -> Figure:
     axes.grid(axis="y")
     axes.set_xlabel("connections per NIC, logarithmic from 2 on")
     axes.set_ylabel("crashes f of n processes that consensus survives: f/n")
-    axes.set_title("Tolerance for connections")
-    handles, labels = zip(*_legend(looks), strict=True)
+    axes.set_title("Tolerance against connections")
+    handles, labels = zip(*_legend(styles), strict=True)
     figure.legend(
         handles,
         labels,
@@ -143,7 +144,7 @@ def _tolerance(points: Sequence[Point], nic: NicCache) -> Figure:
 
 
 def _speed(points: Sequence[Point], delays: Mapping[str, Mapping[str, int]]) -> Figure:
-    """Of the most processes: tolerance against round trips; connections stand beside each mark."""
+    """Plot tolerance against round trips for the largest n. Each marker is labelled with its connections per NIC."""
     from matplotlib.figure import Figure
     from matplotlib.ticker import PercentFormatter
 
@@ -173,7 +174,7 @@ def _speed(points: Sequence[Point], delays: Mapping[str, Mapping[str, int]]) -> 
 
 
 def _shade(axes: Axes, points: Sequence[Point], colour: Any) -> None:
-    """What is not known of the graphs of one size: from certified to one less than attacked."""
+    """Shade the unknown range for graphs of one size: from the certified tolerance to one below the best attack."""
     points = sorted(points, key=lambda point: point.degree)
     x = [point.connections_per_nic for point in points]
     low = [point.share for point in points]
@@ -183,19 +184,19 @@ def _shade(axes: Axes, points: Sequence[Point], colour: Any) -> None:
     axes.plot(x, high, color=colour, linewidth=0.9, linestyle=(0, (4, 2.5)))
 
 
-def _mark(axes: Axes, point: Point, look: dict[str, Any]) -> None:
-    looks = look | {"marker": MARKS[point.system]}
+def _mark(axes: Axes, point: Point, style: dict[str, Any]) -> None:
+    styles = style | {"marker": MARKS[point.system]}
     x, n = point.connections_per_nic, point.processes
-    axes.plot(x, point.share, mfc=look["mec"], zorder=4, **looks)
+    axes.plot(x, point.share, mfc=style["mec"], zorder=4, **styles)
     if point.blocked is not None:
-        axes.plot(x, point.blocked / n, mfc=PAPER, zorder=5, **looks)
+        axes.plot(x, point.blocked / n, mfc=PAPER, zorder=5, **styles)
     for run, held in ((point.inside, DECIDED), (point.beyond, BLOCKED)):
         if run is not None and run.verdict == held:
             axes.plot(x, run.crashed / n, **RUNS[held], zorder=6)
 
 
 def _name(axes: Axes, points: Sequence[Point]) -> None:
-    """The talk's names beside the marks."""
+    """Label each system's markers with the name that the talk uses for it."""
     for system, offset, align in (
         (MESSAGE_PASSING, (12, -3), "left"),
         (RDMA_SCALE, (14, -10), "left"),
@@ -212,7 +213,7 @@ def _name(axes: Axes, points: Sequence[Point]) -> None:
 
 
 def _looks(points: Sequence[Point]) -> dict[int, dict[str, Any]]:
-    """Of the marks for each n: more processes are darker and smaller, so that equal shares show as rings."""
+    """Return the marker style for each n. Larger n is darker and smaller, so overlapping markers appear as rings."""
     from matplotlib.colors import LinearSegmentedColormap
 
     sizes = sorted({point.processes for point in points})
@@ -221,7 +222,7 @@ def _looks(points: Sequence[Point]) -> dict[int, dict[str, Any]]:
     return {n: {"mec": blues(share), "ms": 10 - 5 * share, "mew": 1.3, "ls": "none"} for n, share in shares.items()}
 
 
-def _legend(looks: dict[int, dict[str, Any]]) -> list[tuple[Any, str]]:
+def _legend(styles: dict[int, dict[str, Any]]) -> list[tuple[Any, str]]:
     from matplotlib.lines import Line2D
     from matplotlib.patches import Patch
 
@@ -230,12 +231,12 @@ def _legend(looks: dict[int, dict[str, Any]]) -> list[tuple[Any, str]]:
         return tuple(Line2D([], [], **usual | layer) for layer in layers), label
 
     return [
-        mark("survived, whoever crashes:\nexact, or certified", {"mfc": INK}),
+        mark("any such crashes survived:\nexact or certified", {"mfc": INK}),
         mark("blocked by the best\nattack that was found", {"mfc": PAPER}),
         (Patch(facecolor=COLOURS[RDMA_SCALE], alpha=0.2), "not known"),
         mark("HBO run with the worst\nsurvivors known: decided", {"mfc": INK}, RUNS[DECIDED]),
         mark("HBO run with the survivors\nof the attack: blocked", {"mfc": PAPER}, RUNS[BLOCKED]),
-        *(mark(f"n = {n:,}", look | {"mfc": look["mec"]}) for n, look in looks.items()),
+        *(mark(f"n = {n:,}", style | {"mfc": style["mec"]}) for n, style in styles.items()),
     ]
 
 
@@ -244,29 +245,37 @@ def _cost(points: Sequence[Point], nic: NicCache) -> Figure:
     from matplotlib.ticker import FuncFormatter
 
     figure = Figure(figsize=(9.6, 4.4), layout="constrained")
-    one, whole = figure.subplots(1, 2)
+    per_operation, per_round = figure.subplots(1, 2)
     degrees = sorted({point.degree for point in points if point.system == RDMA_SCALE})
-    least, most = min(point.processes for point in points), max(point.processes for point in points)
-    x = _between(least, max(most, 10 * least, 10 * nic.entries), nic.entries + 1)
+    smallest, largest = min(point.processes for point in points), max(point.processes for point in points)
+    x = _between(smallest, max(largest, 10 * smallest, 10 * nic.entries), nic.entries + 1)
 
-    one.set_title("An operation on a memory")
-    one.set_ylabel("expected cost")
-    _line(one, x, [nic.operation_ns(n - 1) for n in x], RDMA_FULL, "RDMA Full")
+    per_operation.set_title("An operation on a memory")
+    per_operation.set_ylabel("expected cost")
+    _line(per_operation, x, [nic.operation_ns(n - 1) for n in x], RDMA_FULL, "RDMA Full")
     if degrees:
         shown = 16 if 16 in degrees else degrees[-1]
-        _line(one, x, [nic.operation_ns(shown)] * len(x), RDMA_SCALE, f"RDMA Scale,\ndegree {shown}", above=True)
+        _line(
+            per_operation, x, [nic.operation_ns(shown)] * len(x), RDMA_SCALE, f"RDMA Scale,\ndegree {shown}", above=True
+        )
     _line(
-        one, x, [nic.operation_ns(0)] * len(x), MESSAGE_PASSING, "a message\nand its answer", dashed=True, above=False
+        per_operation,
+        x,
+        [nic.operation_ns(0)] * len(x),
+        MESSAGE_PASSING,
+        "a message\nand its response",
+        dashed=True,
+        above=False,
     )
-    one.set_ylim(0, (nic.hit_ns + nic.miss_ns) / 1e9 * 1.1)
+    per_operation.set_ylim(0, (nic.hit_ns + nic.miss_ns) / 1e9 * 1.1)
 
-    whole.set_title("All those of a process in a round of HBO")
-    whole.set_ylabel("one after the other")
-    whole.set_yscale("log")
-    _line(whole, x, [round_ns(nic, n - 1) for n in x], RDMA_FULL, "RDMA Full")
+    per_round.set_title("A process's operations in one HBO round")
+    per_round.set_ylabel("total cost, run sequentially")
+    per_round.set_yscale("log")
+    _line(per_round, x, [round_ns(nic, n - 1) for n in x], RDMA_FULL, "RDMA Full")
     for degree in degrees:
-        _line(whole, x, [round_ns(nic, degree)] * len(x), RDMA_SCALE, f"degree {degree}")
-    for axes in (one, whole):
+        _line(per_round, x, [round_ns(nic, degree)] * len(x), RDMA_SCALE, f"degree {degree}")
+    for axes in (per_operation, per_round):
         axes.set_xscale("log")
         axes.xaxis.set_major_formatter(FuncFormatter(lambda n, _: f"{n:,.0f}"))
         axes.yaxis.set_major_formatter(FuncFormatter(lambda cost, _: seconds(cost)))
@@ -274,8 +283,8 @@ def _cost(points: Sequence[Point], nic: NicCache) -> Figure:
         axes.set_xlabel("processes n")
         axes.grid(axis="y")
     figure.supxlabel(
-        f"Modelled, not measured: a NIC that caches {nic.entries:,} connection states, {nic.hit_ns:,.0f} ns an "
-        f"operation, {nic.miss_ns:,.0f} ns more where they have to be fetched.",
+        f"Modelled, not measured: a NIC that caches {nic.entries:,} connection states, {nic.hit_ns:,.0f} ns per "
+        f"operation, {nic.miss_ns:,.0f} ns more for a cache miss.",
         fontsize=8.5, color=QUIET, x=0.01, ha="left",
     )  # fmt: skip
     return figure
@@ -291,7 +300,7 @@ def _line(
     dashed: bool = False,
     above: bool | None = None,
 ) -> None:
-    """A line, and beside its end what it is; ``above`` the end, or below it, or level with it."""
+    """Plot a cost line and label its right end: above it if ``above`` is True, below if False, level if None."""
     cost = [each / 1e9 for each in nanoseconds]
     axes.plot(sizes, cost, color=COLOURS[system], linewidth=1.8, linestyle=(0, (3, 3)) if dashed else "solid")
     axes.annotate(
@@ -301,7 +310,7 @@ def _line(
 
 
 def _between(least: int, most: int, corner: int) -> list[int]:
-    """Enough numbers of processes for a smooth line, the corner of the model among them."""
+    """Return log-spaced process counts for a smooth line. Include ``corner``, where the cost model has a kink."""
     import numpy as np
 
     every = {int(n) for n in np.geomspace(least, most, 120).round()}

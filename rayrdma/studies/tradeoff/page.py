@@ -1,4 +1,4 @@
-"""The trade-off as one self-contained HTML page."""
+"""Render the results of `rayrdma tradeoff` as a self-contained HTML page."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 
     from matplotlib.figure import Figure
 
-TITLE = "Fault tolerance for connections"
+TITLE = "Fault tolerance against connections"
 MORE_STYLE = """
 @media (prefers-color-scheme: dark) { figure svg { padding: 1rem; background: #fdfdfb; border-radius: 6px; } }
 .figures td:first-child { white-space: nowrap; } .figures td:last-child { min-width: 0; }
@@ -25,28 +25,28 @@ MORE_STYLE = """
 
 
 def render(tradeoff: Tradeoff, figures: Mapping[str, Figure]) -> str:
-    """The page."""
+    """Return the complete HTML page, with ``figures`` embedded as SVG."""
     sections = [
         _head(tradeoff),
-        "<h2>What is survived</h2>",
+        "<h2>Crashes tolerated</h2>",
         _tolerance(tradeoff, figures),
-        "<h2>How fast that is</h2>",
+        "<h2>Time to a decision</h2>",
         figure(
             inline(figures["speed"], "speed", "Tolerance against round trips to the first decision"),
-            "On the same graph m&amp;m Paxos, which is beyond the talk, survives what Hybrid Ben-Or does, and decides "
-            "after one round trip; it needs a leader. Hybrid Ben-Or needs none, and its three are for inputs that "
-            "agree.",
+            "On the same graph, m&amp;m Paxos (not in the talk) tolerates the same crashes as Hybrid Ben-Or and "
+            "decides in one round trip, but it needs a leader. Hybrid Ben-Or is leaderless, and takes three round "
+            "trips if all inputs are equal.",
         ),
         "<h2>What connections cost</h2>",
         figure(
             inline(figures["cost"], "cost", "Modelled cost of operations against the number of processes"),
-            "A model: no RDMA device was asked. A NIC caches some connection states and fetches the others over PCIe; "
-            "operations are spread evenly over the connections. Message passing needs no connection, and no operation "
-            "on a memory; it survives less than half.",
+            "Modelled, not measured on an RDMA device. A NIC caches some connection states and fetches the others over "
+            "PCIe, and operations are spread evenly over the connections. Message passing needs no connections and no "
+            "memory operations, but tolerates the crash of only a minority.",
         ),
         "<h2>Every graph</h2>",
         _rows(tradeoff),
-        "<h2>To see it again</h2>",
+        "<h2>Reproduce these results</h2>",
         _again(tradeoff),
     ]
     return page(TITLE, sections, MORE_STYLE)
@@ -54,33 +54,33 @@ def render(tradeoff: Tradeoff, figures: Mapping[str, Figure]) -> str:
 
 def _head(tradeoff: Tradeoff) -> str:
     runs = [run for point in tradeoff.points for run in (point.inside, point.beyond) if run is not None]
-    told = (
-        f"All {len(runs)} runs of HBO ended as the bounds say."
+    verdict = (
+        f"All {len(runs)} runs of Hybrid Ben-Or (HBO) matched the bounds."
         if tradeoff.holds
-        else "A run of HBO did not end as its bound says: see below."
+        else "A run of Hybrid Ben-Or (HBO) did not match its bound: see below."
     )
     return (
         f"<header><h1>{TITLE}</h1>"
-        '<p class="lead">A NIC has room for some connections. With all of them consensus survives as long as anybody '
-        "does; with none, as long as a majority does. Between both, a graph of low degree that expands well keeps most "
+        '<p class="lead">A NIC can cache only a limited number of connections. With all-to-all connections, consensus '
+        "needs just one survivor; with none, it needs a majority. In between, a low-degree expander graph keeps most "
         "of the tolerance, and its degree does not grow with the number of processes.</p>"
-        f"{tell_verdict(told, tradeoff.holds)}</header>"
+        f"{tell_verdict(verdict, tradeoff.holds)}</header>"
     )
 
 
 def _tolerance(tradeoff: Tradeoff, figures: Mapping[str, Figure]) -> str:
     caption = (
-        "Filled: so many crashes are survived, whoever they are. Hollow: with so many an attack blocks. Between both "
-        "nobody knows."
+        "Filled markers: any set of this many crashes is tolerated. Hollow markers: a known attack blocks with this "
+        "many. The range in between is unknown."
     )
     expanders = [point for point in tradeoff.points if point.system == RDMA_SCALE]
     if expanders:
         largest = max(expanders, key=lambda point: (point.processes, point.degree))
         n = largest.processes
         caption += (
-            f" For example {n:,} processes with {largest.connections_per_nic} connections each: whichever "
-            f"{largest.tolerated:,} crash, {percent(largest.share)}, the others decide. With all connections it "
-            f"would be {n - 1:,} crashes, for {n - 1:,} connections each."
+            f" For example, {n:,} processes with {largest.connections_per_nic} connections each still decide after any "
+            f"{largest.tolerated:,} crashes ({percent(largest.share)}). The complete graph tolerates "
+            f"{n - 1:,} crashes, but needs {n - 1:,} connections each."
         )
     return figure(inline(figures["tolerance"], "tolerance", "Tolerance against connections per NIC"), caption)
 
@@ -95,12 +95,12 @@ def _rows(tradeoff: Tradeoff) -> str:
         rows.append(f"n = {n:,}")
         rows.extend(_row(point) for point in tradeoff.points if point.processes == n)
     return (
-        "<p>One process a host; permission entries are counted at the NIC of a memory's owner, one for each process "
-        "that may use a region, the owner too, and HBO has one region. Survived: so many crashes, whoever they are; "
-        "known exactly, or certified as a lower bound. Blocked at: the fewest crashes of which an attack is known. "
-        "HBO was run with as many crashes as are survived, the survivors being the worst that were found, and with "
-        "the attack; to decide, the survivors must represent more than half. An operation, and all those of a process "
-        f"in a round one after the other, are modelled.</p>{grid(heads, rows)}"
+        "<p>Each host runs one process. The NIC of a memory's owner holds one permission entry per region and user, "
+        "including the owner; HBO has one region. Survived: any set of this many crashes is tolerated; the figure is "
+        "exact or a certified lower bound. Blocked at: the fewest crashes in a known attack. Inside: an HBO run with "
+        "the tolerated number of crashes and the worst survivors found. Beyond: an HBO run under the attack. To "
+        "decide, the survivors must represent a majority. Operation and round are modelled times, for one operation "
+        f"and for all of a process's operations in a round, run sequentially.</p>{grid(heads, rows)}"
     )
 
 
@@ -133,6 +133,6 @@ def _again(tradeoff: Tradeoff) -> str:
         f"--nic-cache-entries {nic.entries} --nic-hit-ns {nic.hit_ns:g} --nic-miss-ns {nic.miss_ns:g}"
     )
     return (
-        "<p>The same rows are in tradeoff.csv and tradeoff.parquet beside this page, the pictures in tolerance and "
-        f"cost, .png and .svg.</p>{reproduce(command, tradeoff.machine, tradeoff.elapsed, tradeoff.versions)}"
+        "<p>The same rows are in tradeoff.csv and tradeoff.parquet next to this page, along with the charts as "
+        f".png and .svg files.</p>{reproduce(command, tradeoff.machine, tradeoff.elapsed, tradeoff.versions)}"
     )

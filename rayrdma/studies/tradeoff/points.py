@@ -1,4 +1,4 @@
-"""What ``rayrdma tradeoff`` found: a row for each number of processes and degree of the shared-memory graph."""
+"""The result types of ``rayrdma tradeoff``: one `Point` per number of processes and degree of the graph."""
 
 from __future__ import annotations
 
@@ -8,18 +8,19 @@ from rayrdma.clusters.nic import NicCache
 from rayrdma.results.result import BLOCKED, DECIDED
 
 MESSAGE_PASSING, RDMA_SCALE, RDMA_FULL = "message passing", "RDMA Scale", "RDMA Full"
-"""The talk's names: no edge, a sparse random regular graph, every edge."""
+"""The talk's names for a graph with no edges, a sparse random regular graph, and the complete graph."""
 
 
 class Run(msgspec.Struct, frozen=True):
-    """HBO run on the graph with these processes crashed before the start.
+    """One run of Hybrid Ben-Or (HBO) on a graph, with some processes crashed before the start.
 
     Attributes:
-        crashed: how many.
-        verdict: of all survivors; ``decided`` or ``blocked``.
-        represented: how many processes the survivors speak for; to decide takes more than half.
-        rounds: that were begun.
-        arrival: of messages: ``asynchronous``, in an order of every receiver's own, or ``synchronous``, all at once.
+        crashed: the number of crashed processes.
+        verdict: the outcome for the survivors: ``decided`` or ``blocked``.
+        represented: the number of survivors and their neighbours. A decision needs more than half of all processes.
+        rounds: the number of rounds started.
+        arrival: ``asynchronous`` if each process receives messages in its own order; ``synchronous`` if all arrive at
+            once.
     """
 
     crashed: int
@@ -30,26 +31,27 @@ class Run(msgspec.Struct, frozen=True):
 
 
 class Point(msgspec.Struct, frozen=True):
-    """One graph: what it costs and what it tolerates.
+    """The cost and the fault tolerance of one graph.
 
     Attributes:
-        system: the talk's name for it.
-        degree: neighbours of each process.
-        connections_per_nic: queue pairs to other hosts; one process a host. As many as neighbours.
-        connections: of the whole system, counted once for both ends.
-        permissions_per_nic: entries, each of which lets a process into a region of the memory behind the NIC: the
-            regions of HBO, of which there is one, times their users, the neighbours and the owner. (The owner takes the
-            way through its NIC too: atomics of a NIC are none against those of the CPU.)
-        tolerated: crashes after which the survivors decide, whoever they are.
-        kind: of that number, ``exact`` or ``certified``: exact where one more can block.
-        found_by: what says so.
-        blocked: the fewest crashes of which it is known that they can block the rest; None: no number can.
-        inside: HBO with ``tolerated`` crashes, the survivors being the worst that were found. None: not run.
-        beyond: HBO with ``blocked`` crashes. None: not run, or there is none.
-        miss_rate, operation_ns: by the model of the NIC's cache; a share, and nanoseconds.
-        operations_per_round: on memories, by one process in a round of HBO: two objects of each process it reaches.
-        round_ns: what these cost one after the other, by the model, in nanoseconds.
-        seconds: that it took to find all this out.
+        system: the talk's name for this kind of graph.
+        degree: the number of neighbours of each process.
+        connections_per_nic: the queue pairs to other hosts. With one process per host, this equals the degree.
+        connections: the total number of connections, each counted once.
+        permissions_per_nic: the permission entries in a NIC, one per region and user. HBO has one region, and its users
+            are the owner and the neighbours. (The owner also goes through its NIC, because a NIC's atomic operations
+            are not atomic with respect to the CPU's.)
+        tolerated: a number of crashes that the graph survives, whichever processes crash.
+        kind: ``exact`` if one more crash than ``tolerated`` can block; ``certified`` if ``tolerated`` is a lower bound.
+        found_by: the method that proved ``tolerated``: a formula, an integer program or eigenvalues.
+        blocked: the fewest crashes known to block the survivors; None if no number of crashes can.
+        inside: the HBO run with ``tolerated`` crashes and the worst survivors found; None if it was not run.
+        beyond: the HBO run with ``blocked`` crashes; None if it was not run or ``blocked`` is None.
+        miss_rate, operation_ns: the fraction of cache misses and the time per operation, from the NIC cache model.
+        operations_per_round: the memory operations of one process in an HBO round: two for each memory that it can
+            access.
+        round_ns: the modelled time of those operations, run sequentially.
+        seconds: the time that it took to compute this point.
     """
 
     system: str
@@ -73,24 +75,24 @@ class Point(msgspec.Struct, frozen=True):
 
     @property
     def name(self) -> str:
-        """What tells it from the other graphs of its size."""
+        """A label that distinguishes this graph from the others of the same size."""
         return f"degree {self.degree}" if self.system == RDMA_SCALE else self.system
 
     @property
     def share(self) -> float:
-        """The tolerated crashes as a share of all processes, f/n."""
+        """The tolerated crashes as a fraction of all processes, f/n."""
         return self.tolerated / self.processes
 
 
 class Tradeoff(msgspec.Struct, frozen=True):
-    """Everything that one sweep found.
+    """The results of one sweep over graph sizes and degrees.
 
     Attributes:
-        processes, degrees: that were swept, ascending. No edges and all edges are always beside.
-        nic: the model of the NIC's cache.
-        delays: of each system's protocols to the first decision, counted in the simulator.
-        elapsed: seconds for all of it.
-        holds: every run ended as its side of the bound says.
+        processes, degrees: the swept values, in ascending order. The empty and the complete graph are always added.
+        nic: the NIC cache model that was used.
+        delays: the simulated delays to the first decision, by system and then by protocol.
+        elapsed: the total time, in seconds.
+        holds: True if every run within a bound decided and every run beyond one blocked.
     """
 
     processes: list[int]
@@ -107,24 +109,25 @@ class Tradeoff(msgspec.Struct, frozen=True):
 
 
 def as_expected(points: list[Point]) -> bool:
-    """Every run decided inside its bound, and blocked beyond it."""
+    """Return True if every run within its bound decided and every run beyond it blocked."""
     decided = all(point.inside.verdict == DECIDED for point in points if point.inside is not None)
     return decided and all(point.beyond.verdict == BLOCKED for point in points if point.beyond is not None)
 
 
 def operations_per_round(degree: int) -> int:
-    """Operations on memories of one process in a round of HBO: on the objects of both phases of all that it reaches.
+    """Return the number of memory operations that one process issues in an HBO round.
 
-    Message passing, degree 0, takes none.
+    In each of the two phases, a process accesses its own memory and each neighbour's. Message passing (degree 0) issues
+    none.
     """
     return 2 * (degree + 1) if degree else 0
 
 
 def round_ns(nic: NicCache, degree: int) -> float:
-    """What these cost, one after the other, by the model, in nanoseconds."""
+    """Return the modelled time, in nanoseconds, of one process's operations in an HBO round, run sequentially."""
     return operations_per_round(degree) * nic.operation_ns(degree)
 
 
 def percent(share: float) -> str:
-    """In per cent with one decimal, cut and not rounded: all but one are not 100 %."""
+    """Format a fraction as a percentage with one decimal. Truncate, so that n - 1 of n never shows as 100%."""
     return f"{int(share * 1000) / 10:.1f}%"

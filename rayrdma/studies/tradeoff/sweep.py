@@ -1,8 +1,8 @@
-"""``sweep(...) -> Tradeoff``: for each number of processes and degree, what is survived, what it costs, and a run.
+"""``sweep(...) -> Tradeoff``: compute the tolerance and cost of each graph, and confirm with Hybrid Ben-Or (HBO) runs.
 
-Message passing and the complete graph stand at the ends, and need no search: of n processes without shared memory more
-than half must live, f = floor((n-1)/2); with all of it anybody alone speaks for everybody, f = n-1. That is exact by
-formula; the complete graph of 100,000 processes, 5 x 10^9 connections, is not made to know it.
+The two extremes need no search, because formulas give their exact tolerance. Without shared memory a majority must
+survive, so f = floor((n-1)/2). In the complete graph any single survivor represents all processes, so f = n-1. The
+complete graph of 100,000 processes, with 5 x 10^9 connections, is therefore never built.
 """
 
 from __future__ import annotations
@@ -50,37 +50,38 @@ from .points import (
 PROCESSES = (100, 1_000, 10_000, 100_000)
 DEGREES = (4, 8, 16, 32)
 MOST_EDGES = 1_000_000
-"""Complete graphs with more are not made, and so not run."""
+"""A complete graph with more edges than this is not built, so HBO is not run on it."""
 MOST_ASYNCHRONOUS = 10_000
-"""Processes of a run with an order of arrival for each: the time of a phase grows with their square."""
+"""The largest run, in processes, that gives each process its own message order. A phase then takes O(n^2) time."""
 MOST_EXACT = 40
-"""Processes up to which the exact tolerance is a matter of seconds."""
+"""The largest graph, in processes, whose exact tolerance the solver computes. That takes a few seconds."""
 SECONDS = 20.0
-"""After which the exact tolerance is given up, and what was proved of it by then is certified."""
+"""The solver's time limit. If it expires, the bound proved so far is reported as certified instead of exact."""
 MAX_ROUNDS = 100
-"""With a common coin two are expected; that a run takes more than 100 has a probability of about 2^-100."""
+"""The round limit of a run. A common coin needs two rounds on average, and over 100 with probability about 2^-100."""
 
 PROTOCOLS_OF: dict[str, tuple[type[Protocol], ...]] = {
     MESSAGE_PASSING: (Paxos,),
     RDMA_SCALE: (MMPaxos, HybridBenOr),
     RDMA_FULL: (ProtectedMemoryPaxos,),
 }
-"""Whose speed is compared."""
+"""The protocols whose delays are compared in the speed chart, for each system."""
 
 EXACT, CERTIFIED = "exact", "certified"
 FORMULA = "formula"
 
 Progress = Callable[[str, int, int], None]
-"""Called with (which graph, graphs done, graphs)."""
+"""A callback that receives (description of the graph, graphs done, total graphs)."""
 
 
 @dataclass(frozen=True)
 class Known:
-    """What is known of the crashes that a graph survives.
+    """The known bounds on the crashes that a graph tolerates, and the survivors with which to test them.
 
     Attributes:
-        worst: the survivors of ``tolerated`` crashes: those of ``blocking``, and greedily who adds least to them.
-        blocking: the survivors of ``blocked`` crashes who are blocked.
+        worst: the survivors for the run with ``tolerated`` crashes: ``blocking``, extended greedily by the processes
+            that represent the fewest additional processes.
+        blocking: the survivors of the attack with ``blocked`` crashes, who cannot decide.
     """
 
     tolerated: int
@@ -99,16 +100,17 @@ def sweep(
     storage: Path | str | None = None,
     progress: Progress | None = None,
 ) -> Tradeoff:
-    """Look at every graph, run HBO on it at both sides of its bound, and draw it all.
+    """Analyse every graph, run HBO on both sides of its bound, and write the report.
 
     Args:
-        processes: numbers of them. ``degrees``: of random regular graphs; no edges and all edges come beside.
-        seed: of the graphs, of the search for attacks, and of the runs.
-        nic: the model of the NIC's cache.
-        storage: where to make a run folder, with tradeoff.json, .csv, .parquet and .html, and tolerance and cost as
-            .png and .svg; None: nothing is written, and nothing drawn.
+        processes: the graph sizes.
+        degrees: the degrees of the random regular graphs. The empty and the complete graph are always added.
+        seed: the seed for the graphs, the attack search and the runs.
+        nic: the NIC cache model. None uses the default parameters.
+        storage: the directory in which to create a run folder with tradeoff.json, .csv, .parquet and .html, and the
+            charts as .png and .svg. None writes and draws nothing.
     Raises:
-        UsageError: there is no such graph, or no room for one.
+        UsageError: a requested graph cannot exist, or does not fit in memory.
     """
     nic = nic or NicCache()
     processes, degrees = check_sweep(processes, degrees, seed)
@@ -118,7 +120,7 @@ def sweep(
         points = _look_at_all(processes, degrees, seed, nic, progress or (lambda what, done, steps: None))
     except BaseException:
         if folder is not None:
-            folder.path.rmdir()  # made first, for whoever can not write there shall know at once
+            folder.path.rmdir()  # still empty: it was created early only to fail fast on an unwritable path
         raise
     tradeoff = Tradeoff(
         processes=processes,
@@ -139,32 +141,32 @@ def sweep(
 
 
 def _count_delays(protocol: type[Protocol]) -> tuple[str, int]:
-    """To the first decision in the common case, which is that inputs agree where it is randomised."""
+    """Return the protocol's name and its delays to the first decision, in a failure-free run with equal inputs."""
     counted = Experiment(protocol, [1, 1, 1]).run().first_decision_delays
     assert counted is not None
     return protocol.name, counted
 
 
 def check_sweep(processes: Sequence[int], degrees: Sequence[int], seed: int) -> tuple[list[int], list[int]]:
-    """Both ascending, each number once.
+    """Validate a sweep before any work starts, and return ``processes`` and ``degrees`` sorted and deduplicated.
 
     Raises:
-        UsageError: one of the graphs can not be, which is better known before the others were looked at.
+        UsageError: a list is empty, the seed is negative, or one of the graphs cannot exist.
     """
     if not processes or not degrees:
         raise UsageError("a sweep needs at least one number of processes and one degree")
     if seed < 0:
-        raise UsageError(f"a seed is 0 or more, not {seed}")
+        raise UsageError(f"the seed must be 0 or more, not {seed}")
     for degree in degrees:
         if degree < 1:
-            raise UsageError(f"degrees are 1 or more, not {degree}; message passing, degree 0, comes beside anyway")
+            raise UsageError(f"degrees must be 1 or more, not {degree}; degree 0 (message passing) is always included")
         for n in processes:
             if degree >= n:
-                raise UsageError(f"no graph of {n} processes has degree {degree}; it takes {degree + 1} or more")
+                raise UsageError(f"no graph of {n} processes has degree {degree}; use {degree + 1} or more processes")
             if n * degree % 2:
                 raise UsageError(
-                    f"{n} processes can not have {degree} connections each, for each connection has two ends: "
-                    "make one of both numbers even"
+                    f"{n} processes cannot have {degree} connections each, because each connection has two ends; "
+                    "make one of the two numbers even"
                 )
     return sorted(set(processes)), sorted(set(degrees))
 
@@ -174,7 +176,7 @@ def _look_at_all(
 ) -> list[Point]:
     graphs = [(n, degree) for n in processes for degree in dict.fromkeys((0, *degrees, n - 1))]
     points: list[Point] = []
-    tell("looking at graphs", 0, len(graphs))
+    tell("analysing graphs", 0, len(graphs))
     for point in _each(lambda graph: look_at(*graph, seed, nic), graphs):
         points.append(point)
         tell(f"n = {point.processes:,}, {point.topology}", len(points), len(graphs))
@@ -182,15 +184,19 @@ def _look_at_all(
 
 
 def _each(look: Callable[[tuple[int, int]], Point], graphs: Sequence[tuple[int, int]]) -> Iterator[Point]:
-    """Small graphs one by one, for their whole spectrum takes all cores; large ones several at once."""
+    """Yield ``look(graph)`` for each graph.
+
+    Small graphs run one at a time, because computing a full spectrum already uses all cores. Large ones run in threads.
+    """
     yield from map(look, (graph for graph in graphs if graph[0] <= DENSE))
-    # What takes long is compiled, lets other threads run and does not heed Ctrl-C: these threads are not waited for.
+    # Threads suffice because the slow code is compiled and releases the GIL. It also ignores Ctrl-C, so leaving the
+    # pool does not wait for the threads.
     with ThreadPool() as pool:
         yield from pool.imap(look, (graph for graph in graphs if graph[0] > DENSE))
 
 
 def look_at(n: int, degree: int, seed: int, nic: NicCache) -> Point:
-    """One graph: what is known of it, two runs, and what it costs."""
+    """Analyse one graph: compute its tolerance and modelled cost, and run HBO within and beyond the bound."""
     began = time.monotonic()
     topology = _make(n, degree, seed)
     known = _know(topology, n, degree, seed)
@@ -222,7 +228,7 @@ def look_at(n: int, degree: int, seed: int, nic: NicCache) -> Point:
 
 
 def run_hbo(topology: Topology, survivors: Sequence[int], seed: int) -> Run:
-    """HBO with these survivors, mixed inputs and a common coin; the others crashed before the start."""
+    """Run HBO with random inputs and a common coin. All processes but ``survivors`` crash before the start."""
     arrival = ASYNCHRONOUS if topology.n <= MOST_ASYNCHRONOUS else SYNCHRONOUS
     result = run_scale(
         ScaleConfig(
@@ -237,7 +243,7 @@ def _know(topology: Topology | None, n: int, degree: int, seed: int) -> Known:
     if not degree:
         tolerated = (n - 1) // 2
         return Known(tolerated, EXACT, FORMULA, tolerated + 1, range(n - tolerated), range(n - tolerated - 1))
-    if topology is None or degree + 1 > n // 2:  # whoever survives and its neighbours are more than half
+    if topology is None or degree + 1 > n // 2:  # any single survivor and its neighbours are already a majority
         return Known(n - 1, EXACT, FORMULA, None, range(1), ())
     blocking = blocking_set(topology, seed=seed)
     if n <= MOST_EXACT:
@@ -248,7 +254,7 @@ def _know(topology: Topology | None, n: int, degree: int, seed: int) -> Known:
         found_by = "eigenvalues"
         most = min(spectrum(topology).largest_blocking, n // 2)
     return Known(
-        tolerated=n - most - 1,  # no set of more than ``most`` survivors is blocked
+        tolerated=n - most - 1,  # any set of more than `most` survivors can decide
         kind=EXACT if len(blocking) == most else CERTIFIED,
         found_by=found_by,
         blocked=n - len(blocking),
@@ -258,7 +264,7 @@ def _know(topology: Topology | None, n: int, degree: int, seed: int) -> Known:
 
 
 def _make(n: int, degree: int, seed: int) -> Topology | None:
-    """The graph, unless it is a complete one that is too large to be made for what is known of it anyway."""
+    """Build the graph. Return None for a complete graph that is too large, since a formula gives its tolerance."""
     if not degree:
         return make_topology("none", processes=n)
     if degree < n - 1:
@@ -271,8 +277,8 @@ def _describe(n: int, degree: int) -> str:
 
 
 def _write(folder: RunFolder, tradeoff: Tradeoff) -> None:
-    """Everything into the run folder."""
-    from .columns import encode_columns  # these take a second to import
+    """Write the data files, the charts and the HTML page to the run folder."""
+    from .columns import encode_columns  # imported here because these modules take a second to load
     from .drawing import draw, encode
     from .page import render
 

@@ -1,4 +1,4 @@
-"""The trade-off for people at a terminal."""
+"""Print the results of `rayrdma tradeoff`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ HEADS = (
 
 
 def show(console: Console, tradeoff: Tradeoff) -> None:
-    """A line for each graph, and where the pictures are."""
+    """Print one row per graph, a legend, the overall verdict and the path of the HTML report."""
     table = grid(*HEADS)
     for n in tradeoff.processes:
         of_this_size = [point for point in tradeoff.points if point.processes == n]
@@ -27,20 +27,18 @@ def show(console: Console, tradeoff: Tradeoff) -> None:
     console.print(table, "")
     nic = tradeoff.nic
     console.print(
-        "connections: per NIC; survived: crashes, whoever they are; blocked at: the fewest of an attack that is known; "
-        f"an operation by a model: a NIC caches {nic.entries:,} connection states, "
-        f"{nic.hit_ns:,.0f} ns an operation, {nic.miss_ns:,.0f} ns more for a miss",
+        "connections: per NIC; survived: any set of this many crashes; blocked at: fewest crashes in a known attack; "
+        f"operation: modelled for a NIC that caches {nic.entries:,} connection states, "
+        f"{nic.hit_ns:,.0f} ns per operation, {nic.miss_ns:,.0f} ns more for a miss",
         style="dim",
     )
     if tradeoff.holds:
-        console.print("every run of HBO ended as the bounds say", style="bold green")
+        console.print("every run of Hybrid Ben-Or (HBO) matched the bounds", style="bold green")
     else:
-        console.print("a run of HBO did not end as its bound says", style="bold red")
+        console.print("a run of Hybrid Ben-Or (HBO) did not match its bound", style="bold red")
     console.print(f"took {seconds(tradeoff.elapsed)}; seed {tradeoff.seed}")
     if tradeoff.folder is not None:
-        console.print(
-            f"page {tradeoff.folder}/tradeoff.html, figures tradeoff.csv and .parquet beside it", soft_wrap=True
-        )
+        console.print(f"page {tradeoff.folder}/tradeoff.html (raw data in tradeoff.csv and .parquet)", soft_wrap=True)
 
 
 def _row(point: Point) -> list[str | Text]:

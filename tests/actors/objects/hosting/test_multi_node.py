@@ -166,4 +166,4 @@ def test_the_loss_of_a_machine_is_survived(private: tuple[str, Path], monkeypatc
     done = subprocess.run([sys.executable, "-c", USES], capture_output=True, text=True, stdin=subprocess.DEVNULL)
     shutil.rmtree(folder / "ray")
     assert done.returncode == 0, done.stdout + done.stderr
-    assert "it is to be on 3 machines, and Ray has 2 that can be reached; start more, or ask for fewer\n" in done.stdout
+    assert "3 nodes are required, but Ray can reach only 2; start more nodes, or request fewer\n" in done.stdout
