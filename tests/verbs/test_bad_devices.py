@@ -172,7 +172,8 @@ def test_too_little_memory_may_be_locked(who: str) -> None:
 DIAGNOSIS = """
 import sys
 from pathlib import Path
-from rayrdma import doctor, pyverbs_link
+from rayrdma.studies import doctor
+from rayrdma.transports.verbs import pyverbs_link
 for folder in sys.argv[1:]:
     pyverbs_link.DEBIAN = Path(folder, "pyverbs")
     sys.path.insert(0, folder)
