@@ -1,1 +1,1 @@
-"""The journal of stored actors, and the folders and buckets that hold it."""
+"""The journal of stored actors, and the directories and buckets that hold it."""

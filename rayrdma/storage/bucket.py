@@ -1,4 +1,7 @@
-"""Stored files in an object store that `pyarrow.fs` can open. An object is complete and durable once it is visible."""
+"""Stores files in a bucket that `pyarrow.fs` can open, such as one of S3 or Google Cloud Storage.
+
+An object in a bucket is complete and durable once it is visible, so nothing has to be synced.
+"""
 
 from __future__ import annotations
 
@@ -21,17 +24,17 @@ _EPOCH = re.compile(r"\d{8}")
 
 
 def open_file_system(uri: str) -> tuple[Any, str]:
-    """Return pyarrow's file system for a URI, and the path in it."""
-    from pyarrow import fs  # slow to import, and few actors need it
+    """Return pyarrow's file system for a URI, and the URI's path within that file system."""
+    from pyarrow import fs  # imported here because it is slow to import, and few actors need it
 
     return fs.FileSystem.from_uri(uri)  # type: ignore[no-any-return]
 
 
 def take_credentials(uri: str) -> str:
-    """Move the credentials of a URI to the keyring, and return the URI without them.
+    """Move the credentials of a URI to this process's keyring, and return the URI without them.
 
-    In ``s3://key:a@b/c@d``, the secret may be ``a`` or ``a@b/c``. The path ``b/c@d`` is public only if it is ``a``, so
-    the bucket must accept that secret first.
+    In ``s3://key:a@b/c@d``, the secret may be ``a`` or ``a@b/c``. The path ``b/c@d`` is safe to display only if the
+    secret is ``a``, so this function first checks that the bucket accepts that secret.
 
     Raises:
         UsageError: the URI is ambiguous, and the bucket did not accept the shorter secret.
@@ -50,14 +53,15 @@ def _opens_bucket(uri: str) -> bool:
     """Return whether a URI's bucket exists and accepts its credentials. The rest of the path is not sent."""
     try:
         files, path = open_file_system(uri)
-        bucket = path.partition("/")[0]  # if it is empty, pyarrow reports a directory without making a request
+        # For an empty bucket name, pyarrow would report a directory without making a request.
+        bucket = path.partition("/")[0]
         return bool(bucket) and files.get_file_info(bucket).type.name == "Directory"
-    except (OSError, ValueError):  # the error may quote a part of the secret
+    except (OSError, ValueError):  # the error is dropped because it may quote a part of the secret
         return False
 
 
 def map_concurrently(request: Callable[[str], T], paths: Sequence[str]) -> list[T]:
-    """Make one request for each path, several at a time."""
+    """Call ``request`` for each path, several at a time, and return the results in the order of the paths."""
     if len(paths) < 2:
         return [request(path) for path in paths]
     with ThreadPoolExecutor(MAX_CONCURRENT_REQUESTS, "bucket") as pool:
@@ -65,14 +69,17 @@ def map_concurrently(request: Callable[[str], T], paths: Sequence[str]) -> list[
 
 
 class Bucket:
-    """A prefix in a bucket. Each piece of a stream is an object of its own."""
+    """The files below one prefix in a bucket.
+
+    A stream is a file that grows by appended pieces. A bucket cannot append, so each piece is a separate object.
+    """
 
     def __init__(self, uri: str) -> None:
         self._uri = take_credentials(uri)
-        self._appended = 0  # numbers the pieces. A stream has one writer, so they are unique and in order.
-        self._listed: dict[str, list[str]] = {}  # the objects of each file in the last listing
-        self._directories: set[str] = set()  # those that this instance has created
-        self._unmarked: set[str] | None = None  # see `_top_level`
+        self._appended = 0  # numbers the pieces; a stream has one writer, so the numbers are unique and in order
+        self._listed: dict[str, list[str]] = {}  # maps each file in the last listing to the objects that hold it
+        self._directories: set[str] = set()  # the directories that this instance has created
+        self._unmarked: set[str] | None = None  # top-level directories that lack a marker object; see `_top_level`
         self._open(keyring.preferred(self._uri))
 
     def _open(self, credentials: Credentials) -> None:
@@ -80,17 +87,17 @@ class Bucket:
             self._files, self._path = open_file_system(credentials.add_to(self._uri))
         except (OSError, ValueError) as error:
             raise UsageError(
-                f"{self._uri!r} is no place for the state of objects: {credentials.redact(cause_of(error))}; "
-                "give a folder, or a bucket as in s3://bucket/folder"
+                f"{self._uri!r} is not a usable storage path: {credentials.redact(cause_of(error))}; "
+                "use a directory, or a bucket URI such as s3://bucket/folder"
             ) from None  # pyarrow's error may quote the credentials
         self._credentials = credentials
 
     def carry_out(self, operation: Operation) -> Any:
-        """Execute one operation."""
+        """Execute one storage operation and return its result. Raise `StorageProblem` if it fails."""
         return self._attempt(partial(self._execute, operation))
 
     def names(self) -> list[str] | None:
-        """Return the names of the entries at the top level, or None if there is no such folder."""
+        """Return the names of the entries at the top level, or None if the prefix does not exist."""
 
         def list_names() -> list[str] | None:
             self._unmarked = None
@@ -100,7 +107,7 @@ class Bucket:
         return self._attempt(list_names)
 
     def _attempt(self, request: Callable[[], T]) -> T:
-        """Make a request. If it fails, try the storage's other credentials, because its key may have been rotated."""
+        """Return the result of a request. If it fails, retry with the other known credentials: keys get rotated."""
         tried: list[Credentials] = []
         causes = []
         while True:
@@ -139,10 +146,11 @@ class Bucket:
         return None
 
     def _top_level(self) -> list[str]:
-        """Return the names directly below the path.
+        """Return the names of the entries directly below the prefix.
 
-        On Google Cloud Storage, pyarrow lists a directory only if it has a marker object, which copying tools omit.
-        A recursive listing finds the others. One is enough, because this class creates markers.
+        On Google Cloud Storage, pyarrow lists a directory only if it has a marker object, which copying tools omit. A
+        recursive listing finds the unmarked directories. Doing that once is enough, because this class creates a marker
+        for each new directory.
         """
         names = {info.base_name for info in self._select(self._path)}
         if self._unmarked is None:
@@ -157,7 +165,10 @@ class Bucket:
         return list(self._files.get_file_info(FileSelector(directory, allow_not_found=True, recursive=recursive)))
 
     def _list(self, directory: str) -> dict[str, list[str]]:
-        """List a directory. That takes a request for every 1,000 objects, so later operations reuse the result."""
+        """Return the objects of each file in a directory.
+
+        A listing costs one request per 1,000 objects, so the result is cached for later operations.
+        """
         files = group_parts(info.base_name for info in self._select(f"{self._path}/{directory}"))
         prefix = directory and f"{directory}/"
         self._listed = {prefix + name: [prefix + part for part in parts] for name, parts in files.items()}

@@ -1,7 +1,7 @@
-"""Keeps the credentials of a storage URI apart from the path, which ends up in handles, files, names and errors.
+"""Separates the credentials of a storage URI from its path, which ends up in handles, files, names and errors.
 
-`storage_bucket.take_credentials` splits them off where a URI enters the package. They are added again only to open the
-bucket.
+`rayrdma.storage.bucket.take_credentials` splits them off when a URI enters the package. They are added back only to
+open the bucket.
 """
 
 from __future__ import annotations
@@ -14,29 +14,31 @@ from urllib.parse import quote, unquote
 from rayrdma.model.errors import UsageError
 
 MAX_CREDENTIALS = 4
-"""Credentials that are remembered for one storage. During a key rotation, jobs use different ones."""
-# A password may contain an unescaped "/", "?" or "@". A number after the colon is a port, unless it follows a bucket.
+"""The number of credentials remembered per storage path. During a key rotation, jobs use different credentials."""
+# Matches the "scheme://user:password@" prefix of a URI. A password may contain an unescaped "/", "?" or "@". A number
+# after the colon is a port, except in s3:// and gs:// URIs, because a bucket has no port.
 _USER_INFO = re.compile(r"(s3://|gs://|[^:/]+://(?![^:/?@]*:\d+(?:[/?]|$)))([^:/?@]*):([^@]*(?:@[^/?@]*(?=@))*)@")
 _MISPLACED = re.compile(r"(?!file:)\w+(?:://[^/?\[]*:(?!\d+(?:[/?]|$))|(?::/*|//)[^/?]*:(?!\d+/)[^?]*@)")
-"""A colon that is no port, or what looks like credentials after a malformed scheme."""
+"""Matches a URI whose host is followed by a colon but no port, or that has credentials after a malformed scheme."""
 _UNUSABLE = re.compile(
-    r"(?:\s+\w+|s3[an]|\w*[A-Z]\w*)://.*:.*@"  # credentials after a scheme that nothing opens
-    r"|(?:s3|gs)://(?:[^/?]*|[^?]*\?[^=]*):.*@"  # a bucket has no port, and an option's name has no colon
+    r"(?:\s+\w+|s3[an]|\w*[A-Z]\w*)://.*:.*@"  # credentials after a scheme that pyarrow cannot open
+    # Credentials that were cut in two: no bucket or option name has a colon.
+    r"|(?:s3|gs)://(?:[^/?]*|[^?]*\?[^=]*):.*@"
     r"|\w+://[^/?@]*%3[Aa][^/?@]*@"  # credentials whose colon is escaped
 )
 _OPTION_IN_PATH = re.compile(r"\w+://[^?]*&\w*(?:secret|key|token|password)\w*=", re.IGNORECASE)
 _SECRET_OPTION = re.compile(r"secret|key|token|password|sig|credential", re.IGNORECASE)
 _AZURE_SCHEMES = "abfs://", "abfss://"
 _AZURE_OPTION = re.compile(r"\w+_authority|credential_kind|enable_tls|background_writes|tenant_id|client_id")
-"""In an Azure URI, every other option belongs to a shared access signature."""
+"""Matches the public options of an Azure URI. Any other option belongs to a shared access signature, a secret."""
 
 
 class Credentials(NamedTuple):
     """The secret parts of a URI.
 
     Attributes:
-        user_info: ``key:secret``, percent-encoded.
-        options: query parameters, joined by ``&``.
+        user_info: ``key:secret``, percent-encoded; empty if the URI has none.
+        options: the secret query parameters, joined by ``&``; empty if the URI has none.
     """
 
     user_info: str = ""
@@ -46,13 +48,13 @@ class Credentials(NamedTuple):
         return "Credentials(...)"
 
     def add_to(self, uri: str) -> str:
-        """Return the URI that opens a storage."""
+        """Return a secret-free URI with these credentials inserted, ready to be opened."""
         if self.user_info:
             uri = re.sub(r"://([^/?@]*@)?", lambda _: f"://{self.user_info}@", uri, count=1)
         return f"{uri}{'&' if '?' in uri else '?'}{self.options}" if self.options else uri
 
     def redact(self, text: str) -> str:
-        """Return a text without these secrets."""
+        """Return the text with each of these secrets replaced by ``***``."""
         options = (option.partition("=") for option in self.options.split("&"))
         secrets = [self.user_info, self.options, self.user_info.partition(":")[2]]
         secrets += (value for name, _, value in options if _SECRET_OPTION.search(name))
@@ -71,7 +73,8 @@ def split_credentials(uri: str) -> tuple[str, Credentials]:
     if match := _USER_INFO.match(uri):
         scheme, user, password = match.groups()
         user_info = f"{user}:{quote(password, safe='%+=')}"
-        uri = scheme + (f"{user}@" if azure and user else "") + uri[match.end() :]  # Azure's user is the container
+        # In an Azure URI the user name is the container, so it must stay.
+        uri = scheme + (f"{user}@" if azure and user else "") + uri[match.end() :]
     path, _, query = uri.partition("?")
     public: list[str] = []
     secret: list[str] = []
@@ -92,7 +95,10 @@ def is_ambiguous(uri: str) -> bool:
 
 
 def check_no_credentials(path: str) -> None:
-    """Check that a path has nothing left that looks like credentials. The error does not repeat the path."""
+    """Raise UsageError if a path still seems to contain credentials after `split_credentials` removed what it could.
+
+    The error does not quote the path, to avoid leaking the secret.
+    """
     if any(pattern.match(path) for pattern in (_MISPLACED, _UNUSABLE, _OPTION_IN_PATH)):
         raise UsageError(
             "the storage path seems to hold credentials, but is malformed; write it as s3://key:secret@bucket/folder, "
@@ -101,29 +107,29 @@ def check_no_credentials(path: str) -> None:
 
 
 def storage_key(uri: str) -> str:
-    """Return the name under which the credentials of a secret-free URI are kept."""
+    """Return the keyring key of a secret-free URI: the URI without trailing slashes in its path."""
     path, mark, options = uri.partition("?")
     return f"{path.rstrip('/')}{mark}{options}"
 
 
 def _keys(uri: str) -> list[str]:
-    """Return the keys that may apply to a URI, which names either a storage or an actor's folder in it."""
+    """Return the keyring keys of a URI and of its parent, since it may name a storage path or an actor's directory."""
     path, mark, options = storage_key(uri).partition("?")
     return [f"{each}{mark}{options}" for each in (path, path.rpartition("/")[0])]
 
 
 def merge(*lists: Sequence[Credentials]) -> tuple[Credentials, ...]:
-    """Return the first few distinct credentials of these lists."""
+    """Concatenate the lists, drop duplicates, and return the first `MAX_CREDENTIALS` credentials."""
     return tuple(dict.fromkeys(each for credentials in lists for each in credentials))[:MAX_CREDENTIALS]
 
 
 class Keyring:
-    """The credentials that this process knows for each storage, in the order in which to try them.
+    """The credentials that this process knows for each storage path, in the order in which to try them.
 
     Every update is a single dict operation, so threads need no lock.
 
     Attributes:
-        fetch: returns the credentials that other processes have shared under a `storage_key`.
+        fetch: a callback that returns the credentials that other processes have shared under a `storage_key`.
     """
 
     def __init__(self) -> None:
@@ -138,20 +144,20 @@ class Keyring:
         return public
 
     def prefer(self, uri: str, credentials: Credentials) -> None:
-        """Try these credentials first from now on."""
+        """Try these credentials first for this URI from now on."""
         self._known[storage_key(uri)] = merge([credentials], self._known.get(storage_key(uri), ()))
 
     def known(self, uri: str) -> tuple[Credentials, ...]:
-        """Return the credentials for a secret-free URI that this process has."""
+        """Return the credentials that this process already has for a secret-free URI, without fetching any."""
         return merge(*(self._known.get(key, ()) for key in _keys(uri)))
 
     def preferred(self, uri: str) -> Credentials:
-        """Return the credentials to try first. Without any, pyarrow uses those of the environment."""
+        """Return the credentials to try first, or `NO_CREDENTIALS`, with which pyarrow uses the environment's."""
         known = self.known(uri) or (() if storage_key(uri) in self._known else self.refresh(uri))
         return known[0] if known else NO_CREDENTIALS
 
     def refresh(self, uri: str) -> tuple[Credentials, ...]:
-        """Fetch what other processes have shared, and return all credentials for a URI."""
+        """Fetch the credentials that other processes have shared, and return all known credentials for a URI."""
         for key in _keys(uri):
             self._known[key] = merge(self.fetch(key), self._known.get(key, ()))
         return self.known(uri)

@@ -1,6 +1,7 @@
 """Claims, withdraws and deletes epochs. An epoch is a period in which one cluster owns a stored actor.
 
-The rules K1 to K7 are defined in `rayrdma.storage.journal`.
+Each function is a generator that yields storage operations and receives their results. The rules K1 to K7 are defined
+in `rayrdma.storage.journal`.
 """
 
 from __future__ import annotations
@@ -26,24 +27,28 @@ from rayrdma.storage.journal_reader import (
 from rayrdma.storage.operations import Delete, Epochs, List, Put, Steps, Sync
 
 
-def claim(nonce: str, about: Claim = NO_CLAIM, anew: bool = False) -> Steps[tuple[int, Stored | None]]:
-    """K4: claim the next epoch. Return its number and the state to start from, which is None if nothing is stored.
+def claim(nonce: str, content: Claim = NO_CLAIM, discard_stored: bool = False) -> Steps[tuple[int, Stored | None]]:
+    """Claim the next epoch, and return its number and the state to start from (None if nothing is stored).
 
-    The caller must store the epoch's first snapshot before it starts, or call `give_up`. If this function fails, it
-    withdraws its claim.
+    This implements rule K4: claim a number above all others, check for a rival, and only then read the old state. The
+    caller must either store the epoch's first snapshot before it serves calls, or call `give_up`. If this function
+    fails, it withdraws its claim.
 
     Args:
-        anew: whether the caller starts from another state, so that what is stored may be damaged.
+        nonce: a random string that distinguishes this claim from those of other clusters.
+        content: the content of the claim file.
+        discard_stored: whether the caller replaces the stored state. If so, that state is not read, so it may be
+            damaged, and None is returned in its place.
     """
     claims = []
     try:
         while True:
             number = max((yield Epochs()), default=0) + 1
             claims.append(claim_name(number, nonce))
-            yield Put(claims[-1], ENCODE(about))
+            yield Put(claims[-1], ENCODE(content))
             if {*finished_files((yield List(number)))} <= {claims[-1]}:  # otherwise a rival has the same number
                 break
-        if anew:
+        if discard_stored:
             return number, None
         earlier = sorted((epoch for epoch in (yield Epochs()) if epoch < number), reverse=True)
         return number, (yield from read_newest(earlier))
@@ -56,14 +61,17 @@ def claim(nonce: str, about: Claim = NO_CLAIM, anew: bool = False) -> Steps[tupl
 
 def give_up(epoch: int, nonce: str) -> Steps[None]:
     """Withdraw the claim of an epoch that has not started and never will, so that the previous owner can continue."""
-    for name in files_by_slot(SNAPSHOT_FILE, (yield List(epoch))):  # a write that failed may have left it
+    # A write that reported a failure may still have left a snapshot.
+    for name in files_by_slot(SNAPSHOT_FILE, (yield List(epoch))):
         yield Delete(name)
-    yield Sync(epoch)  # if a power loss brought the snapshot back, it would hide the previous owner's later writes
+    # Make the deletion durable: a snapshot that reappeared after a power loss would hide the previous owner's later
+    # writes.
+    yield Sync(epoch)
     yield Delete(claim_name(epoch, nonce))
 
 
 def end(epoch: int) -> Steps[None]:
-    """Record that the actor was stopped, and delete its files, unless another cluster owns it now. Can be retried."""
+    """Record that the actor was stopped, and delete its files, unless another cluster owns it now. Safe to retry."""
     marker = stop_marker_name(epoch + 1)
     if (yield from files_after(epoch, (yield Epochs()))) not in ([], [marker]):
         return
@@ -73,24 +81,30 @@ def end(epoch: int) -> Steps[None]:
 
 
 def forget(epoch: int, since: float = math.inf) -> Steps[None]:
-    """Delete all epochs before ``epoch``. The caller must make sure that a later one has a snapshot.
+    """Delete all epochs before ``epoch``. The caller must make sure that a later epoch has a snapshot.
 
     Args:
-        since: a time in seconds since 1970. Epochs that had not ended by then are retained.
+        since: a time in seconds since 1970. Epochs that had not ended by then are retained for point-in-time restores.
+            By default, none is retained.
     """
-    over = since
+    ended_at = since
     for each in sorted((yield Epochs()), reverse=True):
-        if each < epoch and over <= since:
+        if each < epoch and ended_at <= since:
             for name in (yield List(each)):
                 yield Delete(name)
-        elif since < math.inf and (began := (yield from read_claim(each))) is not None:
-            over = began.time
+        elif since < math.inf and (claimed := (yield from read_claim(each))) is not None:
+            ended_at = claimed.time
 
 
 def files_after(epoch: int, epochs: Iterable[int]) -> Steps[list[str]]:
-    """Return the files of all later epochs. A failed or withdrawn claim can leave an epoch without any."""
+    """Return the files of all epochs after ``epoch``. A failed or withdrawn claim can leave an epoch without files.
+
+    Args:
+        epochs: the result of a recent `Epochs` operation.
+    """
     listed = {epoch}
-    # An epoch is deleted only after a later one has started, so one that is empty for this reason leads to the next.
+    # A later epoch may also be empty because it was just deleted. That happens only after an even later one has
+    # started, so list the epochs again until no new one appears.
     while later := sorted(each for each in epochs if each > epoch and each not in listed):
         files = []
         for each in later:

@@ -1,4 +1,4 @@
-"""The error of a storage that does not work."""
+"""The error that is raised when a storage directory or bucket fails."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ class StorageProblem(EnvironmentProblem):
 
 
 def storage_problem(location: str, cause: str) -> StorageProblem:
-    """Return the error for a folder or bucket that has failed."""
-    return StorageProblem(f"the storage {location} does not work: {cause}")
+    """Return the error to raise for a directory or bucket that has failed."""
+    return StorageProblem(f"storage at {location} failed: {cause}")
 
 
 def cause_of(error: Exception) -> str:
-    """Return what went wrong in one line, without the words that pyarrow puts around an error number."""
+    """Return the cause of an error in one line, without the text that pyarrow adds around an error number."""
     number = getattr(error, "errno", None)
     return os.strerror(number) if number else str(error).partition("\n")[0]

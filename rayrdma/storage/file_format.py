@@ -11,45 +11,47 @@ from struct import Struct
 from rayrdma.model.errors import EnvironmentProblem
 
 MAGIC = b"rayrdma1"
-"""What each piece begins with. The last byte is the version of the format."""
+"""The bytes with which each piece begins. The last byte is the version of the format."""
 FORMER = b"rayrdma\n"
-"""The same of release b50c748, whose files are one piece each, without its length."""
-_HEAD = Struct(">8s16sQ")  # and the checksum, and the length, of what follows
+"""The magic bytes of release b50c748, in which each file is a single piece without a length field."""
+_HEAD = Struct(">8s16sQ")  # the magic bytes, then the checksum and the length of the data that follows
 _PREFIX = MAGIC[:-1]
 
 logger = logging.getLogger(__name__)
 
 
 class NewerFormat(EnvironmentProblem):
-    """Another version of this package has written that."""
+    """A stored file was written in a format that only a newer version of rayrdma can read."""
 
 
 def piece_of(data: bytes) -> bytes:
-    """Some data as it stands in a file."""
+    """Return data encoded as one piece of a file: a header with its checksum and length, then the data."""
     return _HEAD.pack(MAGIC, blake2b(data, digest_size=16).digest(), len(data)) + data
 
 
 def pieces_in(content: bytes) -> list[bytes | None]:
-    """Return the pieces of a file. A damaged piece is None if an intact one follows, and is omitted otherwise.
+    """Return the data of each piece of a file.
+
+    A damaged piece is returned as None if an intact one follows. Otherwise it is omitted, like a torn write.
 
     Raises:
-        NewerFormat: this version cannot read them.
+        NewerFormat: a newer version of rayrdma wrote the file.
     """
     return split_pieces(content)[0]
 
 
 def split_pieces(content: bytes) -> tuple[list[bytes | None], int]:
-    """Return what `pieces_in` does, and the number of unreadable bytes after the last piece, without padding.
+    """Return a file's pieces (see `pieces_in`), and the number of unreadable bytes after the last intact piece.
 
-    The checksum decides whether a piece is intact, not its version byte. A later format must therefore include its
-    version in the checksum.
+    Trailing zero bytes are preallocated space, and do not count as unreadable. The checksum decides whether a piece is
+    intact, not its version byte. A later format must therefore include its version in the checksum.
     """
     if content.startswith(_PREFIX) and _piece_at(content, 0) is None:
         data = content[len(FORMER) + 16 :]
         if content[len(FORMER) :][:16] == blake2b(data, digest_size=16).digest():
             return [data], 0
         if content[len(_PREFIX) : len(MAGIC)] > MAGIC[-1:]:
-            raise NewerFormat("a newer version of rayrdma has written it; install that one here, too")
+            raise NewerFormat("the file was written by a newer version of rayrdma; install that version on this host")
     pieces: list[bytes | None] = []
     offset = intact = end = 0
     while 0 <= offset < len(content):
@@ -76,14 +78,14 @@ def _piece_at(content: bytes, offset: int) -> bytes | None:
 
 
 def decode_file(location: str, name: str, content: bytes) -> list[bytes | None]:
-    """Return the pieces of a stored file, with a warning if it is a stream whose end is unreadable."""
+    """Return the pieces of a stored file, and log a warning if the file is a stream whose end is unreadable."""
     pieces, unreadable = split_pieces(content)
     if unreadable and is_stream(name):
         _warn_of_tail(f"{location}/{name}", unreadable)
     return pieces
 
 
-@lru_cache(maxsize=256)  # one restore reads a stream several times
+@lru_cache(maxsize=256)  # warn only once, although a restore reads a stream several times
 def _warn_of_tail(path: str, size: int) -> None:
     logger.warning(
         "ignoring %d unreadable bytes at the end of %s: this is harmless if a crash interrupted the write, but if the "
@@ -94,7 +96,7 @@ def _warn_of_tail(path: str, size: int) -> None:
 
 
 def is_stream(name: str) -> bool:
-    """Return whether a file can have several pieces."""
+    """Return whether a file is a stream, which grows by appended pieces. Any other file has a single piece."""
     return name.endswith(".batches")
 
 
@@ -104,8 +106,9 @@ def part_name(name: str, number: int) -> str:
 
 
 def group_parts(entries: Iterable[str]) -> dict[str, list[str]]:
-    """Return the entries of a directory, in order, by the file or stream that they belong to."""
+    """Group a directory's entries by the file or stream that they belong to, with each stream's parts in order."""
     files: dict[str, list[str]] = {}
-    for entry in sorted(entries, key=lambda entry: (len(entry), entry)):  # a number may outgrow its digits
+    # Sort by length first, because a part number may outgrow its eight digits.
+    for entry in sorted(entries, key=lambda entry: (len(entry), entry)):
         files.setdefault(entry.partition("+")[0], []).append(entry)
     return files

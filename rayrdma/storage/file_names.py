@@ -28,7 +28,7 @@ def snapshot_name(epoch: int, slot: int) -> str:
 
 
 def claim_name(epoch: int, nonce: str) -> str:
-    """Return the name of the file with which the cluster that drew ``nonce`` claims an epoch."""
+    """Return the name of the file with which a cluster claims an epoch. ``nonce`` is unique to the claimant."""
     return f"{epoch:08}/claim-{nonce}"
 
 
@@ -38,13 +38,13 @@ def stop_marker_name(epoch: int) -> str:
 
 
 def files_by_slot(pattern: re.Pattern[str], names: Iterable[str]) -> dict[str, int]:
-    """Return the slot in each file name that matches a pattern, by name and in ascending order of slots."""
+    """Map each name that matches `SNAPSHOT_FILE` or `STREAM_FILE` to the slot in it, in ascending order of slots."""
     found = {name: int(match[1]) for name in names if (match := pattern.fullmatch(name))}
     return dict(sorted(found.items(), key=lambda file: (file[1], file[0])))
 
 
 def without_past(names: Sequence[str]) -> list[str]:
-    """Return the names without those that a marker file retains only for point-in-time restores."""
+    """Return the names without the superseded files, which have a ``.past-TIME`` marker."""
     past = {match[1] for name in names if (match := PAST_MARKER_FILE.fullmatch(name))}
     return [name for name in names if name not in past]
 
@@ -55,7 +55,10 @@ def finished_files(names: Iterable[str]) -> list[str]:
 
 
 def stream_ends(names: Iterable[str]) -> dict[str, float]:
-    """Return an upper bound on the slots of each stream. A writer's stream ends before its next one starts."""
+    """Map each stream to an upper bound on its slots, or to infinity if it is its writer's last stream.
+
+    The bound follows from the names, because a writer's stream ends before its next stream starts.
+    """
     ends: dict[str, float] = {}
     next_starts: dict[str, int] = {}
     for name, first in reversed(files_by_slot(STREAM_FILE, names).items()):

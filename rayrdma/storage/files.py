@@ -1,4 +1,4 @@
-"""Runs the operations of `rayrdma.storage.journal` on a folder or a bucket."""
+"""Runs the storage operations of `rayrdma.storage.operations` on a directory or a bucket."""
 
 from __future__ import annotations
 
@@ -20,32 +20,35 @@ _LOCAL_PREFIXES = "file:///", "local:///", "file://localhost/"
 
 
 class StorageFiles(Protocol):
-    """The files of one actor. An instance must be used by one thread at a time."""
+    """The stored files of one actor. An instance must be used by one thread at a time."""
 
     def carry_out(self, operation: Operation) -> Any:
-        """Execute one operation. Raises StorageProblem."""
+        """Execute one storage operation and return its result. Raise `StorageProblem` if it fails."""
 
     def names(self) -> list[str] | None:
-        """Return the names of the entries at the top level, or None if there is no such folder."""
+        """Return the names of the entries at the top level, or None if the directory does not exist."""
 
 
-def local_path(place: str) -> Path | None:
-    """Return the folder that a path or a ``file://`` URI names, or None for a bucket."""
-    if "://" not in place:
-        return Path(place)
+def local_path(location: str) -> Path | None:
+    """Return the directory that a path or a ``file://`` URI names, or None if the URI names a bucket."""
+    if "://" not in location:
+        return Path(location)
     for prefix in _LOCAL_PREFIXES:
-        if place.lower().startswith(prefix):
-            return Path("/", unquote(place[len(prefix) :].partition("?")[0]))
+        if location.lower().startswith(prefix):
+            return Path("/", unquote(location[len(prefix) :].partition("?")[0]))
     return None
 
 
-def files_in(place: str) -> StorageFiles:
-    """Open a folder, or a URI such as ``s3://bucket/folder``."""
-    return Bucket(place) if (path := local_path(place)) is None else Folder(path)
+def files_in(location: str) -> StorageFiles:
+    """Open the files in a directory, or below a bucket URI such as ``s3://bucket/folder``."""
+    return Bucket(location) if (path := local_path(location)) is None else Folder(path)
 
 
 def run(files: StorageFiles, steps: Steps[T]) -> T:
-    """Execute all steps in order. A storage error is raised inside the generator, so that it can clean up."""
+    """Execute each operation that a generator yields, send it the result, and return the generator's value.
+
+    A storage error is raised inside the generator, so that it can clean up.
+    """
     resume = partial(steps.send, None)
     while True:
         try:

@@ -1,6 +1,6 @@
-"""Stored files on a file system. A write that has returned survives a power loss.
+"""Stores files in a directory of a file system. A write that has returned survives a power loss.
 
-All I/O goes through `os`, so that tests can replace the file system with one that loses what was not synced.
+All I/O goes through `os`, so that tests can replace the file system with one that loses whatever was not synced.
 """
 
 from __future__ import annotations
@@ -19,27 +19,28 @@ from rayrdma.storage.file_format import decode_file, group_parts, is_stream, pie
 from rayrdma.storage.operations import Append, Delete, Epochs, Get, List, Operation, Put, Read, Sync
 
 PREALLOCATE_BYTES = 1 << 16
-"""A stream grows in steps of this size. A sync takes half as long if the file does not have to grow."""
+"""The extra space reserved whenever a stream's file grows. A sync takes half as long if the file does not grow."""
 ABANDONED_SECONDS = 600.0
-"""A temporary file that has not changed for this long was left by a dead writer."""
+"""The age after which an unchanged temporary file is assumed to be left by a dead writer, and is deleted."""
 _READ_BYTES = 1 << 16
 _EPOCH = re.compile(r"\d{8}")
 _TEMPORARY = re.compile(r"[0-9a-f]{32}\.new")
 
 
 class Folder:
-    """A directory in which each stream is one file. Files and directories are accessible to their owner only.
+    """A directory of stored files. Files and directories are created accessible to their owner only.
 
-    It also reads streams that have one file per piece, as in the copy of a bucket.
+    A stream, which grows by appended pieces, is written as one file. This class can also read a stream that has one
+    file per piece, as in a copy of a bucket.
     """
 
     def __init__(self, path: Path) -> None:
         self._path = path
         self._stream: _Stream | None = None
-        self._durable: set[Path] = set()  # directories whose own entries are known to be synced
+        self._durable: set[Path] = set()  # directories whose entries in all their ancestors are known to be synced
 
     def carry_out(self, operation: Operation) -> Any:
-        """Execute one operation."""
+        """Execute one storage operation and return its result. Raise `StorageProblem` if it fails."""
         try:
             match operation:
                 case Append(name, data):
@@ -57,14 +58,14 @@ class Folder:
                 case Delete(name):
                     self._delete(self._path / name)
                 case Sync(epoch):
-                    with suppress(FileNotFoundError):  # a later epoch has deleted it
+                    with suppress(FileNotFoundError):  # the owner of a later epoch may have deleted this one
                         _sync_directory(self._path / f"{epoch:08}")
         except (OSError, ValueError) as error:
             raise storage_problem(str(self._path), cause_of(error)) from error
         return None
 
     def names(self) -> list[str] | None:
-        """Return the names of the entries at the top level, or None if there is no such folder."""
+        """Return the names of the entries at the top level, or None if the directory does not exist."""
         try:
             return os.listdir(self._path)
         except (FileNotFoundError, NotADirectoryError):
@@ -107,12 +108,12 @@ class Folder:
                 _sync_directory(path.parent)
             self._stream.append(piece)
         except OSError:
-            # The descriptor may be stale, and a failed sync may have marked unwritten pages as clean. Closing cuts the
-            # piece off, so a retry opens the file again and rewrites the piece.
+            # The descriptor may be stale, and a failed sync may have marked unwritten pages as clean. Closing the
+            # stream truncates the failed piece, so a retry reopens the file and rewrites the piece.
             empty = self._stream is not None and not self._stream.end
             self.close()
             if empty:
-                with suppress(OSError):  # an empty stream is harmless
+                with suppress(OSError):  # an empty stream that cannot be deleted is harmless
                     self._delete(self._path / name)
             raise
 
@@ -122,16 +123,16 @@ class Folder:
                 os.unlink(part)
         if path.parent != self._path:
             self._durable.discard(path.parent)
-            with suppress(OSError):  # it is not empty
+            with suppress(OSError):  # remove the epoch's directory only if it is now empty
                 os.rmdir(path.parent)
 
     def _make_directory(self, directory: Path) -> None:
-        """Create a directory if necessary, and sync the path to it: its creator may have died before doing so."""
+        """Create a directory if necessary, and sync its ancestors: another creator may have died before doing so."""
         if _make_directories(directory) or directory not in self._durable:
             self._durable.discard(directory)
             device = os.stat(directory).st_dev
             for parent in directory.parents:
-                with suppress(PermissionError):  # we can read the parents of the directories that we create
+                with suppress(PermissionError):  # skip an unreadable ancestor: we cannot have created an entry in it
                     if os.stat(parent).st_dev == device:
                         _sync_directory(parent)
             self._durable.add(directory)
@@ -147,15 +148,16 @@ class Folder:
 
 
 class _Stream:
-    """A stream that is open for appending.
+    """A stream's file that is open for appending.
 
     Attributes:
-        end: the offset after the last piece.
+        end: the file offset after the last piece.
     """
 
     def __init__(self, name: str, path: Path) -> None:
         self.name, self._pid = name, os.getpid()
-        self._file = os.open(path, os.O_CREAT | os.O_RDWR, 0o600)  # glibc's emulation of fallocate reads the file
+        # O_RDWR, because glibc's emulation of fallocate reads the file.
+        self._file = os.open(path, os.O_CREAT | os.O_RDWR, 0o600)
         try:
             self.end = self._allocated = os.fstat(self._file).st_size
         except OSError:
@@ -168,7 +170,8 @@ class _Stream:
             try:
                 os.posix_fallocate(self._file, self.end, len(piece) + PREALLOCATE_BYTES)
             except OSError as error:
-                if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):  # this file system cannot preallocate
+                # These two only mean that the file system cannot preallocate.
+                if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
                     raise
             self._allocated = end + PREALLOCATE_BYTES
         _write(self._file, piece, self.end)
@@ -176,8 +179,11 @@ class _Stream:
         self.end = end
 
     def close(self) -> None:
-        """Cut off whatever follows the last piece. Errors do not matter: the pieces are synced, and readers skip it."""
-        if os.getpid() == self._pid:  # after a fork, the parent may have appended more
+        """Truncate the file after its last piece, and close it.
+
+        Errors are ignored, because the pieces are already synced and readers skip whatever follows them.
+        """
+        if os.getpid() == self._pid:  # a forked child must not truncate, because its parent may have appended more
             with suppress(OSError):
                 os.ftruncate(self._file, self.end)
         with suppress(OSError):
@@ -200,7 +206,7 @@ def _exists(path: Path) -> bool:
 
 
 def _parts(path: Path) -> list[Path]:
-    """Return the files that hold a file or stream."""
+    """Return the paths that hold a file or stream: the path itself, or its parts if it was copied from a bucket."""
     if not is_stream(path.name) or _exists(path):
         return [path]
     return [path.with_name(part) for part in group_parts(_entries(path.parent)).get(path.name, ())]
@@ -244,6 +250,6 @@ def _sync_directory(directory: Path) -> None:
 
 def _remove_abandoned(directory: Path) -> None:
     for name in filter(_TEMPORARY.fullmatch, _entries(directory)):
-        with suppress(FileNotFoundError, PermissionError):  # it was just renamed, or is another user's
+        with suppress(FileNotFoundError, PermissionError):  # the file was just renamed, or belongs to another user
             if os.stat(directory / name).st_mtime < time.time() - ABANDONED_SECONDS:
                 os.unlink(directory / name)

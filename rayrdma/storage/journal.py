@@ -1,30 +1,32 @@
-"""The journal of a stored actor: what is written to a storage, and in which order.
+"""The journal of a stored actor: what is written to storage, and in which order.
 
-A storage is a folder or a bucket. A file is written atomically, a stream grows by pieces, and a listing has everything
-that existed when it was requested. A write that has returned is durable. A write that is in flight, has failed, or
-whose process has died may be visible without being durable.
+Storage is a directory or a bucket. A file is written atomically, a *stream* is a file that grows by appended pieces,
+and a listing includes everything that existed when it was requested. A write that has returned is durable. A write that
+is in flight, has failed, or whose process has died may be visible without being durable.
 
-Each cluster that owns the actor is one *epoch*. A storage holds claims of epochs and, for each epoch, snapshots and
-streams of decided batches. Several leaders of an epoch may write concurrently: a slot has one decided batch (L3), so
-they write the same data.
+Each period in which one cluster owns the actor is an *epoch*. Storage holds the claims of epochs and, for each epoch,
+snapshots and streams of decided batches. Several leaders of an epoch may write concurrently. They write the same data,
+because each slot of the log has only one decided batch (invariant L3).
 
-Guarantees, for everything that was acknowledged or read:
-    D1  It is in every later epoch.
+Guarantees:
+    D1  Everything that was acknowledged or read is present in every later epoch.
     D2  Each epoch starts with a complete prefix of the previous one.
 
 Rules:
     K1  Nothing is acknowledged before its batch and all earlier ones are stored, as batches or in a snapshot.
-    K2  A new leader first stores what is missing, up to the last slot that it knows to be decided.
+    K2  A new leader first stores the missing batches, up to the last slot that it knows to be decided.
     K3  After a write and before acknowledging it, a leader checks for the claim of a higher epoch. If there is one,
         the leader never acknowledges anything again.
     K4  A new epoch claims a number above all others, checks for a rival with the same number, and then reads the
         newest epoch that has a snapshot. It stores that state as its own first snapshot before it starts.
     K5  A file is deleted only when two snapshots cover it, so one of them may be damaged. With a retention time, the
-        file is marked as past instead, and only `read_at` uses it.
-    K6  Each piece records its first slot, and all earlier slots were durable by then. Heartbeats record the last
-        durable slot too. A reader that does not get that far reports the gap, so nothing is rolled back silently.
-    K7  Nobody relies on another writer's data merely because it is visible. Names are synced. Batches that K6 does not
-        vouch for are written again, because a second sync does not repeat a failed one.
+        file is marked as past instead, and only point-in-time restores (`read_at`) use it.
+    K6  Each piece records its first slot, and all earlier slots were durable when it was written. Heartbeats record
+        the last durable slot too. A reader that cannot reach that slot reports the gap, so nothing is rolled back
+        silently.
+    K7  No writer assumes that another writer's data is durable merely because it is visible. Directory entries are
+        synced. Batches that K6 does not prove durable are written again, because a second sync does not retry the
+        writes of a failed one.
 
 This module defines the journal's records and errors. `journal_writer` implements a leader's writes, `journal_reader`
 reads them back, and `epochs` claims and deletes epochs. Their functions are generators of `operations`, so the same
@@ -62,7 +64,7 @@ class Claim(Record, frozen=True):
 
     Attributes:
         time: when the epoch was claimed, in seconds since 1970.
-        about: an encoded description of the actor, for readers that do not need its state.
+        about: the actor's encoded description (name, class and settings), for readers that do not need its state.
     """
 
     time: float = 0.0
@@ -73,7 +75,12 @@ NO_CLAIM = Claim()
 
 
 class Batches(Record, frozen=True):
-    """A piece of a stream. All slots before ``first`` were stored when it was written (K6)."""
+    """One piece of a stream: the encoded batches of consecutive slots.
+
+    Attributes:
+        first: the slot of the first batch. All earlier slots were durable when the piece was written (K6).
+        batches: the batches, in the order of their slots.
+    """
 
     first: int
     batches: tuple[bytes, ...]
@@ -102,9 +109,10 @@ class Moved(EnvironmentProblem):
 
     def __init__(self) -> None:
         super().__init__(
-            "another cluster has this object now; get it by its name again, and look what became of the last calls"
+            "another cluster owns this actor now; get a new handle with rayrdma.get_actor(), and check whether the "
+            "last calls were applied"
         )
 
 
 class Incomplete(EnvironmentProblem):
-    """A part of what was stored is missing or damaged."""
+    """Part of an actor's stored state is missing or damaged."""

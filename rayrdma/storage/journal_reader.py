@@ -1,7 +1,8 @@
 """Reads a stored actor's journal: its latest state, its state at a past time, and its claims and heartbeats.
 
-A reader reports a gap instead of returning an older state (rule K6 in `rayrdma.storage.journal`). The owner may delete
-files during a read, in which case the reader starts again.
+A reader reports a gap instead of returning an older state (rule K6 in `rayrdma.storage.journal`). The cluster that owns
+the actor may delete files during a read, in which case the reader starts again. The functions are generators that yield
+storage operations and receive their results.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ class FileVanished(Exception):
 
 
 def read_newest(epochs: Iterable[int]) -> Steps[Stored | None]:
-    """Return the actor's latest state, or None if nothing was stored, or nothing since the actor was stopped.
+    """Return the actor's latest state, or None if nothing has been stored since it was last stopped, or ever.
 
     Args:
         epochs: the numbers of all epochs, highest first.
@@ -45,36 +46,40 @@ def read_newest(epochs: Iterable[int]) -> Steps[Stored | None]:
     for epoch in epochs:
         if (stored := (yield from read_epoch(epoch))) is not None:
             return stored
-        if stop_marker_name(epoch) in (yield List(epoch)):  # what is left of earlier ones was to be deleted
+        # The actor was stopped, so files of earlier epochs are leftovers.
+        if stop_marker_name(epoch) in (yield List(epoch)):
             break
     return None
 
 
 def read_epoch(epoch: int) -> Steps[Stored | None]:
-    """Return the last state of an epoch, or None if the epoch has not started.
+    """Return the last state of an epoch, or None if the epoch has not started, that is, has no snapshot yet.
 
     Raises:
-        Incomplete: something is missing or damaged.
+        Incomplete: a snapshot or batch that was durable is missing or damaged.
     """
     while True:
-        sign = yield from read_sign(epoch)  # first, so that the listing has everything that the heartbeat reports
+        # Read the heartbeat before listing the files, so that the listing includes every slot that it reports.
+        heartbeat = yield from read_sign(epoch)
         names = without_past((yield List(epoch)))
         if not (snapshots := files_by_slot(SNAPSHOT_FILE, names)):
-            if sign is not None or files_by_slot(STREAM_FILE, names):
+            if heartbeat is not None or files_by_slot(STREAM_FILE, names):
                 raise Incomplete(f"all snapshots of epoch {epoch} are missing")
             return None
         with suppress(FileVanished):
             slot, state = yield from _read_snapshot(epoch, snapshots)
             tails = yield from read_pieces(streams_after(names, slot), tail=True)
             needed = [name for name, pieces in tails.items() if not 0 < last_slot_in(pieces) <= slot]
-            batches, sure, streams = yield from _read_streams(needed)
-            sure = max(sure, 0 if sign is None else sign.stored)
-            sure = max(sure, *snapshots.values())  # a damaged snapshot may have been the only copy of its last slots
+            batches, durable, streams = yield from _read_streams(needed)
+            durable = max(durable, 0 if heartbeat is None else heartbeat.stored)
+            durable = max(
+                durable, *snapshots.values()
+            )  # a damaged snapshot may have been the only copy of its last slots
             last = slot
             while last + 1 in batches:
                 last += 1
-            if last < sure:
-                raise Incomplete(f"slots {last + 1} to {sure} of epoch {epoch} are missing")
+            if last < durable:
+                raise Incomplete(f"slots {last + 1} to {durable} of epoch {epoch} are missing")
             return Stored(epoch, slot, state, tuple(batches[each] for each in range(slot + 1, last + 1)), streams)
 
 
@@ -83,13 +88,13 @@ def read_at(time: float, time_of: Callable[[bytes], float]) -> Steps[Stored | No
 
     Args:
         time: the point in time, in seconds since 1970.
-        time_of: returns the time of an encoded batch, in the same unit.
+        time_of: returns the timestamp of an encoded batch, in seconds since 1970.
 
     Raises:
-        Incomplete: only earlier and later states are still stored.
+        Incomplete: the state at that time is no longer stored, although earlier or later states are.
     """
     for epoch in sorted((yield Epochs()), reverse=True):
-        while (began := (yield from read_claim(epoch))) is not None and began.time <= time:
+        while (claim := (yield from read_claim(epoch))) is not None and claim.time <= time:
             with suppress(FileVanished):
                 return (yield from _read_epoch_at(epoch, time, time_of))
     return None
@@ -102,26 +107,27 @@ def _read_epoch_at(epoch: int, time: float, time_of: Callable[[bytes], float]) -
     batches, _, streams = yield from _read_streams(files_by_slot(STREAM_FILE, names))
     if later := [slot for slot, batch in batches.items() if time_of(batch) > time]:
         last = min(later) - 1
-        sure = last in batches or last == min(snapshots.values())  # else it may have been another one by then
+        # If the batch of slot `last` is gone, it may have been later than `time` too.
+        is_certain = last in batches or last == min(snapshots.values())
     else:
-        last, sure = max((*batches, *snapshots.values())), True
+        last, is_certain = max((*batches, *snapshots.values())), True
     slot, state = yield from _read_snapshot(epoch, {name: slot for name, slot in snapshots.items() if slot <= last})
-    if not sure or not {*range(slot + 1, last + 1)} <= {*batches}:
-        raise Incomplete("what it was then is not kept any more")
+    if not is_certain or not {*range(slot + 1, last + 1)} <= {*batches}:
+        raise Incomplete("the state at that time is no longer stored")
     return Stored(epoch, slot, state, tuple(batches[each] for each in range(slot + 1, last + 1)), streams)
 
 
 def read_sign(epoch: int) -> Steps[SignOfLife | None]:
     """Return the newest heartbeat of an epoch, with the highest slot that any heartbeat reports, or None."""
     files = yield Read(tuple(filter(HEARTBEAT_FILE.fullmatch, (yield List(epoch)))))
-    if not (signs := [_decode_heartbeat(pieces[0]) for pieces in files if pieces and pieces[0] is not None]):
+    if not (heartbeats := [_decode_heartbeat(pieces[0]) for pieces in files if pieces and pieces[0] is not None]):
         return None
-    newest = max(signs, key=lambda sign: sign.time)
-    return msgspec.structs.replace(newest, stored=max(sign.stored for sign in signs))
+    newest = max(heartbeats, key=lambda heartbeat: heartbeat.time)
+    return msgspec.structs.replace(newest, stored=max(heartbeat.stored for heartbeat in heartbeats))
 
 
 def read_claim(epoch: int) -> Steps[Claim | None]:
-    """Return an epoch's claim; `NO_CLAIM` if its file is damaged; None if the epoch has not started."""
+    """Return an epoch's claim, `NO_CLAIM` if the claim file is damaged, or None if the epoch has not started."""
     names = yield List(epoch)
     if not files_by_slot(SNAPSHOT_FILE, names):
         return None
@@ -155,7 +161,14 @@ def _read_snapshot(epoch: int, snapshots: dict[str, int]) -> Steps[tuple[int, by
 
 
 def read_pieces(streams: Iterable[str], tail: bool = False) -> Steps[dict[str, list[Batches | None]]]:
-    """Return the pieces of each stream, with None for a damaged one."""
+    """Return the pieces of each stream by name, with None for a damaged piece.
+
+    Args:
+        tail: whether the last piece of each stream is enough. More may be returned.
+
+    Raises:
+        FileVanished: one of the streams no longer exists.
+    """
     names = tuple(streams)
     if None in (files := (yield Read(names, tail))):
         raise FileVanished

@@ -1,6 +1,8 @@
 """A leader's writes to the journal of a stored actor: batches, snapshots, heartbeats and garbage collection.
 
-The rules K1 to K7 are defined in `rayrdma.storage.journal`.
+The functions yield storage operations and receive their results. An epoch is a period in which one cluster owns the
+actor, and a stream is a file to which a leader appends batches. The rules K1 to K7 are defined in
+`rayrdma.storage.journal`.
 """
 
 from __future__ import annotations
@@ -31,22 +33,28 @@ from rayrdma.storage.journal_reader import (
 from rayrdma.storage.operations import Append, Delete, Epochs, List, Put, Steps, Sync
 
 SNAPSHOTS = 2
-"""Snapshots that an epoch retains besides its first: the newest, and a fallback in case that is damaged."""
+"""The snapshots that an epoch retains besides its first: the newest, and a fallback in case that is damaged."""
 CHECKPOINTS_PER_RETENTION = 8
 CHECKPOINT_BYTES = 1 << 20
-"""With a retention time, a snapshot is retained for `read_at` this often, or after this many bytes of batches."""
+"""With a retention time, a snapshot is retained for point-in-time restores `CHECKPOINTS_PER_RETENTION` times per
+retention period, and also after `CHECKPOINT_BYTES` of batches.
+"""
 
 
 def keep(epoch: int, slot: int, state: bytes) -> Steps[None]:
-    """Write a snapshot of the state after a slot. Any replica may, once the slot is decided, even if not yet stored."""
+    """Write a snapshot of the state after a slot.
+
+    Any replica may do so once the slot is decided, even if the slot's batch has not been stored yet.
+    """
     yield Put(snapshot_name(epoch, slot), state)
 
 
 class Journal:
-    """The writes of one leader of an epoch. It is not thread-safe, and must be discarded after an exception.
+    """The writer of one leader in one epoch. It is not thread-safe, and must be discarded after an exception.
 
     Args:
-        nonce: unique to this journal.
+        epoch: the number of the epoch that this leader's cluster has claimed.
+        nonce: a string that is unique to this writer, and is part of its file names.
     Attributes:
         stored: the last slot up to which all batches are durable.
     """
@@ -56,19 +64,21 @@ class Journal:
         # Each leader has its own heartbeat file, because a predecessor may still write one with a lower slot.
         self._sign = f"{epoch:08}/alive-{nonce}"
         self.stored = 0
-        self._stream = ""  # the one that is open for appending
-        self._decided = 0  # predecessors write nothing beyond this slot
-        self._inherited: Mapping[str, int] = {}  # an upper bound on the slots of each stream that predecessors left
+        self._stream = ""  # the name of the stream that is open for appending; empty if there is none
+        self._decided = 0  # earlier leaders write nothing beyond this slot
+        self._inherited: Mapping[str, int] = {}  # an upper bound on the slots of each earlier leader's stream
         self._checkpoint_time, self._bytes_since_checkpoint = -math.inf, 0
 
     def begin(self, decided: int, known: int = 0) -> Steps[None]:
-        """K2, K7: find out what is stored, and make it durable. The caller must then store the rest up to ``decided``.
+        """Find the last stored slot, and make everything up to it durable, even if others wrote it (K2, K7).
 
-        This reads only the end of each stream, so the number of sequential requests does not grow with the streams.
+        The caller must then store the remaining batches up to ``decided``. This method reads only the end of each
+        stream, so the number of sequential requests does not grow with the streams.
 
         Args:
             decided: the last slot that was decided when this leader took over.
-            known: the ``stored`` of an earlier journal. Without it, each retry after an error would add a file.
+            known: a slot that is known to be durable, namely the ``stored`` of a journal that failed. Without it, each
+                retry after an error would rewrite the last batches into a new file.
         Raises:
             Moved: another cluster owns the actor.
         """
@@ -94,7 +104,7 @@ class Journal:
             yield from self.expect_epoch()
 
     def store(self, batches: Sequence[bytes]) -> Steps[None]:
-        """K1: store the next slots. When this returns, they may be acknowledged.
+        """Store the batches of the next slots. When this returns, their calls may be acknowledged (K1).
 
         Raises:
             Moved: another cluster owns the actor.
@@ -114,13 +124,18 @@ class Journal:
         return f"{self.epoch:08}/{first:020}-{self._nonce}.batches"
 
     def jump(self, slot: int, state: bytes) -> Steps[None]:
-        """Store a snapshot in place of the missing batches up to ``slot``, if this leader no longer has them (K2)."""
+        """Store a snapshot in place of the missing batches up to ``slot``, which this leader no longer has (K2)."""
         yield from keep(self.epoch, slot, state)
         yield from self.expect_epoch()
         self.stored = slot
 
     def expect_epoch(self) -> Steps[None]:
-        """K3: raise Moved if another cluster owns the actor. This covers only writes that have already returned."""
+        """Check that no other cluster has claimed a later epoch (K3). The check covers only writes that have returned.
+
+        Raises:
+            Moved: another cluster owns the actor.
+            Incomplete: this epoch's files are not in the storage path.
+        """
         epochs = yield Epochs()
         if max(epochs, default=0) > self.epoch and (yield from files_after(self.epoch, epochs)):
             raise Moved
@@ -128,7 +143,7 @@ class Journal:
             raise self._gone()
 
     def _gone(self) -> Incomplete:
-        return Incomplete(f"epoch {self.epoch} is not there; all machines need the same storage_path, with its files")
+        return Incomplete(f"epoch {self.epoch} is missing from storage; use a storage_path that all nodes share")
 
     def sign(self, host: str, pid: int, time: float, pid_namespace: str = "") -> Steps[None]:
         """Write a heartbeat, and check that this cluster still owns the actor.
@@ -140,12 +155,13 @@ class Journal:
         yield from self.expect_epoch()
 
     def tidy(self, now: float = 0.0, keep: float = 0.0) -> Steps[None]:
-        """K5: close the current stream, and return the steps that delete what snapshots cover.
+        """Close the current stream, and return the steps that delete the files that two snapshots cover (K5).
 
         The steps share no state with this journal. Another thread may run them while this one stores, or drop them.
 
         Args:
-            keep: seconds for which `read_at` must be able to return every state.
+            now: the current time, in seconds since 1970.
+            keep: the retention time: the seconds for which every state must remain restorable. 0 retains no history.
         """
         self._stream = ""
         checkpoint = (
@@ -159,7 +175,11 @@ class Journal:
 
 
 def _last_contiguous_slot(slot: int, tails: Mapping[str, Sequence[Batches | None]]) -> int:
-    """Return the last slot up to which streams continue a snapshot without a gap. Unread pieces count as intact."""
+    """Return the last slot up to which streams continue the snapshot of ``slot`` without a gap.
+
+    Args:
+        tails: the last pieces of each stream. Earlier pieces, which were not read, are assumed to be intact.
+    """
     spans = []
     for name, first in files_by_slot(STREAM_FILE, tails).items():
         start: int | None = first
@@ -176,23 +196,25 @@ def _last_contiguous_slot(slot: int, tails: Mapping[str, Sequence[Batches | None
 def _collect_garbage(
     epoch: int, nonce: str, stored: int, inherited: Mapping[str, int], now: float, keep: float, checkpoint: bool
 ) -> Steps[None]:
-    """Delete the files that two snapshots cover, or mark them as past for ``keep`` seconds.
+    """Delete the files that two snapshots cover, or mark them as past and delete them ``keep`` seconds later.
 
     Args:
-        nonce, stored: the journal of this nonce has closed all its streams that start by this slot.
+        nonce: the nonce of the calling journal, which identifies its streams.
+        stored: the calling journal's last durable slot. It has closed all its streams that start by this slot.
         inherited: upper bounds on the slots of other journals' streams.
-        checkpoint: whether to mark files. Between checkpoints, streams stay and extend the oldest unmarked snapshot,
-            so the snapshots after that one need not be retained.
+        checkpoint: whether to delete or mark the covered streams now. Between checkpoints, streams stay and extend the
+            oldest unmarked snapshot, so the snapshots after that one need not be retained.
     """
     names = yield List(epoch)
     if not (snapshots := files_by_slot(SNAPSHOT_FILE, present := without_past(names))):
         return
-    yield Sync(epoch)  # K7: the snapshots may be another replica's
+    # Another replica may have written the snapshots, so make them durable before relying on them (K7).
+    yield Sync(epoch)
     for mark in filter(None, map(PAST_MARKER_FILE.fullmatch, names)):
         if int(mark[2]) < now - keep:
             yield Delete(mark[1])
             yield Delete(mark[0])
-    old = [*snapshots][1:-SNAPSHOTS]  # a manager that restarts needs the first one
+    old = [*snapshots][1:-SNAPSHOTS]  # keep the first snapshot, which a restarted manager needs
     for name in old[1:]:
         yield Delete(name)
     if not checkpoint:

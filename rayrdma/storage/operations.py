@@ -1,4 +1,8 @@
-"""The operations that the journal performs. `rayrdma.storage.files` runs them on a directory or a bucket."""
+"""The operations that the journal performs. `rayrdma.storage.files` runs them on a directory or a bucket.
+
+Files are grouped by epoch, the period in which one cluster owns the actor. A file consists of checksummed pieces: a
+stream grows by appended pieces, and any other file has exactly one.
+"""
 
 from __future__ import annotations
 
@@ -30,9 +34,10 @@ class Get(Record, frozen=True):
 
 
 class Read(Record, frozen=True):
-    """Return what `Get` would for each name, reading concurrently. Pieces added since the last `List` may be omitted.
+    """Return a `Get` result for each name, reading concurrently. Pieces added since the last `List` may be omitted.
 
     Attributes:
+        names: the files and streams to read.
         tail: whether the last piece of each stream is enough. The storage may return more.
     """
 
@@ -61,7 +66,7 @@ class Delete(Record, frozen=True):
 
 
 class Sync(Record, frozen=True):
-    """Make the names that an epoch has now durable, whoever created or deleted them."""
+    """Make an epoch's current directory entries durable, whichever process created or deleted them."""
 
     epoch: int
 

@@ -1,4 +1,8 @@
-"""Where the files of each object lie below a ``storage_path``, which is a folder or the URI of a bucket."""
+"""Maps actor names to directories below a ``storage_path``, which is a directory or the URI of a bucket.
+
+An *actor path* is the path or URI of one actor's directory. The directory's name is the actor's name, reduced to
+letters, digits and hyphens, followed by a checksum of the exact name.
+"""
 
 from __future__ import annotations
 
@@ -17,42 +21,47 @@ from rayrdma.storage.operations import Epochs
 
 _PLACE = re.compile(r"[A-Za-z0-9-]*-[0-9a-f]{12}")
 LONGEST_NAME = 80
-"""Letters of an object's name that are in that of its folder."""
+"""The number of characters of an actor's name that appear in the name of its directory."""
 
 
 def absolute(storage_path: str | Path) -> str:
-    """Return a path that means the same in all processes of this node. A URI's credentials move to the keyring.
+    """Return a storage path in a form that means the same in all processes of this node.
+
+    A directory becomes absolute. A URI is returned without its credentials, which move to this process's keyring.
 
     Raises:
-        UsageError: a file is there, or it is no path.
+        UsageError: the path is malformed, or it or one of its parents is a file.
     """
     path = str(storage_path)
     if not path or "://" in path:
         check_no_credentials(path := take_credentials(path))
         return path
-    if re.match(r"\w+:/", path):  # it would be a folder of this machine, and its user believes that it is a bucket
+    if re.match(r"\w+:/", path):  # a URI that lost a slash would silently become a local directory
         uri = path.replace(":/", "://", 1)
         shown = "the storage path" if "@" in uri else without_keys(uri).replace("://", ":/", 1)
-        raise UsageError(f"{shown} lacks a slash after the colon, as a URI does that went through Path; give a str")
+        raise UsageError(f"{shown} lacks a slash after the colon; pass a URI as a str with ://, not as a pathlib.Path")
     check_no_credentials(path)
     try:
         folder = Path(path).expanduser().absolute()
     except RuntimeError as error:
-        raise UsageError(f"{path} begins with a home folder that is not known here; give the whole path") from error
+        raise UsageError(f"{path} starts with an unknown home directory; use an absolute path") from error
     for each in (folder, *folder.parents):
         if os.path.exists(each) and not os.path.isdir(each):
-            raise UsageError(f"{each} is a file; a storage_path is a folder, or a bucket as in s3://bucket/folder")
+            raise UsageError(f"{each} is a file; set storage_path to a directory, or a URI such as s3://bucket/folder")
     return str(folder)
 
 
 def place_of(storage_path: str | Path, name: str) -> str:
-    """Where an object's files lie. Names that differ only in case have different places on any disk."""
+    """Return the path of an actor's directory. Names that differ only in case get different paths on any disk."""
     return _below(storage_path, _folder_of(name))
 
 
-def beside(place: str, name: str) -> str:
-    """The same in the storage of another object's place. This looks at no disk, so replicated methods may ask."""
-    path, mark, options = place.partition("?") if "://" in place else (place, "", "")
+def beside(actor_path: str, name: str) -> str:
+    """Return the path of the actor ``name`` in the storage path that contains another actor's path.
+
+    This function does no I/O, so replicated methods may call it.
+    """
+    path, mark, options = actor_path.partition("?") if "://" in actor_path else (actor_path, "", "")
     return f"{path.rpartition('/')[0]}/{_folder_of(name)}{mark}{options}"
 
 
@@ -61,55 +70,55 @@ def _folder_of(name: str) -> str:
     return f"{re.sub(r'[^A-Za-z0-9]', '-', name[:LONGEST_NAME])}-{checksum}"
 
 
-def storage_path_of(place: str) -> str:
-    """What `place_of` was given."""
-    path, mark, options = place.partition("?") if "://" in place else (place, "", "")
+def storage_path_of(actor_path: str) -> str:
+    """Return the storage path that contains an actor's directory. This is the inverse of `place_of`."""
+    path, mark, options = actor_path.partition("?") if "://" in actor_path else (actor_path, "", "")
     return f"{path.rpartition('/')[0] or '/'}{mark}{options}"
 
 
 def places_in(storage_path: str | Path) -> list[str]:
-    """Where objects lie that are stored there, also those whose folders have got other names.
+    """Return the path of every actor in a storage path, including directories that have been renamed.
 
     Raises:
-        UsageError: there is no such folder.
+        UsageError: the storage path does not exist.
     """
     if (names := files_in(absolute(storage_path)).names()) is None:
-        raise UsageError(f"there is no folder {without_keys(absolute(storage_path))}")
-    places = {name: _below(storage_path, name) for name in sorted(names)}
-    return [place for name, place in places.items() if _PLACE.fullmatch(name) or _has_epochs(place)]
+        raise UsageError(f"the storage path {without_keys(absolute(storage_path))} does not exist")
+    actor_paths = {name: _below(storage_path, name) for name in sorted(names)}
+    return [actor_path for name, actor_path in actor_paths.items() if _PLACE.fullmatch(name) or _has_epochs(actor_path)]
 
 
-def _has_epochs(place: str) -> bool:
-    with suppress(EnvironmentProblem):  # it is a file, or not for us to read
-        return bool(files_in(place).carry_out(Epochs()))
+def _has_epochs(actor_path: str) -> bool:
+    with suppress(EnvironmentProblem):  # the entry is a file, or this user cannot read it
+        return bool(files_in(actor_path).carry_out(Epochs()))
     return False
 
 
-def similar_places(place: str) -> list[str]:
-    """Where objects lie whose names are much like that of the object at ``place``, the most similar one first."""
-    path, mark, options = place.partition("?") if "://" in place else (place, "", "")
+def similar_places(actor_path: str) -> list[str]:
+    """Return the paths of stored actors whose names resemble that of the actor at this path, best match first."""
+    path, mark, options = actor_path.partition("?") if "://" in actor_path else (actor_path, "", "")
     root, _, own = path.rpartition("/")
     names = {_name_in(other): other for other in files_in(f"{root}{mark}{options}").names() or () if other != own}
     return [f"{root}/{names[name]}{mark}{options}" for name in get_close_matches(_name_in(own), names)]
 
 
-def _name_in(place: str) -> str:
-    """Of the object, without the checksum."""
-    return place.rpartition("-")[0]
+def _name_in(directory: str) -> str:
+    """Return the name of an actor's directory without its checksum suffix."""
+    return directory.rpartition("-")[0]
 
 
-def _below(storage_path: str | Path, place: str) -> str:
+def _below(storage_path: str | Path, directory: str) -> str:
     root, mark, options = absolute(storage_path), "", ""
-    if "://" in root:  # which may end with options, as ?region=...
+    if "://" in root:  # a URI may end with options, such as ?region=..., which must stay at the end
         root, mark, options = root.partition("?")
-    return f"{root.rstrip('/')}/{place}{mark}{options}"
+    return f"{root.rstrip('/')}/{directory}{mark}{options}"
 
 
-def is_bucket(place: str) -> bool:
-    """Return whether a path names an object store, rather than a folder or the ``file://`` URI of one."""
-    return local_path(place) is None
+def is_bucket(path: str) -> bool:
+    """Return whether a path names a bucket, rather than a directory or the ``file://`` URI of one."""
+    return local_path(path) is None
 
 
-def without_keys(place: str) -> str:
-    """Return a path for people to read: a URI without its user, credentials and options."""
-    return re.sub(r"(?<=://)[^/@]*@|\?.*", "", split_credentials(place)[0]) if "://" in place else place
+def without_keys(path: str) -> str:
+    """Return a path for display: a URI loses its user name, credentials and options, and a directory is unchanged."""
+    return re.sub(r"(?<=://)[^/@]*@|\?.*", "", split_credentials(path)[0]) if "://" in path else path

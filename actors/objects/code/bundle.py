@@ -1,8 +1,9 @@
-"""The code of an object's class travels with the object: the class, and the source text of the modules that it needs.
+"""Bundles an actor's class with the source text of the user's modules that it needs.
 
-Replicas that ran two versions would answer differently, and whatever one of them has answered would be lost with it.
-So nothing that a deployment changes on a machine's disk changes what a replica does. Installed packages are not part of
-this: like Python itself, they have to be the same on all machines.
+Replicas that ran different versions of the code would compute different results, and a result that only one replica had
+computed would be lost with it. So the code is shipped with the actor, and a deployment that changes files on a node
+does not change what a replica does. Installed packages are not bundled: like Python itself, they must be the same on
+all nodes.
 """
 
 from __future__ import annotations
@@ -37,18 +38,18 @@ from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import PLAIN
 
 INSTALLED = ("site-packages", "dist-packages")
-"""Folders of packages. What they hold travels with the object only if its class comes from the same package."""
+"""The directories of installed packages. A module in one is bundled only if the actor's class is in its package."""
 LARGE_PICKLE_BYTES = 1 << 14
-"""From this size on, searching a pickle for a module's name takes longer than checking whose module it is."""
+"""The pickle size from which it is faster to filter out installed modules first than to search for every name."""
 
 
 class ModuleSource(Record, frozen=True):
-    """A module that travels with an object.
+    """The source of one module that is bundled with an actor.
 
     Attributes:
-        text: its source.
-        file: where it was imported from; empty for a package without an ``__init__.py``.
-        folders: where a package has its other files; None: it is a plain module.
+        text: the module's source text.
+        file: the path from which the module was imported; empty for a package without an ``__init__.py``.
+        folders: the directories in which a package's submodules are found; None if the module is not a package.
     """
 
     text: str
@@ -57,16 +58,16 @@ class ModuleSource(Record, frozen=True):
 
 
 class ClassCode(Record, frozen=True):
-    """One version of a class.
+    """One version of an actor's class, with the modules that it needs.
 
     Attributes:
-        version: equal for equal code; comments, docstrings and line numbers do not count.
-        kind: the class, by cloudpickle: a reference to one of the modules, or all of it if no module has it.
-        methods: its public methods, and whether they only read.
-        packed: the modules.
-        captured: a digest of the code and values in ``kind``; empty if that is a reference, or of format 3. Unlike
-            ``version`` it may differ between runs of one program, so only an upgrade compares it.
-        migration: a digest of the class's ``migrate``; None in format 3.
+        version: a hash that is equal for equal code. Comments, docstrings and line numbers do not affect it.
+        kind: the class, pickled with cloudpickle: by name if a module exports it, and otherwise by value.
+        methods: maps each public method's name to whether the method is read-only.
+        packed: the bundled modules, encoded and compressed. `modules` decodes them.
+        captured: a digest of the code and values in ``kind``; empty if the class is pickled by name, or was stored in
+            format 3. Unlike ``version``, it may differ between runs of one program, so only an upgrade compares it.
+        migration: a digest of the source of the class's ``migrate`` method; None if the class was stored in format 3.
         migrates: whether the upgrade to this version calls ``migrate``.
     """
 
@@ -80,56 +81,58 @@ class ClassCode(Record, frozen=True):
 
     @property
     def modules(self) -> dict[str, ModuleSource]:
-        """The modules that travel with the object, by their names."""
+        """The bundled modules, by name."""
         return _read_modules(zlib.decompress(self.packed))
 
 
 _ALL: dict[str, Any] = {"show_empty": True} if sys.version_info >= (3, 13) else {}
-"""Has `ast.dump` write what earlier versions of Python write."""
+"""The options that make `ast.dump` give the same output under Python 3.13 and later as under earlier versions."""
 NO_CODE = ClassCode("", b"", {}, zlib.compress(ENCODE({})))
-"""That of a class of this package alone."""
+"""The empty bundle, for a class that is part of rayrdma and needs none of the user's code."""
 read_code = msgspec.msgpack.Decoder(ClassCode).decode
 _read_modules = msgspec.msgpack.Decoder(dict[str, ModuleSource]).decode
 
 
 def code_of(
-    kind: type, methods: Mapping[str, bool], value: Any = None, others: Iterable[str] = (), current: bool = False
+    cls: type, methods: Mapping[str, bool], value: Any = None, others: Iterable[str] = (), current: bool = False
 ) -> ClassCode:
-    """The present version of a class, as this process has it.
+    """Bundle a class as this process has loaded it, together with the user's modules that it needs.
 
     Args:
-        value: an object of it. Modules of whatever is in it travel along, too.
-        others: more modules that the object may need.
-        current: whether to pickle the class by `dumps_current`.
+        methods: maps each public method's name to whether the method is read-only.
+        value: an instance of the class. The modules of the values in it are bundled too.
+        others: the names of more modules that the actor may need.
+        current: whether to pickle a script's class with the present values of its globals (see `dumps_current`).
     Raises:
-        EnvironmentProblem: a module's file was changed after this process had imported it.
+        EnvironmentProblem: a module's file was changed after this process imported it.
     """
-    own, written = _package(kind.__module__), _Written(kind)
-    for name in (kind.__module__, *written.imports):
+    own, written = _package(cls.__module__), _Written(cls)
+    for name in (cls.__module__, *written.imports):
         if _loaded_without_source(name, own):
             cloudpickle.register_pickle_by_value(sys.modules[name])
     modules: dict[str, ModuleSource] = {}
-    packed = dumps_current(kind) if current else cloudpickle.dumps(kind)
-    _gather([*_named_in(packed, own), kind.__module__, *written.imports], own, modules)
+    packed = dumps_current(cls) if current else cloudpickle.dumps(cls)
+    _gather([*_named_in(packed, own), cls.__module__, *written.imports], own, modules)
     meaning = {name: _meaning(_tree(source.text)) for name, source in sorted(modules.items())}
     _gather([*_named_in(pickling.dumps(value), own), *others], own, modules)
-    version = blake2b(ENCODE((kind.__qualname__, meaning, written.meaning)), digest_size=8).hexdigest()
-    sources, captured = zlib.compress(ENCODE(modules)), captured_digest(kind, packed, current)
-    if value is None:  # else the first state has a copy of the class, which must load as the same one
-        packed = with_own_identity(kind, packed, sources)
-    return ClassCode(version, packed, dict(methods), sources, captured, _migration(kind))
+    version = blake2b(ENCODE((cls.__qualname__, meaning, written.meaning)), digest_size=8).hexdigest()
+    sources, captured = zlib.compress(ENCODE(modules)), captured_digest(cls, packed, current)
+    # With an instance, the id must stay: the initial state has a copy of the class, which must load as the same class.
+    if value is None:
+        packed = with_own_identity(cls, packed, sources)
+    return ClassCode(version, packed, dict(methods), sources, captured, _migration(cls))
 
 
-def upgraded_code(kind: type, methods: Mapping[str, bool], before: ClassCode) -> ClassCode | None:
-    """Return what to upgrade an actor to that runs ``before``, or None if it already runs this code with these values.
+def upgraded_code(cls: type, methods: Mapping[str, bool], before: ClassCode) -> ClassCode | None:
+    """Return the bundle for upgrading an actor from ``before`` to a class, or None if code and values are unchanged.
 
-    If the class is written as before, its ``migrate`` has already run on the state, and is not called again.
+    If the class's source is unchanged, its ``migrate`` has already run on the state, and is not called again.
 
     Raises:
-        EnvironmentProblem: as `code_of` does.
+        EnvironmentProblem: a module's file was changed after this process imported it.
     """
     old = before.modules
-    code = code_of(kind, methods, others=old, current=True)
+    code = code_of(cls, methods, others=old, current=True)
     if code.version != before.version or before.migration not in (None, code.migration):
         return code
     texts = [(old[name].text, source.text) for name, source in code.modules.items() if name in old]
@@ -138,9 +141,9 @@ def upgraded_code(kind: type, methods: Mapping[str, bool], before: ClassCode) ->
     return msgspec.structs.replace(code, migrates=False)
 
 
-def _migration(kind: type) -> bytes:
-    """Return a digest of the source of a class's ``migrate``; empty if it has none, or no source."""
-    migrate = getattr_static(kind, "migrate", None)
+def _migration(cls: type) -> bytes:
+    """Return a digest of the source of a class's ``migrate`` method; empty if there is no such method or no source."""
+    migrate = getattr_static(cls, "migrate", None)
     if not isinstance(migrate, classmethod) or not isinstance(function := unwrap(migrate.__func__), FunctionType):
         return b""
     code = function.__code__
@@ -152,43 +155,45 @@ def _migration(kind: type) -> bytes:
     return b""
 
 
-def modules_in(pickled: bytes, kind: type) -> tuple[str, ...]:
-    """The modules of the user's that it may take to load something, beside an object of a class."""
+def modules_in(pickled: bytes, cls: type) -> tuple[str, ...]:
+    """Return the names of the user's modules that may be needed to load a pickle in an actor of the given class."""
     words = set(re.findall(rb"[\w.]+", pickled))
-    # The byte before a name says how long that is, and may look like a letter.
+    # In a pickle, the byte before a name holds its length and may look like a letter, so also try without it.
     named = {name.decode() for word in words for name in (word, word[1:])} & sys.modules.keys()
-    return tuple(sorted(name for name in named if _travels(name, _package(kind.__module__))))
+    return tuple(sorted(name for name in named if _travels(name, _package(cls.__module__))))
 
 
 def expect_same(code: ClassCode) -> None:
-    """See that this process, whose modules are not the object's, has imported or would import the same ones.
+    """Check that this process has imported, or would import, the same version of each module in a bundle.
+
+    This is for a user's process, whose own modules cannot be replaced by the bundled ones.
 
     Raises:
-        OtherCode: it has others.
+        OtherCode: a module is missing or differs, so this process cannot run a replica.
     """
     for name, module in code.modules.items():
         try:
-            here = _source(name)
-            same = here is not None and _meaning(_tree(here.text)) == _meaning(_tree(module.text))
-        except EnvironmentProblem:  # the file says nothing about this process
+            local = _source(name)
+            same = local is not None and _meaning(_tree(local.text)) == _meaning(_tree(module.text))
+        except EnvironmentProblem:  # the file has changed since it was imported, so compare the loaded module instead
             same = _runs(sys.modules[name], module.text)
         if not same:
             raise OtherCode(
-                f"process {os.getpid()} holds no replica, for it has not the object's version of {name}; give it that, "
-                "or change the object's by its method upgrade"
+                f"process {os.getpid()} cannot run a replica: its module {name} differs from the actor's; deploy the "
+                "actor's version to this process, or call upgrade() on the actor"
             )
 
 
 def _named_in(pickled: bytes, own: str) -> Iterator[str]:
-    """Yield the modules that a pickle may need, and perhaps others. A large one is searched for the user's only."""
+    """Yield the loaded modules whose names occur in a pickle. For a large pickle, yield only the user's."""
     if len(pickled) < LARGE_PICKLE_BYTES:
         return (name for name in sorted(sys.modules) if name.encode() in pickled)
     return (name for name in sorted(sys.modules) if _travels(name, own) and name.encode() in pickled)
 
 
 def _gather(names: list[str], own: str, modules: dict[str, ModuleSource]) -> None:
-    """Add the sources of these modules, and of whatever they import, as far as they are the user's."""
-    for name in names:  # which grows on the way
+    """Add to ``modules`` the sources of the user's modules among ``names``, and of those that they import in turn."""
+    for name in names:  # the loop appends each module's parent package and imports to the list
         if name not in modules and _travels(name, own) and (source := _source(name)) is not None:
             modules[name] = source
             names += [name.rpartition(".")[0], *_imports(_tree(source.text), name, source.folders is not None)]
@@ -199,32 +204,36 @@ def _package(module: str) -> str:
 
 
 def _travels(name: str, own: str) -> bool:
-    """Whether a module is the user's: neither Python's, nor of this package, nor of one that is merely installed."""
+    """Return whether a module is the user's, and so is bundled: not part of Python, rayrdma or an installed package.
+
+    Args:
+        own: the top-level package of the actor's class, which is bundled even if it is installed.
+    """
     package = _package(name)
     if package in ("", "__main__", "__mp_main__", "rayrdma") or package in sys.stdlib_module_names:
         return False
     spec = _spec(name)
-    places = [spec.origin or "", *(spec.submodule_search_locations or ())] if spec else []
-    return spec is not None and (package == own or not any(folder in place for folder in INSTALLED for place in places))
+    paths = [spec.origin or "", *(spec.submodule_search_locations or ())] if spec else []
+    return spec is not None and (package == own or not any(folder in path for folder in INSTALLED for path in paths))
 
 
 def _spec(name: str) -> ModuleSpec | None:
-    """Where a module is, also if it was not imported yet; this imports nothing."""
+    """Return a module's import spec without importing anything, or None if the module cannot be found."""
     if (module := sys.modules.get(name)) is not None:
         return getattr(module, "__spec__", None)
     parent = name.rpartition(".")[0]
     if not parent:
         return PathFinder.find_spec(name)
-    above = _spec(parent)
-    folders = above.submodule_search_locations if above else None
+    parent_spec = _spec(parent)
+    folders = parent_spec.submodule_search_locations if parent_spec else None
     return None if folders is None else PathFinder.find_spec(name, list(folders))
 
 
 def _source(name: str) -> ModuleSource | None:
-    """A module of the user's; None: it has no source, as a C extension.
+    """Return the source of one of the user's modules, or None if it has none, as with a C extension.
 
     Raises:
-        EnvironmentProblem: its file was changed after this process had imported it.
+        EnvironmentProblem: the module's file was changed after this process imported it.
     """
     spec = _spec(name)
     if spec is None:
@@ -241,14 +250,14 @@ def _source(name: str) -> ModuleSource | None:
     file = spec.origin or ""
     if name in sys.modules and _written_since(file) and not _runs(sys.modules[name], text):
         raise EnvironmentProblem(
-            f"{file} was changed after this process had imported it, so what runs here is not what is written there; "
-            "start the process again"
+            f"{file} was changed after this process imported it, so the running code differs from the file; "
+            "restart the process"
         )
     return ModuleSource(text, file, folders)
 
 
 def _loaded_without_source(name: str, own: str) -> bool:
-    """Whether only this process knows what is in a module, so that it has to travel as it is in memory."""
+    """Return whether a module exists only in this process's memory, so that it must be pickled by value."""
     module = sys.modules.get(name)
     if module is None or _package(name) in ("__main__", "rayrdma") or _package(name) in sys.stdlib_module_names:
         return False
@@ -259,7 +268,7 @@ def _loaded_without_source(name: str, own: str) -> bool:
 
 
 def _written_since(file: str) -> bool:
-    """Whether a file was written after this process began; one in an archive was not."""
+    """Return whether a file was modified after this process started. A file inside an archive counts as unmodified."""
     try:
         return os.stat(file).st_mtime >= _began()
     except OSError:
@@ -267,52 +276,52 @@ def _written_since(file: str) -> bool:
 
 
 def _runs(module: ModuleType, text: str) -> bool:
-    """Whether what this process has imported is what a text says, as far as functions and constants show it."""
+    """Return whether a loaded module matches a source text, judging by its functions and constants."""
     file = module.__file__ or ""
     try:
         written = set(map(_content, _codes(compile(text, file, "exec", dont_inherit=True))))
     except SyntaxError:
         return False
-    here = {code for function in _functions(module) for code in _codes(function.__code__) if code.co_filename == file}
-    if not written.issuperset(_content(code) for code in here if "@pytest_ar" not in code.co_names):
+    local = {code for function in _functions(module) for code in _codes(function.__code__) if code.co_filename == file}
+    if not written.issuperset(_content(code) for code in local if "@pytest_ar" not in code.co_names):
         return False
     tree = _tree(text)
     classes = [(vars(module).get(part.name), part) for part in tree.body if isinstance(part, ast.ClassDef)]
     return _has(vars(module), tree) and all(
-        _has(vars(kind) | getattr(kind, "__dataclass_fields__", {}), part)
-        for kind, part in ((_plain_class(value), part) for value, part in classes)
-        if isinstance(kind, type)
+        _has(vars(cls) | getattr(cls, "__dataclass_fields__", {}), part)
+        for cls, part in ((_plain_class(value), part) for value, part in classes)
+        if isinstance(cls, type)
     )
 
 
 def _plain_class(value: Any) -> Any:
-    """The class that `rayrdma.replicated` was given, or else the value."""
-    return getattr_static(value, "_kind", value)  # others may answer to any name
+    """Return the user's class if the value is a class decorated with `rayrdma.replicated`, and otherwise the value."""
+    return getattr_static(value, "_kind", value)  # a static lookup, because a proxy's __getattr__ may accept any name
 
 
 def _has(names: Mapping[str, Any], written: ast.Module | ast.ClassDef) -> bool:
-    """Whether a module or class has the functions, fields and constants that are written there."""
+    """Return whether a module's or class's namespace has the public functions, fields and constants in its source."""
     for part in written.body:
         function = isinstance(part, ast.FunctionDef | ast.AsyncFunctionDef)
         field = isinstance(part, ast.AnnAssign) and "__dataclass_fields__" in names
         if (function or field) and any(name not in names for name in _defines(part) if not name.startswith("_")):
             return False
-    there = {name: value.value if isinstance(value, Enum) else value for name, value in names.items()}
-    return all(there.get(name, ...) == value for name, value in _constants(written) if name.isupper())
+    actual = {name: value.value if isinstance(value, Enum) else value for name, value in names.items()}
+    return all(actual.get(name, ...) == value for name, value in _constants(written) if name.isupper())
 
 
 @cache
 def _began() -> float:
-    """When this process began, in seconds since 1970."""
+    """Return the time at which this process started, in seconds since 1970."""
     with open("/proc/self/stat") as stat:
         ticks = int(stat.read().rpartition(")")[2].split()[19])
     return time.time() - time.clock_gettime(time.CLOCK_BOOTTIME) + ticks / os.sysconf("SC_CLK_TCK")
 
 
 def _functions(module: ModuleType) -> Iterator[FunctionType]:
-    """The functions of a module and of its classes."""
+    """Yield the functions of a module and of the classes that it defines."""
     parts = [vars(module)]
-    for names in parts:  # which grows on the way
+    for names in parts:  # the loop appends the namespace of each class that it finds
         for value in map(_plain_class, names.values()):
             value = value.__func__ if isinstance(value, classmethod | staticmethod) else value
             if isinstance(value, FunctionType):
@@ -337,7 +346,7 @@ def _constants_of(code: CodeType) -> list[Any]:
 
 
 def _constants(tree: ast.Module | ast.ClassDef) -> Iterator[tuple[str, Any]]:
-    """The plain values that a module's names are given."""
+    """Yield the name and value of each assignment of a literal at the top level of a module or class."""
     for statement in tree.body:
         if isinstance(statement, ast.Assign) and isinstance(statement.value, ast.Constant):
             yield from ((name.id, statement.value.value) for name in statement.targets if isinstance(name, ast.Name))
@@ -345,10 +354,10 @@ def _constants(tree: ast.Module | ast.ClassDef) -> Iterator[tuple[str, Any]]:
 
 @cache
 def _tree(text: str) -> ast.Module:
-    """A module without its docstrings."""
+    """Parse a module's source, and return its syntax tree without docstrings."""
     tree = ast.parse(text)
     for part in ast.walk(tree):
-        if not getattr(part, "type_params", True):  # Python 3.11 has none
+        if not getattr(part, "type_params", True):  # drop an empty list of type parameters, which Python 3.11 lacks
             del part.type_params  # type: ignore[attr-defined]
         if isinstance(part, ast.Module | ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef) and part.body:
             first = part.body[0]
@@ -359,13 +368,13 @@ def _tree(text: str) -> ast.Module:
 
 @cache
 def _meaning(tree: ast.AST) -> bytes:
-    """The same under all versions of Python."""
+    """Return a hash of a syntax tree that ignores positions and is the same under all versions of Python."""
     written = ast.dump(tree, **_ALL)
     return blake2b(written.encode(), digest_size=8).digest()
 
 
 def _imports(tree: ast.AST, module: str, is_package: bool) -> Iterator[str]:
-    """Whatever a part of a module may import: some of the names may be no modules."""
+    """Yield the names that the import statements in a syntax tree may import. Some may not be modules."""
     package = module if is_package else module.rpartition(".")[0]
     for part in ast.walk(tree):
         if isinstance(part, ast.Import):
@@ -373,48 +382,50 @@ def _imports(tree: ast.AST, module: str, is_package: bool) -> Iterator[str]:
         elif isinstance(part, ast.ImportFrom):
             try:
                 start = resolve_name("." * part.level + (part.module or ""), package) if part.level else part.module
-            except ImportError:  # the module expects that, and goes on
+            # A relative import that cannot be resolved; the module must be handling that failure itself.
+            except ImportError:
                 continue
             yield from (f"{start}.{name.name}" for name in part.names)
             yield start or ""
 
 
 class _Written:
-    """What a class is written as that no module has: one of a script or a notebook, with what it uses there.
+    """The source of a class that no module exports, such as a script's or a notebook's, and of the globals it uses.
 
     Attributes:
-        meaning: digests of its parts, by name.
-        imports: the modules that these import.
+        meaning: a digest of the definition of the class and of each global that it uses, by name.
+        imports: the modules that these definitions import.
     """
 
-    def __init__(self, kind: type) -> None:
+    def __init__(self, cls: type) -> None:
         self.meaning: dict[str, bytes] = {}
         self.imports: list[str] = []
-        if unwritten := _unwritten(kind):
+        if unwritten := _unwritten(cls):
             self.meaning[""] = digest(unwritten).to_bytes(8, "big")
-        if _package(kind.__module__) not in ("__main__", "__mp_main__"):
+        if _package(cls.__module__) not in ("__main__", "__mp_main__"):
             return
-        methods = [unwrap(value) for value in vars(kind).values() if callable(value)]
+        methods = [unwrap(value) for value in vars(cls).values() if callable(value)]
         files = {value.__code__.co_filename for value in methods if isinstance(value, FunctionType)}
         defined: dict[str, list[ast.stmt]] = {}
         for file in sorted(files):
             for statement in _tree("".join(linecache.getlines(file))).body:
                 for name in _defines(statement):
                     defined.setdefault(name, []).append(statement)
-        for name in (names := [kind.__qualname__.partition(".")[0]]):  # which grows on the way
+        # The loop appends the names that each definition uses.
+        for name in (names := [cls.__qualname__.partition(".")[0]]):
             if name in self.meaning or name not in defined:
                 continue
             self.meaning[name] = b"".join(map(_meaning, defined[name]))
             if len(defined[name]) > 1:
-                present = kind if name == kind.__qualname__ else vars(sys.modules[kind.__module__]).get(name)
+                present = cls if name == cls.__qualname__ else vars(sys.modules[cls.__module__]).get(name)
                 self.meaning[name] += _which(defined[name], _plain_class(present))
             for statement in defined[name]:
-                self.imports += _imports(statement, kind.__module__, False)
+                self.imports += _imports(statement, cls.__module__, False)
                 names += [part.id for part in ast.walk(statement) if isinstance(part, ast.Name)]
 
 
 def _which(statements: list[ast.stmt], value: Any) -> bytes:
-    """What tells apart the values that a script gives to one name, one after the other."""
+    """Return bytes that identify which of a script's successive definitions of one name produced ``value``."""
     if type(value) in PLAIN:
         return repr(value).encode()
     members = vars(value).values() if isinstance(value, type) else [value]
@@ -423,29 +434,32 @@ def _which(statements: list[ast.stmt], value: Any) -> bytes:
     return bytes(max(lines, default=0) <= (statement.end_lineno or 0) for statement in statements)
 
 
-def _unwritten(kind: type) -> list[Any]:
-    """What no text says of a class: all of one that has none, as in a REPL, and values from where it was made."""
-    said: list[Any] = []
-    parts: list[Any] = [kind]
-    for part in parts:  # which grows on the way
+def _unwritten(cls: type) -> list[Any]:
+    """Return the parts of a class that its source text does not show, for use in its version hash.
+
+    These are the values in its methods' closures and, if the class has no source text, as in a REPL, all its members.
+    """
+    values: list[Any] = []
+    parts: list[Any] = [cls]
+    for part in parts:  # the loop appends the values that each part refers to
         inner: list[Any] = []
         if type(part) in PLAIN:
-            said.append(part)
-        elif isinstance(part, type | FunctionType) and part is not kind and has_module(part):
+            values.append(part)
+        elif isinstance(part, type | FunctionType) and part is not cls and has_module(part):
             continue
         elif isinstance(part, type):
             members = {name: unwrap(getattr(value, "__func__", value)) for name, value in vars(part).items()}
             written = [value for value in members.values() if isinstance(value, FunctionType) and _has_text(value)]
             inner = [value for function in written for value in getclosurevars(function).nonlocals.values()]
             if not written:
-                said.append(sorted(members))
+                values.append(sorted(members))
                 inner = [value for name, value in members.items() if name not in ("__module__", "__doc__")]
         elif isinstance(part, FunctionType):
-            said += [(code.co_code, code.co_names, _constants_of(code)) for code in _codes(part.__code__)]
+            values += [(code.co_code, code.co_names, _constants_of(code)) for code in _codes(part.__code__)]
             known = getclosurevars(part)
             inner = [*(part.__defaults__ or ()), *known.nonlocals.values(), *known.globals.values()]
         parts += [each for each in inner if all(each is not other for other in parts)]
-    return said
+    return values
 
 
 def _has_text(function: FunctionType) -> bool:
@@ -453,7 +467,7 @@ def _has_text(function: FunctionType) -> bool:
 
 
 def _defines(statement: ast.stmt) -> Iterator[str]:
-    """The names that a statement gives a value."""
+    """Yield the names that a statement binds."""
     if isinstance(statement, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
         yield statement.name
     elif isinstance(statement, ast.Import | ast.ImportFrom):

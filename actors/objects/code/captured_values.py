@@ -1,6 +1,7 @@
-"""What cloudpickle ships with a class that it cannot name: the code of its functions, and the values that they capture.
+"""Digests and pickles the classes that cloudpickle ships by value, such as those of a script or a notebook.
 
-The pickle itself differs between processes, so it cannot tell whether two deployments are equal. A digest can.
+Such a pickle holds the code of the class's functions and the values that they capture. Its bytes differ between
+processes, so only a digest of its content can show whether two deployments are equal.
 """
 
 from __future__ import annotations
@@ -19,36 +20,37 @@ from rayrdma.replication.serde.conversion import has_module
 from rayrdma.replication.serde.digest import digest, open_part
 
 _HEAP_TYPE = 1 << 9
-"""The flag of a class that is not built into the interpreter."""
+"""The bit in ``type.__flags__`` that marks a class that is not built into the interpreter."""
 _INCIDENTAL = frozenset({
     "__builtins__", "__cached__", "__dict__", "__doc__", "__file__", "__firstlineno__", "__loader__", "__module__",
     "__slotnames__", "__spec__", "__static_attributes__", "__weakref__", "_abc_impl",
 })  # fmt: skip
-"""Attributes that may differ between equal classes, functions and modules."""
+"""The attributes that the digest ignores, because they may differ between equal classes, functions and modules."""
 
 
-def captured_digest(kind: type, pickled: bytes, current: bool) -> str:
-    """Return a digest of all that is shipped by value with a class; empty if the class is shipped by name.
+def captured_digest(cls: type, pickled: bytes, current: bool) -> str:
+    """Return a digest of the code and values that are pickled with a class; empty if the class is pickled by name.
 
     Args:
-        pickled: the class.
-        current: whether that is by `dumps_current`.
+        pickled: the pickle of the class, which is hashed instead if the class cannot be traversed.
+        current: whether that pickle was made by `dumps_current`, with the present values of the script's globals.
     """
-    if not _is_by_value(kind):
+    if not _is_by_value(cls):
         return ""
     try:
-        return f"{digest(kind, (lambda part: _open(_current(part))) if current else _open):016x}"
-    except Exception:  # a value that only cloudpickle can take apart: an upgrade too many is better than one too few
+        return f"{digest(cls, (lambda part: _open(_current(part))) if current else _open):016x}"
+    # Only cloudpickle can traverse some value, so hash the pickle: a needless upgrade is better than a missed one.
+    except Exception:
         return blake2b(pickled, digest_size=8).hexdigest()
 
 
-def dumps_current(kind: type) -> bytes:
+def dumps_current(cls: type) -> bytes:
     """Pickle a class of a script or notebook with the values that its globals have now.
 
-    Whenever this process loads an instance of such a class, cloudpickle replaces the methods with copies that have a
-    frozen copy of the globals. A plain pickle would ship those.
+    Whenever this process unpickles an instance of such a class, cloudpickle replaces the class's methods with copies
+    that have a frozen copy of the globals. A plain pickle would ship those outdated values.
     """
-    return pickling.dumps(kind, pickler=_CurrentPickler)
+    return pickling.dumps(cls, pickler=_CurrentPickler)
 
 
 class _CurrentPickler(pickling.CloudPickler):
@@ -57,7 +59,7 @@ class _CurrentPickler(pickling.CloudPickler):
 
 
 def _current(part: Any) -> Any:
-    """Return a loaded copy of a function of this process's script bound to the script's globals; else the part."""
+    """Rebind an unpickled copy of a function of this script to the script's live globals. Return other values as is."""
     script = vars(sys.modules["__main__"])
     if not isinstance(part, FunctionType) or (frozen := part.__globals__) is script:
         return part
@@ -69,13 +71,14 @@ def _current(part: Any) -> Any:
     return bound
 
 
-def with_own_identity(kind: type, pickled: bytes, modules: bytes) -> bytes:
-    """Return the pickle of a class such that it loads as a class of its own.
+def with_own_identity(cls: type, pickled: bytes, modules: bytes) -> bytes:
+    """Return the pickle of a class with a class id that depends on its content, so that it loads as a distinct class.
 
     cloudpickle gives a class one id for the life of a process, and loading a pickle overwrites the class that has its
-    id. Two versions that differ only in the values or the ``modules`` that they use would be one class at a replica.
+    id. Without a new id, two versions that differ only in the values or the ``modules`` that they use would become one
+    class in a replica.
     """
-    tracked = getattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_CLASS", {}).get(kind)
+    tracked = getattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_CLASS", {}).get(cls)
     if tracked is None:
         return pickled
     own = blake2b(pickled + modules, digest_size=len(tracked) // 2).hexdigest()
@@ -93,7 +96,10 @@ def _is_by_value(part: type | FunctionType | ModuleType) -> bool:
 
 
 def _open(part: Any) -> tuple[str, Any]:
-    """Return the kind and content of a part, as `open_part` does, but with the content of classes and functions."""
+    """Return a label and the components of a value, for `digest` to traverse.
+
+    Unlike `open_part`, this also descends into the classes, functions and modules that are pickled by value.
+    """
     if isinstance(part, ModuleType):
         return "module", [part.__name__, *([_attributes(part)] if _is_by_value(part) else [])]
     if isinstance(part, type | FunctionType) and not _is_by_value(part):
@@ -104,19 +110,20 @@ def _open(part: Any) -> tuple[str, Any]:
         used = {name: part.__globals__[name] for name in sorted(_global_names(part.__code__) & part.__globals__.keys())}
         parameters = part.__defaults__, part.__kwdefaults__
         return "function", [part.__qualname__, part.__code__, parameters, part.__closure__, used, _attributes(part)]
-    if isinstance(part, CodeType):  # without file names, line numbers and docstrings
+    if isinstance(part, CodeType):  # file names, line numbers and docstrings are left out of the digest
         steps = [(step.opname, step.argval) for step in dis.get_instructions(part) if step.opname != "NOP"]
         counts = part.co_argcount, part.co_posonlyargcount, part.co_kwonlyargcount
         return "code", [*counts, part.co_varnames, *(each for step in steps for each in step)]
-    if isinstance(part, getattr(sys.modules.get("ray.remote_function"), "RemoteFunction", ())):  # without its random id
+    # A Ray remote function has a random id, which must be left out of the digest.
+    if isinstance(part, getattr(sys.modules.get("ray.remote_function"), "RemoteFunction", ())):
         return "task", [getattr(part, "_function", None), getattr(part, "_default_options", None)]
-    if isinstance(part, TypeVar):  # likewise
+    if isinstance(part, TypeVar):  # a TypeVar's pickle has a random id too, so use only its name
         return "name", [part.__name__]
     if (reducer := cloudpickle.CloudPickler.dispatch_table.get(type(part))) is not None:
         reduced = reducer(part)
         return type(part).__name__, [reduced] if isinstance(reduced, str) else [*reduced[1:]]
-    kind, content = open_part(part)
-    return kind, [type(part), *content] if kind == "object" else content
+    label, content = open_part(part)
+    return label, [type(part), *content] if label == "object" else content
 
 
 def _attributes(part: Any) -> dict[str, Any]:

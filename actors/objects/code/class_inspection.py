@@ -19,7 +19,7 @@ RESERVED_NAMES = frozenset({"join", "status", "stop"})
 
 @lru_cache(maxsize=256)
 def methods_of(cls: type) -> dict[str, bool]:
-    """Return the names of a class's public methods, each with whether it is marked ``@rayrdma.read``.
+    """Map the name of each public method of a class to whether the method is marked ``@rayrdma.read``.
 
     Raises:
         UsageError: a public member cannot be replicated, or has one of the `RESERVED_NAMES`.
@@ -41,7 +41,7 @@ def _public_methods(cls: type) -> Iterator[tuple[str, bool]]:
 
 
 def _diagnose(name: str, member: Any) -> tuple[str, str]:
-    """Return what a member that cannot be replicated is, and the fix for it."""
+    """Return a description of a member that cannot be replicated, and the fix to suggest."""
     if isinstance(member, property):
         return "a property", "Replace @property with @rayrdma.read, and call it as a method"
     if inspect.isasyncgenfunction(member):

@@ -1,4 +1,4 @@
-"""What another version of Python has pickled: code in it runs only there, and would end this process."""
+"""Loads pickles that another version of Python wrote, without running their bytecode, which could crash the process."""
 
 from __future__ import annotations
 
@@ -12,17 +12,18 @@ from cloudpickle import cloudpickle
 
 from rayrdma.replication.serde import pickling
 
-REFUSED = "classes and functions of a script, and functions without a name, run only under the Python that stored them"
+REFUSED = "lambdas, and classes and functions defined in a script, run only under the Python version that stored them"
 
 
 def expect_no_code(own: str | None) -> None:
-    """From now on have no code of pickles but what modules have.
+    """Patch cloudpickle so that this process never runs bytecode from a pickle, only code from imported modules.
 
-    Other code ends this process when it is called, or when `dumps` finds it.
+    Each function that was pickled by value is loaded as a stub. The stub raises `SystemExit` when it is called, and
+    `dumps` does so when it finds a stub. The actor's class is imported from its module instead of being unpickled.
 
     Args:
-        own: the full name of the object's class. It was pickled whole if `replicated` hides it from its module.
-            None: any class that is hidden so.
+        own: the dotted name of the actor's class. The class was pickled by value if the `replicated` decorator replaced
+            it in its module. None stands for every class that the decorator has replaced.
     """
     make_class, fill_class = cloudpickle._make_skeleton_class, cloudpickle._class_setstate
     make_function = cloudpickle._make_function
@@ -55,18 +56,19 @@ def expect_no_code(own: str | None) -> None:
 
 
 def dumps(value: Any) -> bytes:
-    """A value by cloudpickle, whose code is all of this version of Python."""
+    """Pickle a value with cloudpickle. Raise `SystemExit` if it contains a function from another version of Python."""
     return without_code(pickling.dumps(value))
 
 
 def without_code(data: bytes) -> bytes:
-    """A pickle, if it has no code of another version of Python. Else this process ends."""
+    """Return a pickle unchanged, or raise `SystemExit` if it contains the stub of another Python version's function."""
     if data.find(_stored_by_another_python.__name__.encode()) >= 0:
         raise SystemExit(REFUSED)
     return data
 
 
 def _stored_by_another_python(*args: Any, **kwargs: Any) -> None:
-    from rayrdma.actors.objects.code.cross_version import REFUSED  # it runs with the globals of another function
+    # Imported here because this stub runs with the globals of the function that it replaces.
+    from rayrdma.actors.objects.code.cross_version import REFUSED
 
     raise SystemExit(REFUSED)

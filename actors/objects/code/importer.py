@@ -1,6 +1,7 @@
-"""What `import` gives in a process that only holds an object: the user's modules as the object has them.
+"""Makes ``import`` return the modules that are bundled with an actor, in a process that only runs replicas.
 
-They have their usual names there, so whatever is pickled finds them, and its answers find the caller's own ones.
+The bundled modules keep their usual names. Pickled values therefore find them in the replica, and results that are sent
+back find the caller's own modules.
 """
 
 from __future__ import annotations
@@ -20,11 +21,11 @@ from rayrdma.replication.pools.members import Load
 from rayrdma.replication.serde.conversion import set_migrates
 
 CLASSES = 1_024
-"""So many classes of a pool stay loaded."""
+"""The number of a pool's classes that are cached after being loaded."""
 
 
 class SourceLoader(SourceFileLoader):
-    """Runs a module as its source was given, whatever its file says now."""
+    """A loader that executes a module's bundled source text, regardless of what its file contains now."""
 
     def __init__(self, name: str, source: ModuleSource) -> None:
         super().__init__(name, source.file)
@@ -38,10 +39,11 @@ class SourceLoader(SourceFileLoader):
 
 
 class ModuleSet:
-    """The modules that travel with one class.
+    """The modules that are bundled with one version of a class.
 
     Attributes:
-        left: those that were imported, while another set has their names.
+        sources: the source of each module, by name.
+        left: the modules that were imported from this set, but are set aside while another set is in `sys.modules`.
     """
 
     def __init__(self, sources: Mapping[str, ModuleSource]) -> None:
@@ -50,18 +52,18 @@ class ModuleSet:
 
 
 class ObjectModules(MetaPathFinder):
-    """Those of one object or of the members of one pool, for a process that does nothing else."""
+    """An import hook that serves the bundled modules of one actor or one pool, in a process that runs nothing else."""
 
     def __init__(self) -> None:
         self._sets: dict[bytes, ModuleSet] = {}
-        self._owners: dict[str, ModuleSet] = {}  # of each name
+        self._owners: dict[str, ModuleSet] = {}  # the set that currently provides each module name
         self._last: ModuleSet | None = None
 
     def use(self, code: ClassCode, alone: bool = True) -> None:
-        """Have these modules from now on, as they were when they were last used.
+        """Make imports resolve to a class's bundled modules. Modules that were imported earlier keep their state.
 
         Args:
-            alone: whether to have no others. Else those of other classes stay, unless they have the same names.
+            alone: whether to unload the modules of all other classes. Otherwise they stay unless their names clash.
         """
         used = self._sets.get(code.packed) or self._sets.setdefault(code.packed, ModuleSet(code.modules))
         if used is self._last and not alone:
@@ -94,13 +96,13 @@ class ObjectModules(MetaPathFinder):
 
 
 class UsersModules:
-    """Those of a process that runs a program of the user's: they stay as they are."""
+    """The modules of a process that runs a user's program. They are only compared with a bundle, never replaced."""
 
     def use(self, code: ClassCode) -> None:
-        """See that they are the same.
+        """Check that this process's modules match the bundled ones.
 
         Raises:
-            OtherCode: they are not.
+            OtherCode: a module is missing or differs.
         """
         expect_same(code)
 
@@ -110,32 +112,32 @@ Modules = ObjectModules | UsersModules
 
 
 def loading(modules: Modules, first: ClassCode) -> Callable[[bytes], type]:
-    """What `ObjectMachine` loads the versions of its class by.
+    """Return the function with which `ObjectMachine` loads a version of its class from an encoded `ClassCode`.
 
     Args:
-        first: the version that the object was made with.
+        first: the version that the actor was created with, which an empty argument selects.
     """
 
     def load(version: bytes) -> type:
         code = read_code(version) if version else first
         modules.use(code)
-        kind: type = cloudpickle.loads(code.kind)
-        set_migrates(kind, code.migrates)
-        return kind
+        cls: type = cloudpickle.loads(code.kind)
+        set_migrates(cls, code.migrates)
+        return cls
 
     return load
 
 
 def pool_loading(modules: ObjectModules) -> Load:
-    """What a `Pool` loads the classes of its members by."""
+    """Return the function with which a `Pool` loads the classes of its actors."""
     code_of = lru_cache(maxsize=CLASSES)(read_code)
-    kind_of = lru_cache(maxsize=CLASSES)(lambda code: cloudpickle.loads(code_of(code).kind))
+    class_of = lru_cache(maxsize=CLASSES)(lambda code: cloudpickle.loads(code_of(code).kind))
 
     def load(code: bytes, alone: bool) -> type:
         modules.use(code_of(code), alone)
-        kind: type = kind_of(code)
-        if alone:  # as during an upgrade
-            set_migrates(kind, code_of(code).migrates)
-        return kind
+        cls: type = class_of(code)
+        if alone:  # an upgrade loads its class alone, and must know whether to call migrate
+            set_migrates(cls, code_of(code).migrates)
+        return cls
 
     return load

@@ -1,4 +1,4 @@
-"""No replicated method calls Ray: each replica would, and again whenever it repeats the log."""
+"""Forbids calls to Ray in replicated methods: every replica would make the call, and again on each replay."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ from rayrdma.actors.ray_support import ray_private
 from rayrdma.replication.state_machine.context import expect_outside, is_inside
 
 FUNCTIONS = "get", "put", "wait", "get_actor", "kill", "cancel"
-"""Ray's functions that have an effect, or an answer that another replica would not get."""
+"""Ray's functions that have a side effect, or a result that could differ between replicas."""
 
 
 @cache
 def refuse_effects() -> None:
-    """Have Ray's calls raise UsageError inside of replicated methods, in this process, which holds a replica."""
+    """Patch Ray in this replica process, so that calling it from a replicated method raises UsageError."""
     for name in FUNCTIONS:
         checked = _outside(getattr(ray, name))
-        # A class that has imported one by its name finds it in the module that defines it, when it is unpickled.
+        # Patch the defining module too: a class that did `from ray import get` looks it up there when it is unpickled.
         for module in ray, sys.modules[checked.__module__]:
             setattr(module, name, checked)
     for path in ray_private.SUBMITTERS:
@@ -42,7 +42,7 @@ def _outside(call: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _with_context(start: Callable[[Thread], None]) -> Callable[[Thread], None]:
-    """Have what a method starts count as the method, also after that has ended."""
+    """Wrap `Thread.start` so that a thread started by a replicated method stays guarded, even after it returns."""
 
     @wraps(start)
     def started(thread: Thread) -> None:

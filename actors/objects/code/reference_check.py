@@ -1,4 +1,7 @@
-"""What no object can keep: Ray forgets what an ObjectRef stands for, and ends an actor, when their owner has ended."""
+"""Rejects values that an actor cannot keep: ObjectRefs, and handles of Ray actors that may die before it does.
+
+Ray frees the value of an ObjectRef, and kills an actor that is not detached, when the process that owns it exits.
+"""
 
 from __future__ import annotations
 
@@ -14,54 +17,57 @@ from rayrdma.actors.ray_support.ray_private import actor_entry
 from rayrdma.model.errors import UsageError
 
 REGISTERED, TICK = 30.0, 0.005
-"""Seconds within which Ray's control store knows of a new actor, and between two looks there."""
+"""How long to wait for Ray's control store to register a new actor, and the interval at which to poll it."""
 
 
 def expect_lasting(value: Any, data: bytes, where: str, stored: bool = False) -> None:
-    """See that a value can be kept.
+    """Check that a value contains no Ray reference that could become invalid while the actor keeps it.
 
     Args:
-        data: the value, pickled.
-        where: it is, for the error.
-        stored: whether it has to outlive this Ray, which no actor does.
+        data: the pickled value.
+        where: how the error message refers to the value, such as "an argument".
+        stored: whether the value must outlive this Ray cluster, which rules out even handles of detached actors.
     Raises:
-        UsageError: there is an ObjectRef in it, or the handle of an actor that is not detached.
+        UsageError: the value contains an ObjectRef, or an actor handle that may not stay valid.
     """
-    # Few have these names in them, and to look for them takes little time.
+    # Searching the pickle for these class names is fast, and spares most values the slower traversal.
     if data.find(b"ObjectRef") >= 0 or data.find(b"ActorHandle") >= 0:
         Search(where, stored).dump(value)
 
 
 def is_detached(actor: ActorHandle) -> bool:
-    """Whether an actor outlives its owner. Ray gives a handle first, and tells its control store afterwards."""
-    until = time.monotonic() + REGISTERED
-    while not (known := actor_entry(actor)) and time.monotonic() < until:
+    """Return whether a Ray actor is detached, and so outlives its owner.
+
+    Ray returns a handle before it registers the actor with its control store, so this waits for the registration.
+    """
+    deadline = time.monotonic() + REGISTERED
+    while not (entry := actor_entry(actor)) and time.monotonic() < deadline:
         time.sleep(TICK)
-    return bool(known.get("IsDetached"))
+    return bool(entry.get("IsDetached"))
 
 
 class Search(cloudpickle.Pickler):  # type: ignore[misc]
-    """Pickles a value once more, to see each part of it."""
+    """A pickler that discards its output, and only serves to visit each part of a value and reject Ray references."""
 
     def __init__(self, where: str, stored: bool) -> None:
         super().__init__(BytesIO())
         self._where, self._stored = where, stored
 
     def reducer_override(self, part: Any) -> Any:
-        """Look at a part that is not plain."""
+        """Raise UsageError if a part is a forbidden Ray reference. pickle calls this for all but the built-in types."""
         if isinstance(part, ray.ObjectRef):
             raise UsageError(
-                f"an ObjectRef within {self._where} can not be kept, for Ray may forget its object; give what it "
-                "stands for" + (", or the ObjectRef as an argument of its own" if self._where == "an argument" else "")
+                f"{self._where} contains an ObjectRef, whose value Ray may free; use the value from ray.get()"
+                + (", or pass the ObjectRef as a top-level argument" if self._where == "an argument" else "")
             )
         if isinstance(part, ActorHandle) and self._stored:
             raise UsageError(
-                f"{self._where} has the handle of an actor, which ends with this Ray while a stored object does not; "
-                "give the actor's name"
+                f"{self._where} contains the handle of a Ray actor, which would not survive a restart of the cluster; "
+                "pass the actor's name instead"
             )
         if isinstance(part, ActorHandle) and not is_detached(part):
             raise UsageError(
-                f"{self._where} has the handle of an actor that is not detached, which Ray ends with its owner; "
-                'make the actor with lifetime="detached"'
+                f"{self._where} contains the handle of a Ray actor that is not detached, and so dies with its owner; "
+                'create that actor with lifetime="detached"'
             )
         return super().reducer_override(part)

@@ -1,4 +1,4 @@
-"""An upgrade that is tried on a copy of the object, in a process of its own, which loads no more than that takes."""
+"""Dry-runs an upgrade on a copy of an actor's state, in a subprocess that imports only what the upgrade needs."""
 
 from __future__ import annotations
 
@@ -15,40 +15,43 @@ from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.actor_machine import ObjectMachine
 
 TRIED = Moment(1, 1)
-"""When it is tried, for `now` and `random`."""
+"""The fixed timestamp and seed that `now` and `random` use during a dry run, so that results are comparable."""
 
 
 def try_upgrade(first: ClassCode, version: bytes, state: bytes, timeout: float) -> int | bytes | str:
-    """The digest of the new state, the exception as an answer to a call, or why there is neither.
+    """Dry-run an upgrade in a subprocess.
 
     Args:
-        first: the version that the object was made with.
-        version: the new one, as `UPGRADE` takes it.
-        state: a snapshot of the object.
-        timeout: the most seconds that it may take.
+        first: the version of the class that the actor was created with.
+        version: the encoded `ClassCode` of the new version.
+        state: a snapshot of the actor.
+        timeout: the maximum duration in seconds.
+    Returns:
+        The digest of the upgraded state (int), the exception that the upgrade raised, encoded as a call's response
+        (bytes), or the reason why the dry run failed (str).
     """
     try:
         return elsewhere(partial(_try, first, version, state), timeout)
     except TimeoutError:
-        return f"it has not ended after {timeout:g} seconds"
+        return f"the dry run did not finish within {timeout:g} seconds"
 
 
 def _try(first: ClassCode, version: bytes, state: bytes) -> int | bytes | str:
     load_version = loading(ObjectModules(), first)
 
     def without_ray(version: bytes) -> type:
-        kind = load_version(version)
-        if "ray" in sys.modules:  # else the first call would look for a Ray, or start one
+        cls = load_version(version)
+        if "ray" in sys.modules:  # without the guard, a call to Ray would connect to a cluster, or start one
             from rayrdma.actors.objects.code.ray_guard import refuse_effects
 
             refuse_effects()
-        return kind
+        return cls
 
     machine = ObjectMachine(None, load=without_ray, version=NO_STATE)
     machine.restore(state)
     outcome = machine.try_upgrade(pack((version,)), TRIED)
     if not isinstance(outcome, int):
-        answer: bytes = load(outcome)[0][0]
-        return answer
+        response: bytes = load(outcome)[0][0]
+        return response
     machine.call(UPGRADE, pack((version,)), TRIED)
     return lacking_field(machine.value) or outcome

@@ -1,4 +1,4 @@
-"""What is stored of objects, for who has no Ray: what there is, copies of it, and the way back."""
+"""Lists, backs up and restores stored actors. It implements the commands ls, backup and restore, and needs no Ray."""
 
 from __future__ import annotations
 
@@ -52,13 +52,15 @@ MAX_PARALLEL_CHECKS = 4
 
 
 class StoredObject(msgspec.Struct, frozen=True):
-    """An object that is stored.
+    """One entry of ``rayrdma ls``: a stored actor or pool. The field names are the keys of its JSON output.
 
     Attributes:
-        kind: its class.
-        seen: when a cluster last said that it has the object, in seconds since 1970; 0: none has.
-        host: of that cluster.
-        trouble: why no cluster can go on with it.
+        name: the actor's full name, or the name of its directory if the actor cannot be identified or found there.
+        kind: the name of the actor's class.
+        seen: the time of the last heartbeat of a cluster that owned the actor, in seconds since 1970; 0 if there is
+            none.
+        host: the host that wrote that heartbeat.
+        trouble: why the actor cannot be restored; empty if it can.
     """
 
     name: str
@@ -69,10 +71,12 @@ class StoredObject(msgspec.Struct, frozen=True):
 
 
 class Backup(Record, frozen=True):
-    """What a backup has.
+    """The content of a backup file.
 
     Attributes:
-        slot: the last one in it.
+        about: the actor's name, class and settings.
+        slot: the last slot of the log that the backup includes.
+        snapshot: the actor's state, including the batches up to ``slot`` that must be replayed on top of it.
     """
 
     about: Description
@@ -84,36 +88,40 @@ _read_backup = msgspec.msgpack.Decoder(Backup).decode
 
 
 def stored_objects(storage_path: str) -> list[StoredObject]:
-    """Return all actors that are stored there. Each is restored in a process of its own, to see whether that works.
+    """Return all actors in a storage path. Each is replayed in a subprocess, to check that it can be restored.
 
     Raises:
-        UsageError: there is no such folder.
+        UsageError: the storage path does not exist.
     """
     with ThreadPoolExecutor(min(MAX_PARALLEL_CHECKS, os.cpu_count() or 1)) as checks:
         return [each for found in checks.map(_check, places_in(storage_path)) for each in found]
 
 
-def _check(place: str) -> list[StoredObject]:
-    """Return the actor that is stored there, or the pool and its actors; nothing if it was stopped."""
-    found = StoredObject(place.partition("?")[0].rpartition("/")[2])
+def _check(path: str) -> list[StoredObject]:
+    """Return the entry of the actor stored at a path, or those of a pool and its actors; none if it was stopped."""
+    found = StoredObject(path.partition("?")[0].rpartition("/")[2])
     members: dict[str, tuple[str, str]] = {}
     try:
-        if (about := read_description(place)) is None:
+        if (description := read_description(path)) is None:
             return []
-        sign = last_sign(files_in(place)) or SignOfLife("", 0, 0.0)
-        if not place.partition("?")[0].endswith(own := place_of("/", about.name)):
-            trouble = f"nobody finds {about.name!r} in a folder of this name; call it {own[1:]}"
-            return [msgspec.structs.replace(found, kind=about.kind, seen=sign.time, host=sign.host, trouble=trouble)]
-        found = StoredObject(about.name, about.kind, sign.time, sign.host)
-        if (stored := read_last(place)) is None:
+        heartbeat = last_sign(files_in(path)) or SignOfLife("", 0, 0.0)
+        if not path.partition("?")[0].endswith(own := place_of("/", description.name)):
+            trouble = f"{description.name!r} cannot be found under this directory name; rename it to {own[1:]}"
+            return [
+                msgspec.structs.replace(
+                    found, kind=description.kind, seen=heartbeat.time, host=heartbeat.host, trouble=trouble
+                )
+            ]
+        found = StoredObject(description.name, description.kind, heartbeat.time, heartbeat.host)
+        if (stored := read_last(path)) is None:
             return []
-        if about.kind == POOL:
-            members = _check_members(place, stored)
+        if description.kind == POOL:
+            members = _check_members(path, stored)
         else:
-            replay_elsewhere(about.name, place, stored)
+            replay_elsewhere(description.name, path, stored)
     except EnvironmentProblem as error:
         return [msgspec.structs.replace(found, trouble=str(error))]
-    if about.kind == POOL and "" in members:
+    if description.kind == POOL and "" in members:
         found = msgspec.structs.replace(found, trouble=members.pop("")[1])
     return [
         found,
@@ -121,145 +129,156 @@ def _check(place: str) -> list[StoredObject]:
     ]
 
 
-def _check_members(place: str, stored: Stored) -> dict[str, tuple[str, str]]:
-    """Return what `troubles` does. If the pool as a whole cannot be opened, the reason is under the empty name."""
+def _check_members(path: str, stored: Stored) -> dict[str, tuple[str, str]]:
+    """Return the class name and the load error (empty if none) of each actor in a stored pool, by name.
+
+    If the pool as a whole cannot be opened, its error is under the empty name.
+    """
     try:
-        return in_stored(place, stored, troubles)
+        return in_stored(path, stored, troubles)
     except EnvironmentProblem as error:
-        names = in_stored(place, stored, kinds, verify=False)
-        return {"": (POOL, str(error)), **{name: (kind, "see its pool") for name, kind in names.items()}}
+        names = in_stored(path, stored, kinds, verify=False)
+        return {"": (POOL, str(error)), **{name: (kind, "its pool cannot be opened") for name, kind in names.items()}}
 
 
 def stored_actor_names(storage_path: str) -> list[str]:
-    """Return the names of all stored actors, without checking them."""
+    """Return the names of all stored actors and pools, without checking that they can be restored."""
     names = []
-    for place in places_in(storage_path):
-        with suppress(EnvironmentProblem):  # `rayrdma ls` reports the damage
-            if (about := read_description(place)) is not None:
-                names += [about.name, *(read_names(place) if about.kind == POOL else ())]
+    for path in places_in(storage_path):
+        with suppress(EnvironmentProblem):  # skip a damaged actor, which `rayrdma ls` reports
+            if (description := read_description(path)) is not None:
+                names += [description.name, *(read_names(path) if description.kind == POOL else ())]
     return names
 
 
 def back_up(storage_path: str, name: str, file: Path, at: float | None = None, force: bool = False) -> None:
-    """Copy an object to a file. It may be in use.
+    """Copy a stored actor or pool to a backup file. The actor may be running.
 
     Args:
-        at: the time of the state, in seconds since 1970; None: the last one.
-        force: whether there may be such a file, which is replaced.
+        at: the time of the state to copy, in seconds since 1970; None for the latest state.
+        force: whether to overwrite the file if it exists.
     Raises:
-        EnvironmentProblem: what is stored is damaged.
-        NotWritten: the file can not be written.
-        UsageError: there is no such object, or what it was then is not kept.
+        EnvironmentProblem: the stored data is damaged.
+        NotWritten: the file cannot be written.
+        UsageError: the actor does not exist, its state at that time is not retained, or the file exists.
     """
     if not (folder := file.absolute().parent).is_dir():
-        raise NotWritten(f"can not write {file}: there is no folder {folder}")
-    if file.exists() and not file.is_file():  # as /dev/null, which root could replace
-        raise NotWritten(f"can not write {file}: it is no file")
+        raise NotWritten(f"cannot write {file}: the directory {folder} does not exist")
+    if file.exists() and not file.is_file():  # for example /dev/null, which a write by root would replace
+        raise NotWritten(f"cannot write {file}: it is not a regular file")
     if file.exists() and not force:
-        raise UsageError(f"{file} is there already; take another name, or say --force to replace it")
-    if name.startswith(PREFIX):  # its Ray calls it by its storage, too
+        raise UsageError(f"{file} already exists; pass --force to overwrite it")
+    if name.startswith(PREFIX):  # a running pool's name has a suffix for its storage path, which the stored name lacks
         name = PREFIX + name.removeprefix(PREFIX).partition(".")[0]
     try:
         backup = _own_backup(storage_path, name, at) or _member_backup(storage_path, name, at)
     except Incomplete as error:
-        older = "" if at else "; what it was before may be there: say --at with a time"
-        raise EnvironmentProblem(f"{name!r} can not be copied: {error}{older}") from error
+        hint = "" if at else "; pass --at with a time to back up an earlier state"
+        raise EnvironmentProblem(f"cannot back up {name!r}: {error}{hint}") from error
     if backup is None:
-        if name in (there := stored_actor_names(storage_path)):
-            raise UsageError(f"{name!r} was not there at that time, or that is not kept any more")
-        raise UsageError(f"there is no object {name!r} in {without_keys(storage_path)}; there are {listed(there)}")
+        if name in (stored_names := stored_actor_names(storage_path)):
+            raise UsageError(f"{name!r} did not exist at that time, or that state has expired; pass a later --at")
+        raise UsageError(
+            f"there is no actor {name!r} in {without_keys(storage_path)}; stored actors: {listed(stored_names)}"
+        )
     content = ENCODE(backup)
     try:
         Folder(file.absolute().parent).carry_out(Put(file.name, content))
     except StorageProblem as error:
-        raise NotWritten(f"can not write {file}: {error}") from error
+        raise NotWritten(f"cannot write {file}: {error}") from error
 
 
-def _read(place: str, at: float | None) -> Stored | None:
+def _read(path: str, at: float | None) -> Stored | None:
     if at is None:
-        return read_last(place)
-    return run(files_in(place), read_at(at, lambda batch: read_stored_batch(batch)[0].time / 1e9))
+        return read_last(path)
+    return run(files_in(path), read_at(at, lambda batch: read_stored_batch(batch)[0].time / 1e9))
 
 
 def _own_backup(storage_path: str, name: str, at: float | None) -> Backup | None:
-    """That of an object which has a folder of its own."""
-    place = place_of(storage_path, name)
-    if (about := read_description(place)) is None or (stored := _read(place, at)) is None:
+    """Return a backup of a stand-alone actor or a whole pool, or None if no directory of that name has the state."""
+    path = place_of(storage_path, name)
+    if (description := read_description(path)) is None or (stored := _read(path, at)) is None:
         return None
     snapshot = read_snapshot(stored.state)
     snapshot = msgspec.structs.replace(snapshot, batches=(*snapshot.batches, *stored.batches))
-    return Backup(about, stored.slot + len(stored.batches), snapshot)
+    return Backup(description, stored.slot + len(stored.batches), snapshot)
 
 
 def _member_backup(storage_path: str, name: str, at: float | None) -> Backup | None:
-    """That of an object in a pool. It has the object as if that were alone."""
-    for place in stored_pools(storage_path).values():
-        if (about := read_description(place)) is not None and (stored := _read(place, at)) is not None:
-            found = in_stored(place, stored, partial(alone, name=name, settings=about.settings))
+    """Return a backup of a pooled actor, in the format of a stand-alone actor, or None if no pool has the actor."""
+    for path in stored_pools(storage_path).values():
+        if (description := read_description(path)) is not None and (stored := _read(path, at)) is not None:
+            found = in_stored(path, stored, partial(alone, name=name, settings=description.settings))
             if found is not None:
                 return Backup(found[0], 0, found[1])
     return None
 
 
 def restore(storage_path: str, name: str, file: Path, replace: bool = False) -> None:
-    """Store what is in a backup under a name, for the next cluster that asks for it.
+    """Store the content of a backup file under a name. The next cluster that requests that name starts from it.
 
     Args:
-        replace: whether there may be such an object. It must not be alive.
+        replace: whether to replace a stored actor of that name. That actor must not be running.
     Raises:
-        EnvironmentProblem: the file is damaged, or another version wrote it; or a cluster has the object.
-        UsageError: there is such an object, or it is to have no name.
+        EnvironmentProblem: the file is damaged or in a newer format, or a running cluster owns the actor.
+        UsageError: the name is invalid, or an actor of that name is stored and ``replace`` is false.
     """
     if not name:
-        raise UsageError("a stored object is found by its name; give it one")
+        raise UsageError("the name is empty; pass the name under which to restore the actor")
     try:
         (content,) = Folder(file.absolute().parent).carry_out(Get(file.name))
         backup = _read_backup(content)
     except (TypeError, ValueError, msgspec.DecodeError) as error:
-        raise EnvironmentProblem(f"{file} is no whole backup; take another copy of it") from error
-    place = place_of(storage_path, name)
+        raise EnvironmentProblem(f"{file} is not an intact backup; use another copy of the backup") from error
+    path = place_of(storage_path, name)
     if (backup.about.kind == POOL) != name.startswith(PREFIX):
-        raise UsageError(f"the names of pools begin with {PREFIX}, and no others; {file} has a {backup.about.kind}")
+        must = "must" if backup.about.kind == POOL else "must not"
+        raise UsageError(f"{file} is a backup of a {backup.about.kind}, so the name {must} start with {PREFIX!r}")
     if backup.about.kind == POOL:
         _expect_free_names(storage_path, name, backup)
     pools = [pool for pool in stored_pools(storage_path).values() if name in read_names(pool)]
-    if not replace and (pools or read_description(place) is not None):
+    if not replace and (pools or read_description(path) is not None):
         where = without_keys(storage_path)
-        raise UsageError(f"{name!r} is stored in {where} already; back it up, and say --replace to have this one")
-    for each in place, *pools:
-        expect_dead(name, files_in(each), "end that one first, stop() the object there, or restore under another name")
-    begin_with(place, msgspec.structs.replace(backup.about, name=name), lambda _: (backup.slot, backup.snapshot), True)
-    for pool in pools:  # where it would be found first
-        about = read_description(pool)
-        assert about is not None
-        begin_with(pool, about, partial(_without, about.name, pool, name), False)
+        raise UsageError(f"{name!r} is already stored in {where}; back it up, then pass --replace to overwrite it")
+    for each in path, *pools:
+        expect_dead(name, files_in(each), "stop the actor or that cluster first")
+    begin_with(path, msgspec.structs.replace(backup.about, name=name), lambda _: (backup.slot, backup.snapshot), True)
+    for pool in pools:  # remove the replaced actor from its pool, where a lookup would find it first
+        description = read_description(pool)
+        assert description is not None
+        begin_with(pool, description, partial(_without, description.name, pool, name), False)
 
 
 def _expect_free_names(storage_path: str, name: str, backup: Backup) -> None:
-    """See that a pool which is to be restored under a name has no object whose name another one has there."""
+    """Raise UsageError if ``name`` is not a valid pool name, or an actor in the pool's backup is stored elsewhere."""
     if not re.fullmatch(POOL_NAME_PATTERN, name.removeprefix(PREFIX)):
-        raise UsageError(f"the name of a pool is {PREFIX} and up to 60 letters, digits and hyphens, not {name!r}")
+        raise UsageError(f"a pool's name must be {PREFIX!r} plus up to 60 letters, digits and hyphens, not {name!r}")
     members = in_stored(name, Stored(0, backup.slot, ENCODE(backup.snapshot), (), {}), kinds, verify=False)
-    others = {each for pool, place in stored_pools(storage_path).items() if pool != name for each in read_names(place)}
-    if twice := [member for member in members if member in others or is_stored(place_of(storage_path, member))]:
+    others = {each for pool, path in stored_pools(storage_path).items() if pool != name for each in read_names(path)}
+    if duplicates := [member for member in members if member in others or is_stored(place_of(storage_path, member))]:
         raise UsageError(
-            f"other objects in {without_keys(storage_path)} have names of this pool's: {listed(twice)}; stop them, or "
-            "restore it to another storage"
+            f"actors in this pool's backup have names that are already in use in {without_keys(storage_path)}: "
+            f"{listed(duplicates)}; restore the pool to another storage path"
         )
 
 
-def _without(pool: str, place: str, name: str, stored: Stored | None) -> tuple[int, Snapshot]:
-    """Return a stored pool without one of its actors."""
+def _without(pool: str, path: str, name: str, stored: Stored | None) -> tuple[int, Snapshot]:
+    """Return the slot and snapshot with which a stored pool starts its next epoch without the actor ``name``."""
     assert stored is not None
-    return 0, replay_elsewhere(pool, place, stored, without=[name])
+    return 0, replay_elsewhere(pool, path, stored, without=[name])
 
 
 def begin_with(
-    place: str, about: Description, first: Callable[[Stored | None], tuple[int, Snapshot]], anew: bool
+    path: str, description: Description, first: Callable[[Stored | None], tuple[int, Snapshot]], discard_stored: bool
 ) -> None:
-    """Store another epoch, for which ``first`` gives a slot and a snapshot. It gets what is stored, unless ``anew``."""
-    files, nonce = files_in(place), uuid.uuid4().hex
-    epoch, stored = run(files, claim(nonce, Claim(time.time(), ENCODE(about)), anew))
+    """Claim a new epoch for a stored actor and write its first snapshot, without starting the actor.
+
+    Args:
+        first: returns the slot and the snapshot to write, given the state that is currently stored.
+        discard_stored: whether to skip reading the stored state, which may be damaged, and pass None to ``first``.
+    """
+    files, nonce = files_in(path), uuid.uuid4().hex
+    epoch, stored = run(files, claim(nonce, Claim(time.time(), ENCODE(description)), discard_stored))
     try:
         slot, snapshot = first(stored)
         run(files, keep(epoch, slot, ENCODE(snapshot)))

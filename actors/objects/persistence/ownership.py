@@ -1,4 +1,7 @@
-"""Objects that outlive their Ray: what a new cluster begins with, and how it says that it has the object now."""
+"""Takes and releases a cluster's ownership of a stored actor, and restores the state that the cluster starts from.
+
+Each period of ownership is an *epoch*. A cluster claims an epoch by writing a file to the actor's directory in storage.
+"""
 
 from __future__ import annotations
 
@@ -34,21 +37,21 @@ from rayrdma.storage.journal_writer import Journal, keep
 from rayrdma.storage.operations import Epochs, Get, List
 
 KEPT = 1
-"""Earlier epochs that stay."""
+"""The number of earlier epochs that stay in storage after a restore, besides those within the retention time."""
 
 logger = logging.getLogger(__name__)
 
 
 def begin_epoch(spec: ObjectSpec, storage: Storage, again: bool = False) -> ObjectSpec:
-    """The object as this cluster begins with it: as it was stored, or else as it is made now.
+    """Claim a new epoch, and return the spec with the state to start from: the stored state, or else the initial one.
 
-    The actor that does this may be started again, and then finds what it had begun.
+    The call is idempotent: a manager that Ray has restarted finds the epoch that it claimed before, and reuses it.
 
     Args:
-        again: whether it was started again, perhaps on another machine.
+        again: whether the manager has been restarted, possibly on another node. If so, the actor's files must exist.
     Raises:
-        EnvironmentProblem: another cluster has the object, or what was stored can not be read.
-        UsageError: an object of another kind is stored under that name.
+        EnvironmentProblem: another running cluster owns the actor, or the stored state cannot be read.
+        UsageError: an actor of another class is stored under that name.
     """
     storage, files = _with_keep(storage), files_in(storage.place)
     epochs = sorted(files.carry_out(Epochs()), reverse=True)
@@ -62,22 +65,24 @@ def begin_epoch(spec: ObjectSpec, storage: Storage, again: bool = False) -> Obje
     if not storage.take_over:
         expect_dead(storage.name, files)
     try:
-        about = ENCODE(Description(storage.name, spec.kind, storage.settings))
-        epoch, stored = run(files, claim(spec.birth, Claim(time.time(), about)))
+        description = ENCODE(Description(storage.name, spec.kind, storage.settings))
+        epoch, stored = run(files, claim(spec.birth, Claim(time.time(), description)))
     except Incomplete as error:
         raise EnvironmentProblem(
-            f"{storage.name!r} is stored in {storage.where}, but {error}; put a backup in its "
-            "place by rayrdma restore --replace, or delete that folder to begin anew"
+            f"{storage.name!r} is stored in {storage.where}, but {error}; restore a backup with "
+            "`rayrdma restore --replace` or, if you have none, delete that directory to start from scratch"
         ) from error
     try:
         if stored is not None:
-            begins = _restore(spec, storage, stored)
+            first_snapshot = _restore(spec, storage, stored)
         elif spec.first:
-            begins = Snapshot(spec.kind, spec.code, spec.first, b"", 0)
-        else:  # it was to go on with what is stored
-            raise EnvironmentProblem(f"{storage.name!r} was stopped; make it anew")
-        begins = msgspec.structs.replace(begins, atomic=spec.atomic, origin=begins.origin or spec.origin)
-        run(files, keep(epoch, 0, ENCODE(begins)))
+            first_snapshot = Snapshot(spec.kind, spec.code, spec.first, b"", 0)
+        else:  # the spec has no initial state because the caller expected a stored one
+            raise EnvironmentProblem(f"{storage.name!r} was stopped; create it again")
+        first_snapshot = msgspec.structs.replace(
+            first_snapshot, atomic=spec.atomic, origin=first_snapshot.origin or spec.origin
+        )
+        run(files, keep(epoch, 0, ENCODE(first_snapshot)))
     except BaseException:
         with suppress(EnvironmentProblem):  # the first error is the one to report; a later claim supersedes this one
             run(files, give_up(epoch, spec.birth))
@@ -85,91 +90,93 @@ def begin_epoch(spec: ObjectSpec, storage: Storage, again: bool = False) -> Obje
     try:
         run(files, forget(epoch - KEPT, time.time() - storage.keep))
     except EnvironmentProblem as error:
-        logger.warning("old files of %r stay until its next restore: %s", storage.name, error)
-    return _as_stored(spec, storage, epoch, begins)
+        logger.warning("could not delete the old epochs of %r; its next restore will retry: %s", storage.name, error)
+    return _as_stored(spec, storage, epoch, first_snapshot)
 
 
 def show_life(spec: ObjectSpec) -> None:
-    """Say that this cluster has the object, before there is a leader that does so each second.
+    """Write the epoch's first heartbeat, so that other clusters see an owner before a leader writes one each second.
 
     Raises:
-        Moved: another one has begun at the same time.
+        Moved: another cluster has claimed a later epoch in the meantime.
     """
     assert spec.storage is not None
     run(files_in(spec.storage.place), sign_of_life(Journal(spec.storage.epoch, "manager")))
 
 
 def expect_stored_here(storage: Storage) -> None:
-    """See that this machine finds there what the one where the object was made has stored.
+    """Check that this node sees the epoch that the manager claimed, which shows that the storage path is shared.
 
     Raises:
-        OtherCode: it does not.
+        OtherCode: the epoch's files are not visible on this node, so this process cannot run a replica.
     """
     try:
         run(files_in(storage.place), Journal(storage.epoch, "").expect_epoch())
     except Incomplete as error:
-        raise OtherCode(f"process {os.getpid()} holds no replica: {_elsewhere(storage)}") from error
+        raise OtherCode(f"process {os.getpid()} cannot run a replica: {_elsewhere(storage)}") from error
     except EnvironmentProblem:
-        pass  # it may work later
+        pass  # any other storage error may be transient, so let the replica start
 
 
 def _elsewhere(storage: Storage) -> str:
-    return f"{storage.name!r} is not in {storage.where} on this machine; all need the same storage_path, with its files"
+    return f"{storage.name!r} is not in {storage.where} on this node; use a storage_path that all nodes share"
 
 
 def _with_keep(storage: Storage) -> Storage:
-    """Who does not say for how long every state stays deletes none that the object's earlier clusters were to keep."""
+    """Return the storage settings with the stored retention time (``keep``), if the user did not specify one.
+
+    Otherwise a cluster that omits ``keep`` would delete the history that earlier clusters were asked to retain.
+    """
     if storage.settings is None or storage.settings.keep is not None:
         return storage
     try:
-        before = read_description(storage.place)
+        description = read_description(storage.place)
     except StorageProblem:  # continuing without the retention time would delete the history
         raise
-    except EnvironmentProblem:  # the description is damaged
+    except EnvironmentProblem:  # the stored description is damaged, so the retention time is unknown
         return storage
-    if before is not None and before.settings is not None and (kept := before.settings.keep) is not None:
+    if description is not None and description.settings is not None and (kept := description.settings.keep) is not None:
         return replace(storage, settings=msgspec.structs.replace(storage.settings, keep=kept), keep=kept)
     return storage
 
 
 def _restore(spec: ObjectSpec, storage: Storage, stored: Stored) -> Snapshot:
-    """What was stored, as this cluster begins with it."""
+    """Replay the stored state and return the new epoch's first snapshot. Raise UsageError if the class differs."""
     snapshot = read_snapshot(stored.state)
     if snapshot.kind != spec.kind:
         raise UsageError(
-            f"{storage.name!r} is the name of a {snapshot.kind} in {storage.where}, not of a {spec.kind}; take another "
-            "name, or ask for that one"
+            f"{storage.name!r} is stored in {storage.where} as a {snapshot.kind}, not a {spec.kind}; use another name"
         )
     return replay_elsewhere(storage.name, storage.place, stored)
 
 
-def _as_stored(spec: ObjectSpec, storage: Storage, epoch: int, begins: Snapshot) -> ObjectSpec:
-    storage = replace(storage, epoch=epoch, began=begins.time, stuck=begins.stuck)
+def _as_stored(spec: ObjectSpec, storage: Storage, epoch: int, first_snapshot: Snapshot) -> ObjectSpec:
+    storage = replace(storage, epoch=epoch, began=first_snapshot.time, stuck=first_snapshot.stuck)
     return replace(
         spec,
-        first=begins.first,
-        code=begins.code,
-        present=begins.code,
-        reads=begins.code.methods,
+        first=first_snapshot.first,
+        code=first_snapshot.code,
+        present=first_snapshot.code,
+        reads=first_snapshot.code.methods,
         storage=storage,
-        origin=begins.origin,
+        origin=first_snapshot.origin,
     )
 
 
 def stored_snapshot(spec: ObjectSpec, state: bytes) -> bytes:
-    """Return a replica's state as it is stored.
+    """Encode a replica's state as a `Snapshot` for storage.
 
     Raises:
-        UsageError: the state could not be loaded again.
+        UsageError: the state cannot be unpickled, so the snapshot would be useless.
     """
-    if len(state) >= HUGE and not spec.is_pool:  # others were checked when they were pickled
+    if len(state) >= HUGE and not spec.is_pool:  # smaller states and pools were checked when they were pickled
         try:
             load(split_snapshot(machine_in(state))[1])
         except Exception as error:
-            raise UsageError(f"the state could not be loaded again: {error}; remove what causes this") from error
+            raise UsageError(f"the state cannot be unpickled: {error}; remove that value from the state") from error
     return ENCODE(Snapshot(spec.kind, spec.code, b"", state, 0, spec.atomic, origin=spec.origin))
 
 
 def end_epoch(storage: Storage) -> None:
-    """Let the next object of this name begin anew."""
+    """Mark the actor as stopped and delete its files, so that the next actor of this name starts from scratch."""
     run(files_in(storage.place), end(storage.epoch))

@@ -1,6 +1,7 @@
-"""Pooled actors outside the pool's processes: in the storage, and on their way to processes of their own.
+"""Finds and replays stored pools, and converts pooled actors to the format of stand-alone ones.
 
-All of this runs user code, so it runs in a process of its own. It needs no Ray.
+A replay runs user code, so it happens in a subprocess, where `SystemExit` reports a one-line error to the parent. An
+*epoch* is a period in which one cluster owns the pool or actor. This module needs no Ray.
 """
 
 from __future__ import annotations
@@ -59,9 +60,9 @@ PREFIX = "rayrdma.pool."
 POOL_NAME_PATTERN = r"[A-Za-z0-9-]{1,60}"
 """The valid values of ``pool=``."""
 NAMED = 20
-"""So many objects an error names."""
+"""The maximum number of actor names that an error message lists."""
 STALE = 10.0
-"""Seconds for which a process relies on the names that it has read of a pool that runs elsewhere."""
+"""How long `stored_names` may return cached names for a pool that is running in another cluster."""
 
 _FOLDER = re.compile(r"(?m)^rayrdma-pool-([\w-]+)-[0-9a-f]{12}$")
 
@@ -71,42 +72,43 @@ read_export = msgspec.msgpack.Decoder(tuple[MemberRecord, PooledClass]).decode
 
 
 def stored_pools(storage_path: str, ended: bool = False) -> dict[str, str]:
-    """The places of the pools that are stored there, by their names; with ``ended`` also of those that were."""
+    """Return the path of each pool in a storage path, by name. With ``ended``, include pools that were stopped."""
     folders = _FOLDER.findall("\n".join(files_in(storage_path).names() or ()))
-    places = {PREFIX + pool: place_of(storage_path, PREFIX + pool) for pool in folders}
-    return {name: place for name, place in places.items() if ended or is_stored(place)}
+    paths = {PREFIX + pool: place_of(storage_path, PREFIX + pool) for pool in folders}
+    return {name: path for name, path in paths.items() if ended or is_stored(path)}
 
 
-def is_stored(place: str) -> bool:
-    """Whether an object is stored there."""
+def is_stored(path: str) -> bool:
+    """Return whether an actor or pool is stored at a path, even a damaged one."""
     try:
-        return read_description(place) is not None
-    except EnvironmentProblem:  # it is damaged, as whoever reads it will say
+        return read_description(path) is not None
+    except EnvironmentProblem:  # something is stored but damaged; the code that reads it will report that
         return True
 
 
-def read_last(place: str) -> Stored | None:
-    """What an object has come to."""
-    files = files_in(place)
+def read_last(path: str) -> Stored | None:
+    """Return the latest stored state of the actor or pool at a path, or None if nothing is stored."""
+    files = files_in(path)
     return run(files, read_newest(sorted(files.carry_out(Epochs()), reverse=True)))
 
 
-def in_stored(place: str, stored: Stored, function: Callable[[Pool], T], verify: bool = True) -> T:
-    """Return the value of a function of a stored pool.
+def in_stored(path: str, stored: Stored, function: Callable[[Pool], T], verify: bool = True) -> T:
+    """Replay a stored pool in a subprocess, call ``function`` on the pool there, and return the result.
 
     Args:
-        verify: whether the function depends on the states of the actors, and not only on which actors exist.
+        verify: whether to check the replay against the acknowledged calls. Pass False if the function depends only on
+            which actors exist, and not on their states.
     Raises:
-        EnvironmentProblem: the pool cannot be opened here.
+        EnvironmentProblem: the pool cannot be opened on this host.
     """
-    told = elsewhere(partial(_with_pool, function, stored, _pool_name(place), verify))
-    if isinstance(told, str):
-        raise EnvironmentProblem(f"the actors in {without_keys(place)} cannot be opened here: {told}")
-    return told[0]
+    result = elsewhere(partial(_with_pool, function, stored, _pool_name(path), verify))
+    if isinstance(result, str):
+        raise EnvironmentProblem(f"the actors in {without_keys(path)} cannot be opened here: {result}")
+    return result[0]
 
 
-def _pool_name(place: str) -> str:
-    return PREFIX + "".join(_FOLDER.findall(without_keys(place).rpartition("/")[2]))
+def _pool_name(path: str) -> str:
+    return PREFIX + "".join(_FOLDER.findall(without_keys(path).rpartition("/")[2]))
 
 
 def _with_pool(function: Callable[[Pool], T], stored: Stored, name: str, verify: bool) -> tuple[T]:
@@ -118,86 +120,93 @@ def _with_pool(function: Callable[[Pool], T], stored: Stored, name: str, verify:
         raise SystemExit(str(error)) from error
 
 
-def listed(found: Iterable[str]) -> str:
-    """The first of some names, in one line."""
-    shown = [name if name.isprintable() else repr(name) for name in sorted(found)[: NAMED + 1]]
+def listed(names: Iterable[str]) -> str:
+    """Return the first `NAMED` names in sorted order as one line for an error message, or "none"."""
+    shown = [name if name.isprintable() else repr(name) for name in sorted(names)[: NAMED + 1]]
     return ", ".join(shown[:NAMED]) + (" and more" if len(shown) > NAMED else "") or "none"
 
 
-def read_names(place: str) -> dict[str, str]:
-    """The names of the members of a stored pool, and their kinds."""
-    return {} if (stored := read_last(place)) is None else in_stored(place, stored, kinds, verify=False)
+def read_names(path: str) -> dict[str, str]:
+    """Return the class name of each actor in a stored pool, by actor name."""
+    return {} if (stored := read_last(path)) is None else in_stored(path, stored, kinds, verify=False)
 
 
-def stored_names(place: str) -> dict[str, str]:
-    """Return `read_names`, cached until the pool runs again. While it runs elsewhere, the result may be `STALE`."""
-    files = files_in(place)
-    epochs, sign = sorted(files.carry_out(Epochs())), last_sign(files)
-    if place in _names_read:
-        (known_epochs, known_sign), read_at, names = _names_read[place]
-        if known_epochs == epochs and (known_sign == sign or time.monotonic() < read_at + STALE):
+def stored_names(path: str) -> dict[str, str]:
+    """Return the class name of each actor in a stored pool, by actor name, cached until the pool runs again.
+
+    While the pool is running in another cluster, the result may be up to `STALE` seconds old.
+    """
+    files = files_in(path)
+    epochs, heartbeat = sorted(files.carry_out(Epochs())), last_sign(files)
+    if path in _names_read:
+        (known_epochs, known_heartbeat), read_at, names = _names_read[path]
+        if known_epochs == epochs and (known_heartbeat == heartbeat or time.monotonic() < read_at + STALE):
             return names
-    _names_read[place] = (epochs, sign), time.monotonic(), (names := read_names(place))
+    _names_read[path] = (epochs, heartbeat), time.monotonic(), (names := read_names(path))
     return names
 
 
 def kinds(pool: Pool) -> dict[str, str]:
-    """The kinds of all members, by their names."""
+    """Return the class name of each actor in a pool, by actor name."""
     return {record.name: record.kind for record in pool.records.values()}
 
 
 def troubles(pool: Pool) -> dict[str, tuple[str, str]]:
-    """Return the class of each actor, and why it cannot be opened here, if so, by name."""
+    """Try to load each actor of a pool. Return its class name and its load error (empty if none), by actor name."""
     found = {}
     for origin, record in pool.records.items():
-        trouble = ""
+        load_error = ""
         if record.watched:
             begin_step(f"loading the state of {record.name!r}", STEP_TIMEOUT_S)
             try:
                 pool.wake(origin)
             except OtherCode as error:
-                trouble = str(error)
-        found[record.name] = record.kind, trouble
+                load_error = str(error)
+        found[record.name] = record.kind, load_error
     return found
 
 
-def replay_elsewhere(name: str, place: str, stored: Stored, accept: str = "", without: Sequence[str] = ()) -> Snapshot:
-    """Replay a stored actor or pool in another process, and return it as the first snapshot of another epoch.
+def replay_elsewhere(name: str, path: str, stored: Stored, accept: str = "", without: Sequence[str] = ()) -> Snapshot:
+    """Replay a stored actor or pool in a subprocess, and return the result as the first snapshot of a new epoch.
 
     Args:
-        accept: the name of an actor or of the pool, whose replay may differ from the acknowledged calls.
-        without: names of pooled actors to leave out.
+        accept: the name of an actor or of the pool whose replay may differ from the acknowledged calls; empty for none.
+        without: the names of pooled actors to leave out.
     Raises:
-        EnvironmentProblem: it cannot be restored faithfully here.
+        EnvironmentProblem: the replay fails on this host, or differs from the acknowledged calls.
     """
     snapshot = read_snapshot(stored.state)
     if snapshot.kind == POOL:
-        told = elsewhere(partial(replay_pool, stored, name, accept, without))
-        if isinstance(told, StepAborted) and told.step == SAVING:  # P3: one actor must not block the others' restore
-            told = elsewhere(partial(replay_pool, stored, name, accept, without, packs=False))
+        result = elsewhere(partial(replay_pool, stored, name, accept, without))
+        # Pickling one actor hung or crashed. Retry without pickling, because one actor must not block the others (P3).
+        if isinstance(result, StepAborted) and result.step == SAVING:
+            result = elsewhere(partial(replay_pool, stored, name, accept, without, packs=False))
     else:
-        told = elsewhere(partial(replay, shape_for(NO_LIMIT), stored, name, bool(accept)))
-    if isinstance(told, str):
+        result = elsewhere(partial(replay, shape_for(NO_LIMIT), stored, name, bool(accept)))
+    if isinstance(result, str):
         other = f"; it was stored by Python {snapshot.python}" if snapshot.python != PYTHON else ""
         raise EnvironmentProblem(
-            f"{name!r} is stored in {without_keys(place)}, but cannot be opened here: {told}{other}"
+            f"{name!r} is stored in {without_keys(path)}, but cannot be opened here: {result}{other}"
         )
-    return told
+    return result
 
 
 def replay_pool(
     stored: Stored, name: str, accept: str = "", without: Sequence[str] = (), packs: bool = True
 ) -> Snapshot:
-    """Return a stored pool as the first snapshot of another epoch. See `replay_elsewhere`.
+    """Replay a stored pool in this process, and return the result as the first snapshot of a new epoch.
 
     Args:
+        accept: the name of an actor or of the pool whose replay may differ from the acknowledged calls; empty for none.
+        without: the names of actors to leave out.
         packs: whether to pickle the actors' states. Otherwise their records keep the calls that were replayed.
     """
     pool, replayed = _verified(stored, name, accept, without)
     warn_unverified(name, replayed)
     for record in filter(None, map(pool.named, without)):
         pool.remove(record.origin)
-    for record in pool.records.values():  # the next epoch starts without these outages
+    # The next epoch will not know of these outages, so credit them to each ttl now.
+    for record in pool.records.values():
         if record.ttl:
             record.used += downtime_ns(replayed.outages, record.used)
     if packs:  # calls that stay in a record would be executed again later, perhaps under other libraries
@@ -205,17 +214,18 @@ def replay_pool(
         pool.packs = True
         unpacked = (origin for origin, record in pool.records.items() if record.since or record.deferred)
         for origin in [*pool.awake, *unpacked]:
-            with suppress(OtherCode):  # its calls report why it cannot be loaded
+            with suppress(OtherCode):  # skip an actor that cannot be loaded; calls to it will report why
                 if (member := pool.wake(origin)) is not None:
                     pool.pack(member)
     return Snapshot(POOL, NO_CODE, pool.snapshot(), b"", replayed.time, origin=read_snapshot(stored.state).origin)
 
 
 def _verified(stored: Stored, name: str, accept: str = "", without: Sequence[str] = ()) -> tuple[Pool, Replay]:
-    """Replay a pool so that no difference from the acknowledged calls is hidden.
+    """Replay a pool, and check each actor's results against the calls that were acknowledged.
 
-    An actor whose replay differs keeps its calls in its record and refuses new ones, while the others continue (P3).
-    If the difference may have reached other actors, the whole pool is refused.
+    If an actor's replay differs, the pool is replayed again with that actor's calls *withheld*: they stay unexecuted in
+    its record, and it rejects new calls, while the other actors continue (P3: actors fail independently). If the
+    difference may have affected other actors, the whole pool is rejected with `SystemExit`.
     """
 
     def is_accepted(record: MemberRecord | None) -> bool:
@@ -225,7 +235,7 @@ def _verified(stored: Stored, name: str, accept: str = "", without: Sequence[str
     while True:
         try:
             pool, replayed = _replayed(stored, withheld, is_accepted)
-        except ReplayDiffers as error:  # a neighbour has called an actor that is withheld
+        except ReplayDiffers as error:  # another actor in the pool called an actor whose calls are withheld
             raise SystemExit(f"{error.difference}; {remedy(name)}") from error
         differences = replayed.differences()
         refused = {origin: each for origin, each in differences.items() if not is_accepted(pool.records.get(origin))}
@@ -239,18 +249,19 @@ def _verified(stored: Stored, name: str, accept: str = "", without: Sequence[str
     if (record := pool.named(accept)) is not None:
         try:
             pool.wake(record.origin)
-        except OtherCode as error:  # nothing was replayed, so there is nothing to accept
-            raise SystemExit(f"{error}; install what it needs here") from error
+        except OtherCode as error:  # the actor's code cannot be loaded, so there is no replay to accept
+            raise SystemExit(f"{error}; install the actor's dependencies on this host") from error
     return pool, replayed
 
 
 def _replayed(
     stored: Stored, withheld: Iterable[str] = (), is_accepted: Callable[[MemberRecord], bool] = lambda record: False
 ) -> tuple[Pool, Replay]:
-    """Return the pool after all that is stored.
+    """Load a pool's stored snapshot and apply the batches after it. Return the pool and the record of the replay.
 
     Args:
         withheld: the ids of actors whose calls are kept in their records instead of being executed.
+        is_accepted: returns whether the operator accepts a differing replay of an actor's previously withheld calls.
     """
     snapshot = read_snapshot(stored.state)
     if other_python := snapshot.python != PYTHON:
@@ -267,9 +278,10 @@ def _replayed(
             _accept_withheld(pool, record)
     apply_batches(replayed, stored, snapshot)
     pool.notes.suspects = {}
-    for record in unavailable:  # the time in which an actor refused its calls does not count against its ttl
+    for record in unavailable:  # the time in which an actor rejected calls does not count against its ttl
         record.used = max(record.used, replayed.time)
-    if other_python:  # later snapshots say that they are of this version, so no code of the other one may be left
+    # The next snapshot is labelled with this Python version, so it must not contain the old version's bytecode.
+    if other_python:
         begin_step(LOADING, STEP_TIMEOUT_S)
         for origin, record in pool.records.items():
             leaves, record.leaves = record.leaves, ""
@@ -283,21 +295,21 @@ def _replayed(
 
 
 def _accept_withheld(pool: Pool, record: MemberRecord) -> None:
-    """Accept the calls that an earlier restore has withheld from an actor, and log how they differ."""
+    """Execute the calls that an earlier restore withheld from an actor, accept the result, and log any difference."""
     try:
         pool.wake(record.origin)
     except ReplayDiffers as error:
         logger.warning("accepted for %r: %s", record.name, error.reason)
         pool.accept_replay(record)
-    except OtherCode:  # it cannot be loaded here, so its calls stay withheld, with their outcomes
+    except OtherCode:  # the actor cannot be loaded here, so its calls stay withheld, with their outcomes
         pass
 
 
 def alone(pool: Pool, name: str, settings: Settings | None) -> tuple[Description, Snapshot] | None:
-    """A member as an object of its own is stored; None: there is no such member.
+    """Return a pooled actor's description and snapshot as a stand-alone actor, or None if it is not in the pool.
 
     Args:
-        settings: of the pool.
+        settings: the pool's settings, from which the actor's are derived.
     """
     if (record := pool.named(name)) is None:
         return None
@@ -310,12 +322,12 @@ def alone(pool: Pool, name: str, settings: Settings | None) -> tuple[Description
     member.use_modules()
     first = join_snapshot(b"", member.packed(), member.mail.snapshot())
     code = read_code(member.pooled.code)
-    begins = Snapshot(record.kind, code, first, b"", record.used, record.atomic, origin=record.origin)
-    return Description(name, record.kind, settings_of(record, settings)), begins
+    snapshot = Snapshot(record.kind, code, first, b"", record.used, record.atomic, origin=record.origin)
+    return Description(name, record.kind, settings_of(record, settings)), snapshot
 
 
 def exported(export: bytes, settings: Settings | None) -> tuple[Description, Snapshot] | None:
-    """The same of a member that a pool has exported."""
+    """Return the description and snapshot, as a stand-alone actor, of an actor that a pool has exported."""
     record, pooled = read_export(export)
     pool = Pool(pool_loading(ObjectModules()))
     pool.add(record, pooled)
@@ -323,11 +335,11 @@ def exported(export: bytes, settings: Settings | None) -> tuple[Description, Sna
 
 
 def settings_of(record: MemberRecord, pool: Settings | None) -> Settings:
-    """Those of a member that gets processes of its own."""
-    most = NO_LIMIT if record.state_bytes == shape_for(NO_LIMIT).limit else record.state_bytes
-    own = msgspec.structs.replace(pool or USUAL, state_bytes=most, atomic=record.atomic)
+    """Return a pooled actor's settings as a stand-alone actor: its pool's, with its own limit, atomicity and ttl."""
+    limit = NO_LIMIT if record.state_bytes == shape_for(NO_LIMIT).limit else record.state_bytes
+    own = msgspec.structs.replace(pool or USUAL, state_bytes=limit, atomic=record.atomic)
     return msgspec.structs.replace(own, ttl=record.ttl)
 
 
 USUAL = Settings(3, 3, None, NO_LIMIT, {}, {}, False)
-"""The settings of a pool, and of an object that says nothing else."""
+"""The settings of a pool, and of an actor that was created without options."""

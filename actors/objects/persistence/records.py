@@ -1,4 +1,7 @@
-"""What is stored of an object, and how to read it. This needs no Ray, which takes long to import."""
+"""The records that describe a stored actor, and the heartbeats that show whether a cluster owns it.
+
+An *epoch* is a period in which one cluster owns the actor. This module does not import Ray, which is slow to import.
+"""
 
 from __future__ import annotations
 
@@ -23,17 +26,17 @@ from rayrdma.storage.operations import Epochs, Steps
 from rayrdma.storage.paths import similar_places
 
 ALIVE = 3.0
-"""Seconds without a sign of life after which a cluster that had the object counts as dead."""
+"""The time without a new heartbeat after which the cluster that owned an actor is considered dead."""
 PYTHON = "{}.{}".format(*sys.version_info)
 
 
 class Description(Record, frozen=True):
-    """What each epoch says about the object, for who does not need all that is stored.
+    """The summary of an actor in each epoch's claim file, for readers that do not need the actor's state.
 
     Attributes:
-        name: of the object.
-        kind: the name of its class.
-        settings: as `Storage` has them.
+        name: the actor's full name.
+        kind: the name of the actor's class.
+        settings: the options that the actor was created with; None if it cannot be recreated from its name alone.
     """
 
     name: str
@@ -42,19 +45,21 @@ class Description(Record, frozen=True):
 
 
 class Snapshot(Record, frozen=True):
-    """What a stored snapshot has, beside the slot.
+    """The content of a stored snapshot. Its slot is in the name of its file.
 
     Attributes:
-        kind: the name of the object's class.
-        code: of the class.
-        first: the object in its first state, by cloudpickle, and its mail, if this is the epoch's first snapshot.
-        state: of the log, else.
-        time: of the log, in nanoseconds, at the beginning of the epoch.
-        atomic: whether methods that raise change nothing.
-        batches: that come after that state, and are in this snapshot, too, for it was in a backup.
-        python: the version that has written it. Others may not read the classes of a script, which no module has.
-        origin: by which messages know the object.
-        stuck: whether a message of the object to itself was due all through the last epoch. It may end its process.
+        kind: the name of the actor's class.
+        code: the class and its modules, as of the start of the epoch.
+        first: in an epoch's first snapshot, the pickled actor and its outbox; otherwise empty.
+        state: in a later snapshot, the log's state, which consists of the sessions and the actor; otherwise empty.
+        time: in an epoch's first snapshot, the log's timestamp at the start of the epoch, in nanoseconds.
+        atomic: whether a method that raises leaves the state unchanged.
+        batches: the batches to replay on top of the state. Only a snapshot that comes from a backup has any.
+        python: the version of Python that wrote the snapshot. Another version cannot run the code of a class that was
+            pickled by value, such as one defined in a script.
+        origin: the actor id, by which messages address the actor.
+        stuck: whether a message from the actor to itself was pending throughout the previous epoch, which suggests that
+            executing it kills the process.
     """
 
     kind: str
@@ -73,60 +78,64 @@ _read_description = msgspec.msgpack.Decoder(Description).decode
 read_snapshot = msgspec.msgpack.Decoder(Snapshot).decode
 
 
-def read_description(place: str) -> Description | None:
-    """That of the object that is stored there; None: there is none.
+def read_description(path: str) -> Description | None:
+    """Return the description of the actor that is stored at a path, or None if there is none or it was stopped.
 
     Raises:
-        EnvironmentProblem: it is damaged.
+        EnvironmentProblem: the claim file that holds the description is damaged.
     """
-    begun = run(files_in(place), read_about())
-    if begun == NO_CLAIM:
+    claim = run(files_in(path), read_about())
+    if claim == NO_CLAIM:
         raise EnvironmentProblem(
-            "the file that says what it is is damaged; who makes such an object gets it all the same"
+            "the actor's claim file is damaged; create the actor with its class and name to restore its state"
         )
-    return None if begun is None else _read_description(begun.about)
+    return None if claim is None else _read_description(claim.about)
 
 
-def similar_names(place: str) -> list[str]:
-    """The names of stored objects that are much like that of the one at ``place``, which is not there."""
+def similar_names(path: str) -> list[str]:
+    """Return the names of stored actors that resemble that of the missing actor at a path, as suggestions."""
     found = []
-    for other in similar_places(place):
-        with suppress(EnvironmentProblem):  # it is damaged
-            if (about := read_description(other)) is not None:
-                found.append(about.name)
+    for other in similar_places(path):
+        with suppress(EnvironmentProblem):  # do not suggest an actor whose description is damaged
+            if (description := read_description(other)) is not None:
+                found.append(description.name)
     return found
 
 
 def expect_dead(name: str, files: StorageFiles, advice: str = "") -> None:
-    """Check that no other cluster has the actor now, by waiting for its next heartbeat. Clocks are never compared.
+    """Raise EnvironmentProblem if another running cluster owns the actor.
+
+    This waits up to `ALIVE` seconds for a new heartbeat, or less if the last heartbeat's process is on this host and
+    has exited. It never compares the clocks of different hosts.
 
     Args:
-        advice: ends the error message, in place of the advice for a cluster.
+        advice: the fix with which the error message ends; empty for the default, which suggests ``take_over=True``.
     """
     seen = last_sign(files)
     if seen is None:
         return
-    until = time.monotonic() + ALIVE
+    deadline = time.monotonic() + ALIVE
     while not (seen.pid_namespace == pid_namespace() and is_ending(seen.pid)):
-        if time.monotonic() > until:
+        if time.monotonic() > deadline:
             return
         time.sleep(ALIVE / 10)
         if last_sign(files) != seen:
             advice = advice or (
-                f"end that one first, take its object away by rayrdma.get_actor({name!r}, take_over=True), or take "
-                "another name or storage_path"
+                f"stop that cluster, or take the actor over with rayrdma.get_actor({name!r}, take_over=True)"
             )
-            raise EnvironmentProblem(f"{name!r} is alive on {seen.host}, in a Ray that has the same storage; {advice}")
+            raise EnvironmentProblem(
+                f"{name!r} is running on {seen.host}, in a Ray cluster with the same storage path; {advice}"
+            )
 
 
 def sign_of_life(journal: Journal) -> Steps[None]:
-    """Say that the object lives in this process. Raises Moved: another cluster has it."""
+    """Return the storage operations that write this process's heartbeat. They raise `Moved` if it lost ownership."""
     return journal.sign(socket.gethostname(), os.getpid(), time.time(), pid_namespace())
 
 
 def last_sign(files: StorageFiles) -> SignOfLife | None:
-    """The newest one of the clusters that have had the object."""
+    """Return the newest heartbeat of the latest epoch that has one, or None if no cluster has written any."""
     for epoch in sorted(files.carry_out(Epochs()), reverse=True):
-        if (sign := run(files, read_sign(epoch))) is not None:
-            return sign
+        if (heartbeat := run(files, read_sign(epoch))) is not None:
+            return heartbeat
     return None

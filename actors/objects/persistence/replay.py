@@ -1,6 +1,6 @@
-"""Replays what is stored of a stand-alone actor. This runs user code, so it belongs in a process of its own.
+"""Replays the stored calls of a stand-alone actor. A replay runs user code, so call these functions in a subprocess.
 
-A function here ends that process with `SystemExit` and one line if the actor cannot be restored faithfully.
+If the actor cannot be restored faithfully, they raise `SystemExit` with a one-line message for the parent process.
 """
 
 from __future__ import annotations
@@ -33,15 +33,15 @@ from rayrdma.storage.journal import Stored
 
 LOADING, SAVING = "loading its state", "pickling its state"
 STEP_TIMEOUT_S = 600.0
-"""For loading or pickling a state, and for a batch whose duration was not stored."""
+"""The timeout for loading or pickling a state, and for replaying a batch whose original duration was not stored."""
 BATCH_TIMEOUT_S, BATCH_SLOWDOWN = 120.0, 30
-"""A batch may take this long, plus this many times as long as it first took."""
+"""A replayed batch may take `BATCH_TIMEOUT_S`, plus `BATCH_SLOWDOWN` times its original duration."""
 
 logger = logging.getLogger(__name__)
 
 
 def replay(shape: LogShape, stored: Stored, name: str, accept: bool = False) -> Snapshot:
-    """Return what is stored as the first snapshot of another epoch.
+    """Replay an actor's stored state, and return the result as the snapshot from which the next cluster starts.
 
     Args:
         accept: whether to keep the result of a replay that differs from the acknowledged calls.
@@ -51,7 +51,7 @@ def replay(shape: LogShape, stored: Stored, name: str, accept: bool = False) -> 
         expect_no_code(snapshot.kind)
     modules = ObjectModules()
     machine = _first_machine(modules, snapshot)
-    waited = machine.mail.next_to_itself
+    pending_before = machine.mail.next_to_itself
     apply_batches(replayed := start_replay(machine, shape, snapshot), stored, snapshot)
     for difference in replayed.differences().values():
         if not accept:
@@ -66,24 +66,25 @@ def replay(shape: LogShape, stored: Stored, name: str, accept: bool = False) -> 
     if other_python:
         code = msgspec.structs.replace(code, kind=dumps(type(machine.value)))
     first = join_snapshot(b"", state, machine.mail.snapshot())
-    stuck = 0 < waited == machine.mail.next_to_itself
+    stuck = 0 < pending_before == machine.mail.next_to_itself
     return Snapshot(snapshot.kind, code, first, b"", replayed.time, origin=snapshot.origin, stuck=stuck)
 
 
 def _first_machine(modules: ObjectModules, snapshot: Snapshot) -> ObjectMachine:
     begin_step(LOADING, STEP_TIMEOUT_S)
     modules.use(snapshot.code)
-    _, first, mail = split_snapshot(snapshot.first)
+    _, first, outbox = split_snapshot(snapshot.first)
     machine = (AtomicMachine if snapshot.atomic else ObjectMachine)(None, load=loading(modules, snapshot.code))
-    # The constructor would check that the value can be copied, which takes long if it is large.
+    # Assign the value directly: the constructor would check that it can be copied, which is slow for a large state.
     machine.value = load_snapshot(first) if first else object.__new__(cloudpickle.loads(snapshot.code.kind))
-    machine.mail = Mail(mail)
-    machine.vetted = bool(snapshot.origin)  # versions that knew no origin also stored calls that nobody could load
+    machine.mail = Mail(outbox)
+    # Releases that stored no actor id also stored calls without checking that they can be loaded.
+    machine.vetted = bool(snapshot.origin)
     return machine
 
 
 def start_replay(machine: ObjectMachine | Pool, shape: LogShape, snapshot: Snapshot) -> Replay:
-    """Bring a state machine from the first state of an epoch to a stored snapshot."""
+    """Advance a state machine from its initial state to a stored snapshot, and return a `Replay` for later batches."""
     sessions = sessions_of(machine, shape.sessions, MemorySet(0, ()), room=1 << 60, tidy=1 << 60)
     sessions.time = snapshot.time
     if snapshot.state:
@@ -92,7 +93,7 @@ def start_replay(machine: ObjectMachine | Pool, shape: LogShape, snapshot: Snaps
 
 
 def apply_batches(replayed: Replay, stored: Stored, snapshot: Snapshot, count: int | None = None) -> None:
-    """Apply the batches after the snapshot, or the first ``count`` of them."""
+    """Apply the stored batches that follow the snapshot: all of them, or only the first ``count``."""
     batches = (*snapshot.batches, *stored.batches)[:count]
     for slot, data in enumerate(batches, stored.slot - len(snapshot.batches) + 1):
         batch, outcomes = read_stored_batch(data)
@@ -102,18 +103,18 @@ def apply_batches(replayed: Replay, stored: Stored, snapshot: Snapshot, count: i
 
 
 def warn_unverified(name: str, replayed: Replay) -> None:
-    """Log the calls without stored outcomes that have raised an error which points to a missing library."""
+    """Warn about each replayed call that has no stored outcome and raised an error that suggests a changed library."""
     for call, error in replayed.unverified.items():
         if error.startswith(("ImportError", "ModuleNotFoundError", "AttributeError", "NameError", "TypeError")):
             logger.warning(
-                "restoring %r: replaying %s raises %s; the release that stored it did not record whether it did so at "
-                "first, so check the state",
+                "restoring %r: replaying %s raises %s; the release that stored the call did not record whether it "
+                "raised originally, so check the actor's state",
                 *(name, call, error),
             )
 
 
 def _pickled(machine: ObjectMachine) -> bytes:
-    """Return the state as replicas will load it. Raises UsageError with the attribute that cannot be copied."""
+    """Return the actor's pickled state. Raise UsageError, which names the attribute, if it cannot be copied."""
     begin_step(SAVING, STEP_TIMEOUT_S)
     try:
         state = dumps(machine.value)
@@ -125,7 +126,11 @@ def _pickled(machine: ObjectMachine) -> bytes:
 
 
 def _unsavable(error: UsageError, modules: ObjectModules, shape: LogShape, stored: Stored, name: str) -> str:
-    """Explain a final state that cannot be copied: find the batch that made it so, and the time just before that."""
+    """Return the error message for a replayed state that cannot be pickled.
+
+    A binary search finds the batch that made the state unpicklable. The message names that call, and the command that
+    backs up the state just before it.
+    """
     snapshot = read_snapshot(stored.state)
     batches = (*snapshot.batches, *stored.batches)
 
@@ -148,6 +153,6 @@ def _unsavable(error: UsageError, modules: ObjectModules, shape: LogShape, store
     before = datetime.fromtimestamp(batch.time / 1e9).astimezone() - timedelta(microseconds=2)
     command = shlex.join(("rayrdma", "backup", name, "FILE", "--at", before.isoformat()))
     return (
-        f"since {after(count - 1)[1].describe(batch)}, {problem}; get the state before that call with `{command}`, "
-        "and put it back with `rayrdma restore --replace`"
+        f"since {after(count - 1)[1].describe(batch)}, {problem}; back up the state before that call with `{command}`, "
+        "and restore it with `rayrdma restore --replace`"
     )

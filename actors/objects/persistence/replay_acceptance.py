@@ -1,4 +1,4 @@
-"""Lets an operator keep the result of a replay that differs from the acknowledged calls. It needs no Ray."""
+"""Lets an operator keep the result of a replay that differs from the acknowledged calls. This module needs no Ray."""
 
 from __future__ import annotations
 
@@ -14,24 +14,24 @@ from rayrdma.storage.paths import place_of, without_keys
 
 
 def accept_replay(storage_path: str, name: str) -> None:
-    """Replay the stored calls of an actor here, and store the result as its state. Each difference is logged.
+    """Replay an actor's stored calls on this host, and store the result as its state. Log each difference.
 
     Args:
-        name: of an actor, or of a pool to accept the replay of all its actors.
+        name: the name of an actor, or the name of a pool to accept the replay of all its actors.
     Raises:
-        EnvironmentProblem: a cluster has the actor or its pool, or it cannot be opened for another reason.
-        UsageError: there is no such actor.
+        EnvironmentProblem: a running cluster owns the actor or its pool, or the actor cannot be opened.
+        UsageError: no actor of that name is stored.
     """
-    place = place_of(storage_path, name)
-    if read_description(place) is None:
-        place = next((pool for pool in stored_pools(storage_path).values() if name in read_names(pool)), place)
-    if (about := read_description(place)) is None:
-        there = listed(stored_actor_names(storage_path))
-        raise UsageError(f"there is no actor {name!r} in {without_keys(storage_path)}; there are {there}")
-    expect_dead(about.name, files_in(place), "stop that Ray first")
-    begin_with(place, about, partial(_accepted, about.name, place, name), anew=False)
+    path = place_of(storage_path, name)
+    if read_description(path) is None:
+        path = next((pool for pool in stored_pools(storage_path).values() if name in read_names(pool)), path)
+    if (description := read_description(path)) is None:
+        names = listed(stored_actor_names(storage_path))
+        raise UsageError(f"there is no actor {name!r} in {without_keys(storage_path)}; stored actors: {names}")
+    expect_dead(description.name, files_in(path), "stop that cluster first")
+    begin_with(path, description, partial(_accepted, description.name, path, name), discard_stored=False)
 
 
-def _accepted(stored_name: str, place: str, name: str, stored: Stored | None) -> tuple[int, Snapshot]:
+def _accepted(stored_name: str, path: str, name: str, stored: Stored | None) -> tuple[int, Snapshot]:
     assert stored is not None
-    return 0, replay_elsewhere(stored_name, place, stored, accept=name)
+    return 0, replay_elsewhere(stored_name, path, stored, accept=name)

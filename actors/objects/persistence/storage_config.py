@@ -19,17 +19,17 @@ from rayrdma.model.regions import ENCODE, Record
 from rayrdma.storage.paths import absolute, is_bucket, place_of, storage_path_of
 
 BUCKET_FLUSH = 1.0
-"""Seconds for which a bucket may lack what was answered, if nobody says otherwise: it takes long to write there."""
+"""The default ``flush_seconds`` for a bucket: how long an acknowledged call may stay unstored. Buckets are slow."""
 VARIABLE = "RAYRDMA_STORAGE_PATH"
 TOLD = "an object is not stored"
-"""The key under which a Ray knows that its user was told so."""
+"""The key in Ray's key-value store that records that this cluster has already warned about an unstored actor."""
 
 _asked: set[tuple[str, tuple[str, str] | None]] = set()
 logger = logging.getLogger(__name__)
 
 
 class JobStorage(Record, frozen=True):
-    """What `rayrdma.init` said."""
+    """The storage options that a Ray job passed to `rayrdma.init`. An empty or None field was not specified."""
 
     storage_path: str = ""
     flush_seconds: float | None = None
@@ -50,36 +50,40 @@ def _job_key() -> str:
 
 
 def storage_of(name: str, storage_path: str | Path | None, settings: Settings | None = None) -> Storage | None:
-    """Where the object of this full name is stored; None: it ends with its Ray.
+    """Return where and how an actor is stored, or None if it is not stored and so ends with its Ray cluster.
 
     Args:
-        storage_path: as the object says it; None: it does not, and empty: nowhere.
-        settings: as `Storage` has them.
+        name: the actor's full name. An actor without a name is never stored.
+        storage_path: the actor's own option. None falls back to the job and then to the environment, and an empty
+            string disables storage.
+        settings: the options that the actor is created with; None if it cannot be recreated from its name alone.
     """
     if not name or storage_path == "":
         return None
-    told = _internal_kv_get(_job_key(), namespace=NAMESPACE)
-    job = JobStorage() if told is None else _read_job(told)
+    encoded = _internal_kv_get(_job_key(), namespace=NAMESPACE)
+    job = JobStorage() if encoded is None else _read_job(encoded)
     path = storage_path or job.storage_path or _said_by_environment()
     if not path:
         return None
-    place = place_of(path, name)
-    if bucket := is_bucket(place):
-        share_credentials(storage_path_of(place))
+    actor_path = place_of(path, name)
+    if bucket := is_bucket(actor_path):
+        share_credentials(storage_path_of(actor_path))
 
-    def said(option: str, usual: float) -> float:
-        values = (getattr(who, option, None) for who in (settings, job))
-        return next((value for value in values if value is not None), usual)
+    def resolve(option: str, default: float) -> float:
+        values = (getattr(source, option, None) for source in (settings, job))
+        return next((value for value in values if value is not None), default)
 
-    flush_seconds = said("flush_seconds", BUCKET_FLUSH if bucket else 0.0)
-    if settings is not None and settings.keep is None:  # so that later clusters know, whose jobs may not say it
+    flush_seconds = resolve("flush_seconds", BUCKET_FLUSH if bucket else 0.0)
+    # Store the job's retention time with the actor, because later jobs may not specify it.
+    if settings is not None and settings.keep is None:
         settings = msgspec.structs.replace(settings, keep=job.keep)
-    return Storage(name, place, settings, flush_seconds, said("keep", 0.0))
+    return Storage(name, actor_path, settings, flush_seconds, resolve("keep", 0.0))
 
 
 def expect_folder(storage_path: str | Path | None) -> None:
-    """Raise UsageError if a file is where an object is to be stored, before a Ray is started for that object."""
-    if storage_path is None and not ray.is_initialized():  # so no job has said anything, either
+    """Raise UsageError if the storage path is malformed or names a file. This check is cheap, and needs no Ray."""
+    # Without Ray there is no job setting, so the environment applies.
+    if storage_path is None and not ray.is_initialized():
         storage_path = _said_by_environment()
     absolute(storage_path or "")
 
@@ -87,44 +91,55 @@ def expect_folder(storage_path: str | Path | None) -> None:
 def _said_by_environment() -> str:
     path = os.environ.get(VARIABLE, "")
     if path and "://" not in path and not os.path.isabs(os.path.expanduser(path)):
-        absolute(path)  # refuses a mistyped URI without showing its credentials
-        raise UsageError(f"{VARIABLE}={path} would be another folder for each process; give the whole path")
+        absolute(path)  # rejects a mistyped URI first, because the error below would show its credentials
+        raise UsageError(f"{VARIABLE}={path} is relative to each process's working directory; use an absolute path")
     return path
 
 
 def tell_that_it_ends(name: str) -> None:
-    """Say in one line that this object is not stored, if it is the first one of this Ray."""
+    """Warn that an actor is not stored. Only the first such actor in a Ray cluster causes a warning."""
     _tell_once(
         TOLD,
-        f"{name!r} is not stored, and ends with this Ray; to keep objects say rayrdma.init(storage_path=...), or set "
-        f"{VARIABLE}",
+        f"{name!r} is not stored, and will be lost when this Ray cluster stops; to store actors, call "
+        f"rayrdma.init(storage_path=...) or set {VARIABLE}",
     )
 
 
-def tell_where(name: str, there: Storage | None, wanted: Storage) -> None:
-    """Say in one line that an object that is alive is not stored where somebody believes it is."""
-    if there is None or there.place != wanted.place:
-        stored = "is not stored, and ends with this Ray" if there is None else f"is stored in {there.where}"
+def tell_where(name: str, actual: Storage | None, wanted: Storage) -> None:
+    """Warn once if a running actor's storage path, ``flush_seconds`` or ``keep`` differs from the requested one.
+
+    Args:
+        actual: the storage of the running actor; None if it is not stored.
+        wanted: the storage that the caller requested.
+    """
+    if actual is None or actual.place != wanted.place:
+        stored = "is not stored" if actual is None else f"is stored in {actual.where}"
         _tell_once(
             f"{name} {wanted.where}",
-            f"{name!r} was made before, and {stored}, not in {wanted.where}; what is there waits for the next Ray",
+            f"{name!r} is already running and {stored}; the requested path {wanted.where} is ignored, and its contents "
+            "are left unchanged, until the next Ray cluster",
         )
         return
     for option in "flush_seconds", "keep":
         value = getattr(wanted.settings, option, None)
-        if value not in (None, had := getattr(there, option)):
+        if value not in (None, current := getattr(actual, option)):
             _tell_once(
-                f"{name} {option}", f"{name!r} has {option}={had:g}, and {option}={value:g} from the next Ray on"
+                f"{name} {option}",
+                f"{name!r} is already running with {option}={current:g}; "
+                f"{option}={value:g} applies from the next Ray cluster",
             )
 
 
-def _tell_once(key: str, what: str) -> None:
+def _tell_once(key: str, message: str) -> None:
     if _first_time(key, connection()) and not _internal_kv_put(key, b"", overwrite=False, namespace=NAMESPACE):
-        logger.warning(what)
+        logger.warning(message)
 
 
 def _first_time(key: str, ray: tuple[str, str] | None) -> bool:
-    """Whether this process has not asked Ray for a key yet. To ask takes longer than to make an object in a pool."""
+    """Return whether this process sees a key for the first time in this Ray connection.
+
+    This saves a request to Ray's key-value store, which takes longer than creating a pooled actor.
+    """
     new = (key, ray) not in _asked
     if len(_asked) > 1_000:
         _asked.clear()
@@ -132,18 +147,18 @@ def _first_time(key: str, ray: tuple[str, str] | None) -> bool:
     return new
 
 
-def note_taken(birth: str) -> None:
-    """Let this Ray know that another one has taken an object. Else its handles here would take it back."""
-    _internal_kv_put(f"taken {birth}", b"", namespace=NAMESPACE)
+def note_taken(instance_id: str) -> None:
+    """Record in this Ray cluster that another cluster took over an actor, so that local handles do not take it back."""
+    _internal_kv_put(f"taken {instance_id}", b"", namespace=NAMESPACE)
 
 
-def was_taken(birth: str) -> bool:
-    """Whether another Ray has taken an object from this one."""
-    return _internal_kv_get(f"taken {birth}", namespace=NAMESPACE) is not None
+def was_taken(instance_id: str) -> bool:
+    """Return whether another cluster took over the actor with this instance id from this cluster."""
+    return _internal_kv_get(f"taken {instance_id}", namespace=NAMESPACE) is not None
 
 
 def expect_seconds(**options: float | None) -> None:
-    """Raise UsageError if one of these is no number of seconds."""
+    """Raise UsageError unless each option is None or a non-negative number of seconds."""
     for name, seconds in options.items():
         if seconds is not None and not (isinstance(seconds, int | float) and seconds >= 0):
-            raise UsageError(f"{name} is a number of seconds, not {seconds!r}")
+            raise UsageError(f"{name} must be a non-negative number of seconds, not {seconds!r}")

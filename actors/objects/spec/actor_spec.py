@@ -1,4 +1,4 @@
-"""What a replicated object is made of, as whoever makes it says it."""
+"""The specification of a replicated actor: its class, initial state, size, placement and storage."""
 
 from __future__ import annotations
 
@@ -25,27 +25,28 @@ from rayrdma.version import FORMAT, VERSION
 
 
 class NotRestored(EnvironmentProblem):
-    """What is stored of an object can not be had, or it has no room, so there is none."""
+    """The actor was not created: its stored state cannot be restored, or there is not enough shared memory for it."""
 
 
 class Unavailable(EnvironmentProblem):
-    """A manager cannot restart or finish stopping yet, and keeps trying. The actor keeps its name meanwhile."""
+    """The actor's manager cannot restart or finish stopping yet, and is retrying. The name stays reserved meanwhile."""
 
 
 @dataclass(frozen=True)
 class Storage:
-    """Where an object is kept, so that another cluster can go on with it.
+    """Where and how an actor is stored, so that another cluster can restore it.
 
     Attributes:
-        name: of the object.
-        place: of its files.
-        settings: that it was made with; None: its name alone is not enough to make it.
-        flush_seconds: so long what was answered may not be stored yet.
-        keep: so many seconds every state stays there.
-        take_over: whether another cluster loses it that still lives.
-        epoch: that this cluster is there.
-        began: the time of the log at the beginning of that, in nanoseconds.
-        stuck: as the first `Snapshot` of that says.
+        name: the actor's full name.
+        place: the path or URI of the actor's own directory below the storage path.
+        settings: the options that the actor was created with; None if it cannot be recreated from its name alone.
+        flush_seconds: how long an acknowledged call may remain unstored.
+        keep: for how many seconds every earlier state remains restorable.
+        take_over: whether to take the actor from another cluster that is still running it.
+        epoch: the number of this cluster's period of ownership in the storage; 0 until the cluster has claimed one.
+        began: the log's timestamp at the start of the epoch, in nanoseconds.
+        stuck: whether a message from the actor to itself was pending throughout the previous epoch, which suggests that
+            executing it kills the process.
     """
 
     name: str
@@ -60,39 +61,41 @@ class Storage:
 
     @property
     def where(self) -> str:
-        """The place for people to read."""
+        """The path of the actor's directory for display, without credentials and URI options."""
         return without_keys(self.place)
 
     def of(self, name: str, settings: Settings | None) -> Storage:
-        """That of another object beside this one, which is kept as long, and loses as little."""
+        """Return the storage of another actor in this storage path, with the same ``flush_seconds`` and ``keep``."""
         return Storage(name, beside(self.place, name), settings, self.flush_seconds, self.keep)
 
 
 @dataclass(frozen=True)
 class ObjectSpec:
-    """An object to be.
+    """Everything that is needed to create a replicated actor and to connect to it.
 
     Attributes:
-        kind: the name of its class.
-        reads: its methods, and whether they only read.
-        first: the object in its first state, by cloudpickle.
-        replicas: that live in actors of their own.
-        shape: of the log; it says how large the state may be.
-        machines: that have a part of it at first, by Ray's names; where it is made is the first.
-        processes: that may hold it at a time.
-        regions: of its memories, beside those of the log.
-        needs: of the machines that take the place of lost ones.
-        code: of its class, with which replicas begin.
-        present: of its class, which they run by now.
-        storage: where it is kept, if it outlives its Ray.
-        atomic: whether a method that raises changes nothing.
-        namespace: of the jobs that find it by its name; empty: of those without one; None: of all.
-        format: of the version of this package that made it.
-        birth: what no other object has: the next one of this name does not find the memories of this one.
-        origin: the same, but a stored object keeps it from cluster to cluster.
-        ttl: seconds after its last call at which it ends; 0: never.
-        job: that has made it, and whose modules its processes have.
-        moved: why it has left its pool, if it was in one.
+        kind: the name of the actor's class.
+        reads: maps each public method's name to whether the method is read-only.
+        first: the actor's initial state, pickled with cloudpickle.
+        replicas: the number of replicas that run in their own Ray actors.
+        memories: the number of copies of the log.
+        shape: the log's dimensions, including the maximum size of the state.
+        machines: the ids of the Ray nodes that host the actor initially. The first is the node on which it is created.
+        processes: the maximum number of processes that can run a replica at the same time.
+        regions: additional regions of registers in each memory (log copy), besides those of the log.
+        needs: the resources and labels that a node must have to replace a lost node.
+        code: the version of the class with which replicas start.
+        present: the version of the class that replicas run now, after any upgrades.
+        storage: where the actor is stored; None if it ends with its Ray cluster.
+        atomic: whether a method that raises leaves the state unchanged.
+        namespace: the Ray namespace whose jobs find the actor by its name. Empty means the jobs without a namespace,
+            and None means all jobs.
+        format: the format number of the rayrdma version that created the actor.
+        birth: the unique instance id, which keeps a later actor of the same name from finding this one's log copies.
+        origin: the unique actor id. Unlike the instance id, a stored actor keeps it from one cluster to the next.
+        ttl: the seconds after its last call at which the actor stops; 0 means never.
+        job: the Ray job that created the actor, and whose modules the actor's processes can import.
+        moved: why the actor was moved out of its pool; empty if it was not.
     """
 
     kind: str
@@ -119,7 +122,7 @@ class ObjectSpec:
 
     @property
     def is_pool(self) -> bool:
-        """Whether its state is many objects."""
+        """Whether the actor is a pool, whose state holds many pooled actors."""
         return self.kind == POOL
 
     @property
@@ -132,7 +135,7 @@ class ObjectSpec:
         return self.kind.endswith(")")
 
     def of_member(self, facts: MemberFacts) -> ObjectSpec:
-        """What a member of this pool is made of, as far as its callers and its courier have to know."""
+        """Return the spec of an actor in this pool, with the fields that its callers and its outbox dispatcher need."""
         storage = None if self.storage is None else self.storage.of(facts.name, self.storage.settings)
         return replace(
             self,
@@ -147,36 +150,41 @@ class ObjectSpec:
         )
 
     def folder(self, name: str, machine: str) -> str:
-        """The name of the folder that the object ``name`` has on a machine."""
+        """Return the name of the shared-memory directory of the actor ``name`` on the node with the id ``machine``."""
         return f"rayrdma-{hashlib.blake2b(f'{machine}/{name}/{self.birth}'.encode(), digest_size=8).hexdigest()}"
 
     def upgraded(self, version: bytes) -> ObjectSpec:
-        """The same after an upgrade to this version, as `UPGRADE` takes it. Replicas begin as before."""
+        """Return the spec after an upgrade. ``code`` is unchanged, so replicas still start with the original version.
+
+        Args:
+            version: the encoded `ClassCode` of the new version; empty if there was no upgrade.
+        """
         if not version:
             return self
         code = read_code(version)
         return replace(self, reads=code.methods, present=code)
 
     def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
-        """The arguments of a call as they go into the log.
+        """Return the arguments of a call, serialized for the log.
+
+        The caller checks their size, because a call that the log rejected would delay the next call.
 
         Raises:
-            UsageError: they can not go there, or there is no room for them. If the log had to say that, the next call
-                would have to wait.
+            UsageError: the arguments cannot be serialized, or exceed the actor's size limit.
         """
-        arguments, most = packed(args, kwargs, self.storage is not None), self.shape.limit
-        if len(arguments) > most:
+        arguments, limit = packed(args, kwargs, self.storage is not None), self.shape.limit
+        if len(arguments) > limit:
             raise UsageError(
-                f"arguments of {len(arguments)} bytes are too large for this object, which takes {most}: make it with "
-                "more state_bytes"
+                f"arguments of {len(arguments)} bytes are too large for this actor, whose limit is {limit} bytes; "
+                "create it with a larger state_bytes"
             )
         return arguments
 
     def only_reads(self, method: str) -> bool:
-        """Whether a method changes nothing.
+        """Return whether a method is read-only.
 
         Raises:
-            AttributeError: there is no such method.
+            AttributeError: the actor has no such method.
         """
         if method not in self.reads:
             if method in (UPGRADE, CLASS_VERSION) or method.startswith(MAIL):
@@ -187,26 +195,31 @@ class ObjectSpec:
         return self.reads[method]
 
     def skips_log(self, method: str) -> bool:
-        """Whether a call is made as a read. Where there is a ttl the log has to know of reads, too."""
+        """Return whether a call to a method is served as a read, without an entry in the log.
+
+        If the actor has a ttl, even read-only methods go through the log, because each call postpones the expiry.
+        """
         if self.kind == POOL:
             return method in OWN_READS or method.startswith(CLASS_VERSION)
         return self.only_reads(method) and (not self.ttl or method == CLASS_VERSION)
 
 
-def expect_spec(name: str, told: ObjectSpec | EnvironmentProblem | str) -> ObjectSpec:
-    """That of the object ``name``, as `Gateway.describe` told it.
+def expect_spec(name: str, response: ObjectSpec | EnvironmentProblem | str) -> ObjectSpec:
+    """Return the spec in a response of `Gateway.describe`, or raise the error that the response stands for.
 
+    Args:
+        response: the actor's spec, an error, or the version of rayrdma that the actor runs on if that is incompatible.
     Raises:
-        EnvironmentProblem: it was made by another version of this package.
-        NotRestored: it could not go on with what is stored.
-        Unavailable: its manager cannot restart yet.
-        ObjectStopped: its memories are gone, and its name is about to be released.
+        EnvironmentProblem: the actor was created by an incompatible version of rayrdma.
+        NotRestored: the actor's stored state could not be restored.
+        Unavailable: the actor's manager cannot restart yet.
+        ObjectStopped: the actor's log copies are gone, and its name is about to be released.
     """
-    if isinstance(told, EnvironmentProblem):
-        raise told
-    if isinstance(told, str):
+    if isinstance(response, EnvironmentProblem):
+        raise response
+    if isinstance(response, str):
         raise EnvironmentProblem(
-            f"{name!r} runs on rayrdma {told}, but this process has {VERSION} (format {FORMAT}); install the same "
+            f"{name!r} runs on rayrdma {response}, but this process has {VERSION} (format {FORMAT}); install the same "
             "version for both"
         )
-    return told
+    return response

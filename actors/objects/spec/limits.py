@@ -1,4 +1,4 @@
-"""How large an object may become: by what its user says, and by what its machine has free."""
+"""The size limits of an actor's state: the configured limit, and the one that the node's free memory imposes."""
 
 from __future__ import annotations
 
@@ -12,30 +12,39 @@ from rayrdma.replication.consensus.entries import LogShape
 from rayrdma.transports import SHARED_MEMORY
 
 NO_LIMIT = 1 << 19
-"""As the ``state_bytes`` of an object: what its machine has room for. It was a limit once, and still is the default."""
+"""The default ``state_bytes``, which means that only the node's free memory limits the state.
+
+Earlier releases enforced this number as a limit. It is now only a sentinel.
+"""
 
 
 def shape_for(state_bytes: int) -> LogShape:
-    """The shape of a log whose state may take so many bytes."""
-    most = ANY_SIZE if state_bytes == NO_LIMIT else state_bytes
-    return LogShape(ring=256, entry_bytes=1 << 16, batch_bytes=1536, chunks=46, chunk_bytes=ANY_SIZE, state_bytes=most)
+    """Return the dimensions of a log whose state may take up to ``state_bytes``, or any size for `NO_LIMIT`."""
+    limit = ANY_SIZE if state_bytes == NO_LIMIT else state_bytes
+    return LogShape(ring=256, entry_bytes=1 << 16, batch_bytes=1536, chunks=46, chunk_bytes=ANY_SIZE, state_bytes=limit)
 
 
 POOL_SHAPE = replace(shape_for(NO_LIMIT), ring=2048)
-"""That of a pool. Its ring lasts while a follower writes a snapshot of thousands of members."""
+"""The dimensions of a pool's log.
+
+The ring is larger, so that it does not wrap around while a follower writes a snapshot of thousands of actors.
+"""
 
 
 def free_memory(shared: bool = True) -> int:
-    """Bytes that can be taken on this machine; if they are ``shared``, in /dev/shm as elsewhere."""
+    """Return the bytes of memory that are available on this node. With ``shared``, they must also fit in /dev/shm."""
     free, folder = bytes_available(), os.statvfs(SHARED_MEMORY)
-    if shared and folder.f_blocks:  # else it has no limit
+    if shared and folder.f_blocks:  # a tmpfs without a size limit reports zero blocks
         return min(free, folder.f_bavail * folder.f_frsize)
     return free
 
 
 def room(size: int = 0) -> int:
-    """The most bytes that the state of an object may take here, beside what its limit says.
+    """Return the largest state, in bytes, that fits in this node's memory, regardless of the configured limit.
 
-    It is ``size`` bytes large now, and as many are in its snapshot. While there is a new one, that takes as much again.
+    A state needs four times its size: the state and its snapshot, and as much again while a new snapshot is written.
+
+    Args:
+        size: the state's current size. The state and its snapshot already occupy twice that, which counts as available.
     """
     return (free_memory() + 2 * size) // 4

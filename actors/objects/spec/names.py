@@ -1,7 +1,7 @@
-"""Names of objects, of which each namespace has its own, as with Ray's own actors.
+"""Validates and qualifies actor names. As with Ray's own actors, each namespace has its own names.
 
-``vision::settings`` is what the jobs of the namespace ``vision`` call ``settings``. By that full name any job finds it.
-Jobs without a namespace share the names without one.
+Jobs in the namespace ``vision`` refer to the actor ``vision::settings`` as ``settings``. Any job can find it by that
+full name. Jobs without a namespace share the names that have none.
 """
 
 from __future__ import annotations
@@ -12,23 +12,23 @@ from rayrdma.model.errors import UsageError
 
 SEPARATOR = "::"
 LONGEST = 4_096
-"""Characters of a name."""
+"""The maximum length of an actor's name."""
 
 
 def expect_name(name: str, namespace: str | None = None) -> None:
-    """Raise UsageError if no object can have this name."""
+    """Raise UsageError if the name or the namespace is invalid, or if both specify a namespace."""
     if not isinstance(name, str):
-        raise UsageError(f"the name of an object is a text, not {name!r}")
+        raise UsageError(f"an actor's name must be a str, not {name!r}")
     if len(name) > LONGEST:
-        raise UsageError(f"the name {name[:20]!r}... has {len(name):,} characters; take one of {LONGEST:,} at most")
+        raise UsageError(f"the name {name[:20]!r}... has {len(name):,} characters; use at most {LONGEST:,}")
     if re.search("[\ud800-\udfff]", name):
-        raise UsageError(f"the name {name!r} is not text in UTF-8, as Ray needs it")
+        raise UsageError(f"the name {name!r} cannot be encoded as UTF-8, which Ray requires; use another name")
     if not isinstance(namespace, str | None):
-        raise UsageError(f"a namespace is a text, not {namespace!r}")
+        raise UsageError(f"a namespace must be a str, not {namespace!r}")
     if namespace is not None and SEPARATOR in name:
-        raise UsageError(f"{name!r} says its namespace itself; leave out namespace={namespace!r}")
+        raise UsageError(f"{name!r} already includes a namespace; remove namespace={namespace!r}")
 
 
 def full_name(namespace: str, name: str) -> str:
-    """What the object is called among all."""
+    """Return an actor's cluster-wide name: ``namespace::name``, or just the name if the namespace is empty."""
     return f"{namespace}{SEPARATOR}{name}" if namespace else name
