@@ -72,9 +72,8 @@ def read_epoch(epoch: int) -> Steps[Stored | None]:
             needed = [name for name, pieces in tails.items() if not 0 < last_slot_in(pieces) <= slot]
             batches, durable, streams = yield from _read_streams(needed)
             durable = max(durable, 0 if heartbeat is None else heartbeat.stored)
-            durable = max(
-                durable, *snapshots.values()
-            )  # a damaged snapshot may have been the only copy of its last slots
+            # A damaged snapshot may have been the only copy of its last slots.
+            durable = max(durable, *snapshots.values())
             last = slot
             while last + 1 in batches:
                 last += 1

@@ -18,7 +18,7 @@ def storage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_a_backup_brings_an_object_back(rayrdma: Command, storage: Path) -> None:
-    rayrdma.fails(64, [f"there is no folder {storage}"], "ls")
+    rayrdma.fails(64, [f"the storage path {storage} does not exist"], "ls")
     storage.mkdir()
     assert rayrdma("ls").output == f"no actor is stored in {storage}\n"
     sell(begin(spec_of(storage))[0], 3, 4)
@@ -26,9 +26,9 @@ def test_a_backup_brings_an_object_back(rayrdma: Command, storage: Path) -> None
     then = datetime.now() + timedelta(hours=1.5)
     for number, options in enumerate([(), ("--at", then.isoformat())]):
         assert rayrdma("backup", "shop", f"shop-{number}", *options).code == 0
-    rayrdma.fails(64, ["shop-0 is there already", "--force"], "backup", "shop", "shop-0", "--at", "2020-01-01")
+    rayrdma.fails(64, ["shop-0 already exists", "--force"], "backup", "shop", "shop-0", "--at", "2020-01-01")
     assert rayrdma("backup", "shop", "shop-0", "--force").code == 0
-    rayrdma.fails(64, ["'shop' is stored in", "--replace"], "restore", "shop-0", "shop")
+    rayrdma.fails(64, ["'shop' is already stored in", "--replace"], "restore", "shop-0", "shop")
     assert rayrdma("restore", "shop-0", "cart").code == 0
     assert "cart" in rayrdma("ls").output
     for file in storage.glob("shop-*/*/*.snapshot"):
@@ -44,15 +44,15 @@ def test_a_backup_brings_an_object_back(rayrdma: Command, storage: Path) -> None
 def test_what_can_not_be_had_is_named(rayrdma: Command, storage: Path, tmp_path: Path) -> None:
     begin(spec_of(storage))
     (tmp_path / "empty").touch()
-    rayrdma.fails(64, ["there is no object 'cart'", "there are shop"], "backup", "cart", "cart")
+    rayrdma.fails(64, ["there is no actor 'cart'", "stored actors: shop"], "backup", "cart", "cart")
     rayrdma.fails(64, ["--at noon is not a valid time"], "backup", "shop", "shop", "--at", "noon")
-    rayrdma.fails(64, ["'shop' was not there at that time"], "backup", "shop", "shop", "--at", "2020-01-01")
-    rayrdma.fails(74, ["can not write empty/shop: there is no folder"], "backup", "shop", "empty/shop")
-    rayrdma.fails(74, ["can not write objects: it is no file"], "backup", "shop", "objects", "--force")
-    rayrdma.fails(69, ["empty is no whole backup"], "restore", "empty", "cart")
-    rayrdma.fails(64, ["empty is a file; a storage_path is a folder"], "ls", "empty/objects")
+    rayrdma.fails(64, ["'shop' did not exist at that time"], "backup", "shop", "shop", "--at", "2020-01-01")
+    rayrdma.fails(74, ["cannot write empty/shop: the directory", "does not exist"], "backup", "shop", "empty/shop")
+    rayrdma.fails(74, ["cannot write objects: it is not a regular file"], "backup", "shop", "objects", "--force")
+    rayrdma.fails(69, ["empty is not an intact backup"], "restore", "empty", "cart")
+    rayrdma.fails(64, ["empty is a file; set storage_path to a directory"], "ls", "empty/objects")
     next(storage.glob("shop-*/*/claim-*")).write_bytes(b"damaged")
-    assert "the file that says what it is is damaged" in " ".join(rayrdma("ls").output.split())
+    assert "the actor's claim file is damaged" in " ".join(rayrdma("ls").output.split())
 
 
 NAMES = ["Shop", "a/b", "a-b", "a\nb", "a\0b", "x" * 300, "..", "-a", "50%", "caf\u00e9", "cafe\u0301"]
@@ -61,7 +61,7 @@ NAMES = ["Shop", "a/b", "a-b", "a\nb", "a\0b", "x" * 300, "..", "-a", "50%", "ca
 def test_each_name_is_that_of_one_object(rayrdma: Command, storage: Path) -> None:
     sell(begin(spec_of(storage))[0], 3)
     assert rayrdma("backup", "shop", "shop").code == 0
-    rayrdma.fails(64, ["found by its name"], "restore", "shop", "")
+    rayrdma.fails(64, ["the name is empty"], "restore", "shop", "")
     for name in NAMES:
         assert rayrdma("restore", "shop", "--", name).code == 0
     assert sorted(stored["name"] for stored in rayrdma("ls", "--json").json) == sorted([*NAMES, "shop"])
@@ -76,5 +76,5 @@ def test_a_folder_that_was_renamed_is_named(rayrdma: Command, storage: Path) -> 
     (renamed,) = rayrdma("ls", "--json").json
     assert (renamed["name"], renamed["trouble"]) == (
         "shop-old",
-        f"nobody finds 'shop' in a folder of this name; call it {folder.name}",
+        f"'shop' cannot be found under this directory name; rename it to {folder.name}",
     )

@@ -328,7 +328,7 @@ def inject_at_every_call(new_actor: NewActor, scenario: str, kind: type[Fault], 
         except AssertionError as error:
             raise AssertionError(f"{error} ({kind.__name__} at call {position}, {call})") from error
         if kind in (FailedSync, FullDisk):
-            assert actor.errors in [[f"the storage {path} does not work: {kind.error}"] for path in (ACTOR, BACKUPS)]
+            assert actor.errors in [[f"storage at {path} failed: {kind.error}"] for path in (ACTOR, BACKUPS)]
 
 
 CASES = [*((scenario, 0) for scenario in SCENARIOS), ("snapshots", 1)]

@@ -53,7 +53,7 @@ def test_credentials_are_split_off_and_added_again(uri: str, public: str, opened
 @pytest.mark.parametrize("use", [places_in, files_in, lambda path: SnapshotFolder(path, "log")])
 @pytest.mark.parametrize("uri", ["nope://key:{}@bucket/a", "nope://key:a/{}@bucket/a", "nope://key:{}@a b/?token={}"])
 def test_an_invalid_uri_is_refused_without_its_secret(use: Callable[[str], Any], uri: str) -> None:
-    with pytest.raises(RayrdmaError, match="is no place for the state of objects") as raised:
+    with pytest.raises(RayrdmaError, match="is not a usable storage path") as raised:
         use(uri.format(SECRET, SECRET))
     assert SECRET not in "".join(traceback.format_exception(raised.value))
 
@@ -81,9 +81,7 @@ def test_a_rotated_key_replaces_one_that_is_refused(monkeypatch: pytest.MonkeyPa
     files = files_in(place_of(f"s3://old:{SECRET}@bucket/a", "shop"))
     assert files.carry_out(Epochs()) == []
     valid = {"new:secret"}
-    with pytest.raises(
-        StorageProblem, match=r"^the storage bucket/a does not work: access denied for \*\*\*$"
-    ) as raised:
+    with pytest.raises(StorageProblem, match=r"^storage at bucket/a failed: access denied for \*\*\*$") as raised:
         files.carry_out(Epochs())
     assert SECRET not in "".join(traceback.format_exception(raised.value))
     shared += Credentials("mistyped:key"), Credentials("new:secret")

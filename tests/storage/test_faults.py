@@ -41,7 +41,7 @@ def test_a_stale_descriptor_is_replaced(tmp_path: Path, monkeypatch: pytest.Monk
 
     for name in "pwrite", "fdatasync", "ftruncate", "posix_fallocate", "close":
         monkeypatch.setattr(os, name, unless_stale(getattr(os, name)))
-    with pytest.raises(StorageProblem, match=r"does not work: Stale file handle$"):
+    with pytest.raises(StorageProblem, match=r" failed: Stale file handle$"):
         folder.carry_out(Append(STREAM, b"second"))
     folder.carry_out(Append(next_stream, b"second"))
     intact = [piece for piece in folder.carry_out(Get(next_stream)) if piece is not None]  # the padding stays

@@ -64,7 +64,7 @@ def test_a_piece_that_was_cut_off_or_changed_is_not_there(pieces: list[bytes], d
 
 
 def test_what_a_newer_version_has_written_is_not_taken_for_damaged() -> None:
-    with pytest.raises(NewerFormat, match="a newer version of rayrdma has written it"):
+    with pytest.raises(NewerFormat, match="written by a newer version of rayrdma"):
         pieces_in(MAGIC[:-1] + b"2 whatever it may be")
 
 
@@ -89,5 +89,5 @@ def test_a_full_disk_leaves_nothing_half(tmp_path: Path) -> None:
     folder = Folder(Path("/dev/full"))
     with pytest.raises(StorageProblem, match="/dev/full"):
         folder.carry_out(Put("00000001/0.snapshot", b"state"))
-    with pytest.raises(UsageError, match="no place for the state of objects"):
+    with pytest.raises(UsageError, match="not a usable storage path"):
         Bucket("nowhere://bucket")

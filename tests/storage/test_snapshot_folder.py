@@ -48,23 +48,25 @@ def test_what_is_damaged_is_passed_over_as_long_as_there_is_another_one(
     old, new = files(tmp_path)
     new.write_bytes(new.read_bytes()[:-1])
     assert two.newest() == (1, b"old")
-    assert caplog.messages == [f"the snapshot {new.name} is damaged; going back to {old.name}"]
+    assert caplog.messages == [f"the snapshot {new.name} is damaged; falling back to {old.name}"]
     two.put(3, b"newer")
     assert old.exists(), "a damaged one is none of the two that stay"
     for file in files(tmp_path):
         file.write_bytes(b"")
-    with pytest.raises(EnvironmentProblem, match="is damaged, and there is no other"):
+    with pytest.raises(EnvironmentProblem, match="is damaged, and no intact one exists"):
         two.newest()
 
 
 def test_the_folder_of_another_log_is_refused(two: SnapshotFolder, tmp_path: Path) -> None:
-    with pytest.raises(UsageError, match="there are snapshots of the log 'jobs', not of 'users'; use another folder"):
+    with pytest.raises(UsageError, match="holds snapshots of the log 'jobs', not 'users'; use another path"):
         SnapshotFolder(str(tmp_path), "users")
 
 
 @pytest.mark.parametrize("path", ["", "nope://x", "s3://a b"])
 def test_what_is_no_path_is_refused(path: str) -> None:
-    with pytest.raises(UsageError, match=f"^'{path}' is no place for [^\n]*; give a folder, or a bucket as in s3://"):
+    with pytest.raises(
+        UsageError, match=f"^'{path}' is not a usable storage path.*; use a directory, or a bucket URI "
+    ):
         SnapshotFolder(path, "jobs")
 
 
@@ -81,7 +83,7 @@ def room(size: int) -> Iterator[None]:
 
 def test_a_full_disk_leaves_the_older_ones(two: SnapshotFolder, tmp_path: Path) -> None:
     before = files(tmp_path)
-    with room(100_000), pytest.raises(NotWritten, match=f"^the storage {tmp_path} does not work: File too large$"):
+    with room(100_000), pytest.raises(NotWritten, match=f"^storage at {tmp_path} failed: File too large$"):
         two.put(3, bytes(200_000))
     assert files(tmp_path) == before
     assert two.newest() == (2, b"new state")

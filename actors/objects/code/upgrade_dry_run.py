@@ -33,7 +33,7 @@ def try_upgrade(first: ClassCode, version: bytes, state: bytes, timeout: float) 
     try:
         return elsewhere(partial(_try, first, version, state), timeout)
     except TimeoutError:
-        return f"the dry run did not finish within {timeout:g} seconds"
+        return f"it did not finish within {timeout:g} seconds"
 
 
 def _try(first: ClassCode, version: bytes, state: bytes) -> int | bytes | str:

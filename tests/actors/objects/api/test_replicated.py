@@ -214,7 +214,7 @@ def test_what_can_not_be_asked_holds_up_nothing(tally: Handle) -> None:
     assert ray.get(tally.add.remote("a")) == 1
     ray.cancel(endless, force=True)
     for wrong in (lambda: tally.give.remote([ray.put(1)]), lambda: joined.give([ray.put(1)])):
-        with pytest.raises(UsageError, match="an ObjectRef within an argument can not be kept"):
+        with pytest.raises(UsageError, match="an argument contains an ObjectRef"):
             wrong()
 
 
@@ -610,9 +610,9 @@ def test_what_can_not_be_replicated_is_said_at_once(kind: type, message: str) ->
         ),
         (lambda: rayrdma.Semaphore("gpus"), r"^the value of a Semaphore \(.*\) must be an integer, not 'gpus'$"),
         (lambda: rayrdma.Barrier(0), r"^the number of parties of a Barrier must be an integer >= 1, not 0$"),
-        (lambda: rayrdma.get_actor(3), r"^the name of an object is a text, not 3$"),
-        (lambda: rayrdma.get_actor("\ud800"), r"^the name '\\ud800' is not text in UTF-8, as Ray needs it$"),
-        (lambda: rayrdma.Dict({"a": 1}), r"^the name of an object is a text, not \{'a': 1\}$"),
+        (lambda: rayrdma.get_actor(3), r"^an actor's name must be a str, not 3$"),
+        (lambda: rayrdma.get_actor("\ud800"), r"^the name '\\ud800' cannot be encoded as UTF-8, which Ray requires; "),
+        (lambda: rayrdma.Dict({"a": 1}), r"^an actor's name must be a str, not \{'a': 1\}$"),
         (
             lambda: rayrdma.Lock("upload", lease=-1),
             r"^lease must be a positive number of seconds, not -1\. The default is 10\.$",

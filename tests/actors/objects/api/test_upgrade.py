@@ -72,7 +72,7 @@ def test_an_upgrade_that_can_not_be_changes_nothing(on_ray: str) -> None:
             tally.upgrade("Pairs")  # type: ignore[arg-type]
         with pytest.raises(UsageError, match=r"object has no public method, so .* could no longer be called"):
             tally.upgrade(object)
-        with pytest.raises(EnvironmentProblem, match=r"dry run failed on .*: it has not ended after 5 seconds"):
+        with pytest.raises(EnvironmentProblem, match=r"dry run failed on .*: it did not finish within 5 seconds"):
             tally.upgrade(Looping, timeout=5)
         with pytest.raises(EnvironmentProblem, match=r"dry run failed on .*: exit code 3"):
             tally.upgrade(Ending)

@@ -254,7 +254,7 @@ class Shop:
 def test_a_file_that_was_changed_after_its_import_is_noticed(tmp_path: Path, old: str, new: str) -> None:
     (tmp_path / "helpers.py").write_text(HELPERS)
     (tmp_path / "payments.py").write_text("\n" + CLASS + SHOP)
-    assert "payments.py was changed after this process had imported it" in told(
+    assert "payments.py was changed after this process imported it" in told(
         tmp_path, CHANGED.replace("{old!r}", repr(old)).replace("{new!r}", repr(new))
     )
 
@@ -349,7 +349,7 @@ with ray_session(), open("told", "w") as told:
         program = [sys.executable, "later.py", ray.get_runtime_context().gcs_address]
         later = subprocess.run(program, capture_output=True, text=True)
         print(later.stdout + later.stderr, file=told, end="")
-        print("paid", local.pay(2), local.status().trouble.partition("replica, ")[2], file=told)
+        print("paid", local.pay(2), local.status().trouble.partition("replica: ")[2], file=told)
     print("owed", payments.owed(), file=told)
     try:
         payments.join()
@@ -374,8 +374,8 @@ def test_a_deployment_changes_nothing_that_an_object_does(private: tuple[str, Pa
         "paid 125 ",
         "'payments' runs a different version of Payments, or of its module, than this program. To deploy this "
         "version, call upgrade(Payments) on its handle.",
-        "paid 126 for it has not the object's version of payments; give it that, or change the object's by its method "
-        "upgrade",
+        "paid 126 its module payments differs from the actor's; deploy the actor's version to this process, or call "
+        "upgrade() on the actor",
         "owed -126",
         "OtherCode",
     ], ended.stderr

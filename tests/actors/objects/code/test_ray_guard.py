@@ -136,9 +136,9 @@ def test_half_a_method_stays_unless_it_is_atomic(on_ray: str, atomic: bool) -> N
 def test_what_ray_forgets_is_not_kept(shelf: Handle) -> None:
     actor, reference = ray.remote(num_cpus=0)(Plain).remote(), ray.put(1)
     for keep in shelf.keep, lambda thing: Shelf.remote([thing]):
-        with pytest.raises(UsageError, match=r"^(an argument|the first state) has the handle of an actor that is not"):
+        with pytest.raises(UsageError, match=r"^(an argument|the first state) contains the handle of .* not detached"):
             keep(actor)
-        with pytest.raises(UsageError, match=r"^an ObjectRef within (an argument|the first state) can not be kept"):
+        with pytest.raises(UsageError, match=r"^(an argument|the first state) contains an ObjectRef"):
             keep({"ray": reference, "ObjectRef": reference})
     shelf.keep(["ObjectRef", "ActorHandle", ray.ObjectRef])
     assert shelf.get() == ["ObjectRef", "ActorHandle", ray.ObjectRef]

@@ -44,7 +44,7 @@ def test_each_namespace_has_its_own_names(on_ray: str, monkeypatch: pytest.Monke
     for wrong in (lambda: rayrdma.get_actor("settings", "speech"), lambda: rayrdma.get_actor("theirs")):
         with pytest.raises(ValueError, match=r"^there is no replicated actor '.*'; there are older, settings, vis"):
             wrong()
-    with pytest.raises(UsageError, match=r"^'vision::settings' says its namespace itself; leave out namespace='sp"):
+    with pytest.raises(UsageError, match=r"^'vision::settings' already includes a namespace; remove namespace='sp"):
         rayrdma.Dict("vision::settings", namespace="speech")
     for thing in shared, older, theirs:
         thing.stop()

@@ -94,7 +94,7 @@ def test_who_make_one_name_in_several_pools_at_once_get_one_object(on_ray):
 @pytest.mark.parametrize(
     ("make", "told"),
     [
-        (lambda: rayrdma.Counter("x" * 10**7), "^the name 'x{20}'... has 10,000,000 characters; take one of 4,096"),
+        (lambda: rayrdma.Counter("x" * 10**7), "^the name 'x{20}'... has 10,000,000 characters; use at most 4,096"),
         (lambda: rayrdma.Counter("rayrdma.pool.default"), "are those of rayrdma's own actors"),
         (lambda: rayrdma.Counter("a/replica-0"), "are those of rayrdma's own actors"),
         (lambda: rayrdma.Counter(shares="a b"), "^pool must be a name of up to 60 letters, digits and hyphens"),

@@ -298,7 +298,7 @@ def test_a_cluster_that_lives_keeps_its_objects_unless_they_are_taken_over(tmp_p
     first, _ = begin(spec_of(tmp_path))
     again = spec_of(tmp_path)
     with alive(first):
-        with pytest.raises(EnvironmentProblem, match=r"'shop' is alive on .*, in a Ray that"):
+        with pytest.raises(EnvironmentProblem, match=r"'shop' is running on .*, in a Ray cluster with the same"):
             begin(again)
         begin(replace(again, storage=replace(again.storage, take_over=True)))
     with pytest.raises(Moved):
@@ -317,8 +317,8 @@ def use_newer_version(place: Path) -> None:
 @pytest.mark.parametrize(
     ("damage", "told"),
     [
-        (forget_files, "all snapshots of epoch 1 are missing; put a backup in its place"),
-        (use_newer_version, "a newer version of rayrdma has written it"),
+        (forget_files, "all snapshots of epoch 1 are missing; restore a backup with"),
+        (use_newer_version, "written by a newer version of rayrdma"),
     ],
 )
 def test_what_can_not_be_read_is_neither_lost_nor_begun_anew(
@@ -339,7 +339,7 @@ def test_a_class_that_is_gone_and_another_class_are_named(tmp_path: Path) -> Non
     begin_epoch(replace(spec, first=b"\x80\x05cmodule_that_is_gone\nShop\n.", birth="before"), spec.storage)
     with pytest.raises(EnvironmentProblem, match=r"cannot be opened here: ModuleNotFoundError: .*module_that_is_gone"):
         begin(spec)
-    with pytest.raises(UsageError, match=r"'shop' is the name of a Shop in .*, not of a Cart"):
+    with pytest.raises(UsageError, match=r"'shop' is stored in .* as a Shop, not a Cart"):
         begin(replace(spec, kind="Cart"))
 
 
@@ -365,7 +365,7 @@ def test_another_python_refuses_a_class_that_no_module_has(tmp_path: Path) -> No
     spec = spec_of(tmp_path, next_version())
     as_another_python(begin_epoch(spec, spec.storage))
     there = {*tmp_path.rglob("*")}
-    with pytest.raises(EnvironmentProblem, match=r"here: classes and functions of a script, .* stored by Python 3\.0$"):
+    with pytest.raises(EnvironmentProblem, match=r"here: lambdas, .* in a script, .* stored by Python 3\.0$"):
         begin(spec_of(tmp_path))
     assert {*tmp_path.rglob("*")} == there
 
@@ -386,7 +386,7 @@ def test_who_makes_an_object_hears_in_one_line_why_it_can_not_be_stored(
 ) -> None:
     folder = tmp_path / ("x" * 256)
     monkeypatch.setenv("RAYRDMA_STORAGE_PATH", str(folder))
-    with pytest.raises(EnvironmentProblem, match=f"^the storage {folder}.* does not work: File name too long$"):
+    with pytest.raises(EnvironmentProblem, match=f"^storage at {folder}.* failed: File name too long$"):
         rayrdma.Counter("refused")
 
 
@@ -396,13 +396,13 @@ def test_a_file_in_place_of_the_storage_is_refused_before_a_ray_is_started(
     (tmp_path / "file").touch()
     monkeypatch.setenv("RAYRDMA_STORAGE_PATH", str(tmp_path / "file" / "objects"))
     for make in (rayrdma.Counter, rayrdma.Group):
-        with pytest.raises(UsageError, match=f"^{tmp_path}/file is a file; a storage_path is a folder, or a bucket"):
+        with pytest.raises(UsageError, match=f"^{tmp_path}/file is a file; set storage_path to a directory, or a"):
             make("refused")
 
 
 @pytest.mark.parametrize(
     ("path", "told"),
-    [(Path("s3://bucket/a"), "^s3:/bucket/a lacks a slash"), ("~nobody-here/a", "a home folder that is not known")],
+    [(Path("s3://bucket/a"), "^s3:/bucket/a lacks a slash"), ("~nobody-here/a", "an unknown home directory")],
 )
 def test_what_only_looks_like_a_folder_is_refused(path: Path | str, told: str) -> None:
     with pytest.raises(UsageError, match=told):
@@ -415,16 +415,16 @@ def test_a_machine_that_has_another_folder_there_begins_nothing(tmp_path: Path) 
     assert storage is not None
     expect_stored_here(storage)
     there = replace(storage, place=place_of(tmp_path / "there", "shop"))
-    with pytest.raises(OtherCode, match=r"holds no replica: 'shop' is not in .*/there/shop-\w+ on this machine; "):
+    with pytest.raises(OtherCode, match=r"cannot run a replica: 'shop' is not in .*/there/shop-\w+ on this node; "):
         expect_stored_here(there)
-    with pytest.raises(EnvironmentProblem, match=r"^'shop' is not in .* on this machine; all need the same "):
+    with pytest.raises(EnvironmentProblem, match=r"^'shop' is not in .* on this node; use a storage_path that all "):
         begin_epoch(spec_of(tmp_path / "there"), there, again=True)
     assert not (tmp_path / "there").exists()
 
 
 def test_a_path_that_depends_on_the_process_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("RAYRDMA_STORAGE_PATH", "objects")
-    with pytest.raises(UsageError, match=r"^RAYRDMA_STORAGE_PATH=objects would be another folder for each process; "):
+    with pytest.raises(UsageError, match=r"^RAYRDMA_STORAGE_PATH=objects is relative to .*; use an absolute path"):
         rayrdma.Counter("refused")
 
 
@@ -460,12 +460,12 @@ def test_the_next_cluster_finds_an_object_by_its_name(
     assert rayrdma.Dict("settings", storage_path=tmp_path / "other")["rate"] == 0.1
     place, other = (place_of(path, "settings") for path in (tmp_path, tmp_path / "other"))
     (told,) = caplog.messages
-    assert told.startswith(f"'settings' was made before, and is stored in {place}, not in {other}; ")
+    assert told.startswith(f"'settings' is already running and is stored in {place}; the requested path {other} is ")
     shop = rayrdma.replicated(replicas=2)(Shop).options(name="shop").remote()
     assert shop.sell(3) == 3
     assert find("settings").spec.storage.settings.keep == 0, "as init said"
     rayrdma.replicated(replicas=2, keep=60)(Shop).options(name="shop", get_if_exists=True).remote()
-    assert caplog.messages[1:] == ["'shop' has keep=0, and keep=60 from the next Ray on"]
+    assert caplog.messages[1:] == ["'shop' is already running with keep=0; keep=60 applies from the next Ray cluster"]
     assert shop.status().storage == place_of(tmp_path, "shop")
     assert main(["status", "shop"]) == 0
     assert f"{place_of(tmp_path, 'shop')}, 0 calls not yet stored" in " ".join(capfd.readouterr().out.split())
@@ -517,7 +517,7 @@ def test_what_another_cluster_took_is_found_again_when_that_has_ended(stored_job
     spec = find(pool).spec_to_begin()
     assert spec.storage is not None
     begin_epoch(replace(spec, birth="another"), replace(spec.storage, take_over=True))
-    with pytest.raises(Moved, match="get it by its name again"):
+    with pytest.raises(Moved, match="another cluster owns this actor now; get a new handle"):
         parts.add()
     wait_for(lambda: pool not in names(), "the cluster to give way")
     with pytest.raises(Moved):  # a handle does not take it back
@@ -535,7 +535,7 @@ def test_that_objects_end_is_said_once(on_ray: str, caplog: pytest.LogCaptureFix
         rayrdma.Counter(name, storage_path=storage_path).stop()
     tell_that_it_ends("second")
     (said,) = caplog.messages
-    assert said.startswith("'first' is not stored, and ends with this Ray; ")
+    assert said.startswith("'first' is not stored, and will be lost when this Ray cluster stops; ")
 
 
 @pytest.mark.live
@@ -584,7 +584,7 @@ def test_who_is_to_be_found_again_needs_a_name(make: Callable[..., object]) -> N
 @pytest.mark.parametrize("wrong", [{"flush_seconds": -1}, {"keep": "a day"}])
 def test_what_is_no_time_is_refused(wrong: dict[str, object]) -> None:
     for tell in (rayrdma.replicated, partial(rayrdma.replicated(Shop).options, name="shop"), partial(rayrdma.init, "")):
-        with pytest.raises(UsageError, match=" is a number of seconds, not "):
+        with pytest.raises(UsageError, match=" must be a non-negative number of seconds, not "):
             tell(**wrong)
 
 
