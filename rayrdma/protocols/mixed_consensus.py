@@ -1,4 +1,4 @@
-"""Randomised binary consensus with the best possible crash tolerance on a shared-memory graph (algorithms 10.6).
+"""Randomised binary consensus with the best possible crash tolerance on a shared-memory graph.
 
 Hybrid Ben-Or waits until more than half of the processes are represented. This protocol instead waits for n - f
 responses, where f is the most crashes that cannot partition the system (P18's SM-cut). No algorithm tolerates more

@@ -6,7 +6,7 @@ in every memory that it can access, and answers a query by reading all of those 
 register, which p writes and all processes read.
 
 Assumes: crash faults; a shared-memory graph; the memory of a crashed process stays accessible; reliable links; at most
-f = ``graph.resilience`` crashes. That is the largest f for which the graph has no SM-cut (P18; algorithms 10.5), so any
+f = ``graph.resilience`` crashes. That is the largest f for which the graph has no SM-cut (P18), so any
 two sets of n - f processes can access a common memory.
 
 Claims: writes and reads are atomic. They are wait-free with up to f crashes, and safe with any number. The graph

@@ -2,7 +2,7 @@
 
 Pending events are kept in one heap as (key, sequence, handler, argument), with key = 4 x time + rank. Among events at
 the same time, faults and outputs of Omega (the leader oracle) come first, then effects at memories, then message
-deliveries and responses (algorithms 1.6). Remaining ties are broken by creation order.
+deliveries and responses. Remaining ties are broken by creation order.
 
 A memory operation issued at time t takes effect at t + d1, and its response arrives at t + d1 + d2. A message arrives
 after one delay d. When a process crashes, the effects of its operations stay in the heap, because an operation that was

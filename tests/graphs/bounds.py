@@ -1,4 +1,4 @@
-"""HBO and m&m Paxos at their bound and one past it, on every graph of the zoo (algorithms 10.4): over survivor sets."""
+"""HBO and m&m Paxos at their bound and one past it, on every graph of the zoo: over survivor sets."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The classical mistakes in Ben-Or, in HBO (algorithms 10.3) and in its objects."""
+"""The classical mistakes in Ben-Or, in HBO and in its objects."""
 
 from __future__ import annotations
 

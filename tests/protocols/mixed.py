@@ -35,7 +35,7 @@ RESILIENCE = {
     "C_12": 7, "C_16": 9, "2 x K_3 + bridge": 3, "2 x K_4 + bridge": 4, "2 x K_5 + bridge": 5, "2 x K_3": 2, "Q_3": 6,
     "Q_4": 13, "Petersen": 9, "K_3,3": 5, "star": 7, "circulant 13 {1,5}": 12, "torus 4x4": 13, "clusters 5+1+1": 4,
 }  # fmt: skip
-"""The most crashes that can not partition a graph: the column "no-cut" of the table in algorithms 10.4."""
+"""The most crashes that can not partition a graph."""
 
 
 @cache

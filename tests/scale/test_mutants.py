@@ -1,4 +1,4 @@
-"""The classical mistakes (algorithms 10.3), made in the batch engine: its invariants see each."""
+"""The classical mistakes, made in the batch engine: its invariants see each."""
 
 from __future__ import annotations
 

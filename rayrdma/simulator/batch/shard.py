@@ -121,7 +121,7 @@ class Shard:
         return values[self._spoken[self._own]]
 
     def hear(self, phase: int, *said: Votes) -> tuple[Votes, Summary]:
-        """Deliver all messages to the live processes. Return their next votes (algorithms 10.3) and a summary."""
+        """Deliver all messages to the live processes. Return their next votes and a summary."""
         messages = np.concatenate(said)
         violations = self._find_violations(phase, messages)
         taken, represented, counts = self._listen(phase, messages)
