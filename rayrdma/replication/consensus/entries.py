@@ -1,8 +1,12 @@
-"""What lies on each memory of a log: its regions, and the records in their registers.
+"""The layout of a replicated log on each memory: its regions, and the records in their registers.
 
-log          a promise a process, then the slots of the ring. One exclusive writer, the last one that asked for it.
-notes        three a process, which it alone writes: what it published, and the headers of its two snapshots.
-snapshot p   the chunks of the two snapshots of process p, which it alone writes.
+A memory is a passive store of registers that holds one copy of the log. Each memory has these regions:
+
+log          One promise register per process (its latest term number), followed by a ring of slots. The region has
+             one exclusive writer: the process that most recently requested the write permission.
+notes        Three registers per process, written only by that process: the commit index that it has published, and
+             the headers of its two snapshots.
+snapshot p   The chunks of the two snapshots of process p, in two halves. Only p writes here.
 """
 
 from __future__ import annotations
@@ -18,26 +22,28 @@ from rayrdma.model.regions import ANY_SIZE, Record, Region, Value
 
 LOG, NOTES = "log", "notes"
 NAME_BYTES = 128
-"""What a chunk takes whose file is named, where chunks may be large."""
+"""The inline size of a chunk's register if chunks may be large: enough for the name of the file that holds one."""
 PUBLISHED, FIRST_HALF, NOTES_EACH = 0, 1, 3
-"""The notes of a process: the first is what it published; then come the headers of its snapshots."""
+"""The layout of a process's registers in `NOTES`: the offset of its published commit index, the offset of the first of
+its two snapshot headers, and the number of registers per process.
+"""
 FIRST_LEADER = 0
-"""The process that may write every log from the start."""
+"""The process that initially holds the write permission of the `LOG` region on every memory."""
 
 
 class Open(Record, frozen=True):
-    """A client wants a session. The nonce is the client's own, so that asking twice opens one."""
+    """A request to open a session. The client chooses the nonce, so that a retry does not open a second session."""
 
     nonce: Value
 
 
 class Command(Record, frozen=True):
-    """A client's call of a method.
+    """A client's method call that goes through the log.
 
     Attributes:
-        session: by its name, which the log gave it.
-        number: counts the commands of the session from 1.
-        done_below: the client has the answers of all commands with lower numbers.
+        session: the session id, which the log assigned in response to `Open`.
+        number: the command's sequence number within the session, starting at 1.
+        done_below: the client has received the results of all commands with lower numbers, so replicas may drop them.
     """
 
     session: int
@@ -47,18 +53,20 @@ class Command(Record, frozen=True):
     arguments: bytes
 
 
-# Its tag, as those below, is the name that replay files of released versions have for it.
+# Explicit tags in this module are the names under which the replay files of released versions store these records.
 class CommandPart(Record, frozen=True, tag="Part"):
-    """One of several slots' worth of a command that is longer than one. The last one carries it out.
+    """One part of a command that is too large for a single slot. The command is executed with its last part.
 
     Attributes:
-        session, number, done_below: as those of the command.
-        index: of this part, from 0.
-        parts: how many there are.
-        data: of the method and the arguments, encoded.
+        session: the id of the command's session.
+        number: the command's sequence number within the session.
+        done_below: the client has received the results of all commands with lower numbers.
+        index: the position of this part, starting at 0.
+        parts: the total number of parts.
+        data: this part's slice of the encoded method name and arguments.
     """
 
-    OVERHEAD: ClassVar[int] = 64  # bytes that are not the data
+    OVERHEAD: ClassVar[int] = 64  # bytes reserved for the fields other than `data`
 
     session: int
     number: int
@@ -69,10 +77,12 @@ class CommandPart(Record, frozen=True, tag="Part"):
 
 
 class MemorySet(Record, frozen=True):
-    """Some memories, with a log of their own: it has the slots after ``base``, up to the one that names the next set.
+    """A set of memories that holds one stretch of the log.
+
+    The set decides the slots after ``base``, up to and including the slot whose `Configure` names the next set.
 
     Attributes:
-        base: the slot that made this set the present one; 0 for the first one. No two sets have the same.
+        base: the slot whose `Configure` switched the log to this set, or 0 for the first set. It identifies the set.
     """
 
     base: int
@@ -80,10 +90,10 @@ class MemorySet(Record, frozen=True):
 
 
 class Configure(Record, frozen=True):
-    """From the next slot on the log is on other memories, which nobody has used before.
+    """A request to move the log to other memories, starting with the next slot. The memories must be unused.
 
     Attributes:
-        replaces: the base of the present set. If it is another one by now, nothing happens.
+        replaces: the `MemorySet.base` of the set to replace. If that set is no longer current, the request is ignored.
     """
 
     replaces: int
@@ -91,19 +101,19 @@ class Configure(Record, frozen=True):
 
 
 class Upgraded(Record, frozen=True):
-    """Stands behind a command that upgrades the state machine: the digest of what that made of the leader's state.
+    """The digest of the leader's state after an upgrade. In a batch, this record follows the upgrade command.
 
-    It is tried before it is proposed, so no replica comes to a version that the leader could not run.
+    The leader dry-runs an upgrade before proposing it, so no replica switches to a version that the leader cannot run.
     """
 
     state: int
 
 
 class Expire(Record, frozen=True):
-    """Ends a stand-alone actor whose ttl is over: no command is executed afterwards.
+    """A request to expire a stand-alone actor whose ttl has elapsed. No command is executed afterwards.
 
     Attributes:
-        after: the last slot that the leader knew. If any request was decided since, nothing happens.
+        after: the last slot that the leader had applied. If any request was decided since then, this one is ignored.
     """
 
     after: int
@@ -113,13 +123,15 @@ Request = Open | Command | CommandPart | Configure | Upgraded | Expire
 
 
 class Batch(Record, frozen=True):
-    """What one slot decides.
+    """The value that one slot decides: a list of requests and their log timestamp.
 
     Attributes:
-        time: when it was proposed, in nanoseconds, and never before the last slot; the state machine knows no other.
-        digest: of the leader's state just before this slot, which all others must have, too; 0: not this time.
-        outage_ns: how much of the time since the last slot the actor could not serve calls. None: the batch was logged
-            in format 3.
+        time: the log time at which the batch was proposed, in nanoseconds. It is never earlier than the previous
+            slot's, and it is the state machine's only clock.
+        digest: a hash of the leader's state just before this slot, which followers compare with their own. 0 means that
+            this slot has no comparison.
+        outage_ns: how much of the time since the previous slot the actor could not serve calls. None means that the
+            batch was logged in storage format 3, which lacks this field.
     """
 
     time: int
@@ -129,16 +141,18 @@ class Batch(Record, frozen=True):
 
 
 class Entry(Record, frozen=True, gc=True, weakref=True):
-    """A slot, as it lies on one memory.
+    """One slot of the log, as stored on one memory.
 
     Attributes:
-        index: of the slot; it lies in the register ``index`` modulo the size of the ring.
-        number: of the leader's term.
-        commit: up to here, what lies *on this memory* is decided. It may lag; 0 says nothing.
-        batch: encoded: who takes over reads all slots, and needs but one or two of the batches.
+        index: the slot's index. The entry is stored at position ``index`` modulo the size of the ring.
+        number: the term number of the leader that wrote the entry.
+        commit: the commit index *of this memory*: its entries up to this slot are decided. It may lag behind the
+            leader's commit index, and 0 claims nothing.
+        batch: the encoded `Batch`. It stays encoded because a new leader reads every entry but needs only one or two of
+            the batches.
     """
 
-    OVERHEAD: ClassVar[int] = 96  # bytes of a register that are not requests
+    OVERHEAD: ClassVar[int] = 96  # bytes of a register reserved for everything except the requests
 
     index: int
     number: int
@@ -147,37 +161,40 @@ class Entry(Record, frozen=True, gc=True, weakref=True):
 
 
 class SnapshotHeader(Record, frozen=True, tag="Header"):
-    """Of a complete snapshot: the last slot in it, and how many chunks it has."""
+    """The header of a complete snapshot: the last slot that it includes, and its number of chunks."""
 
     slot: int
     chunks: int
 
 
 class Chunk(Record, frozen=True, gc=True, weakref=True):
-    """A part of a snapshot: of the state after ``slot``, with which it begins, or of the batches up to ``slot``.
+    """One register's worth of a snapshot.
 
-    So a newer snapshot is told from this one: the half may be written again while it is read.
+    A snapshot starts with chunks of the state after ``slot``. Any later chunks hold the batches up to their ``slot``.
+    The writer may overwrite a snapshot during a read, and the reader detects that by a chunk whose ``slot`` is higher
+    than the header's.
     """
 
-    OVERHEAD: ClassVar[int] = 24  # bytes of a register that are not the part
+    OVERHEAD: ClassVar[int] = 24  # bytes of a register reserved for everything except `part`
 
     slot: int
     part: bytes
 
 
 class LogShape(Record, frozen=True):
-    """How large a log is.
+    """The sizes and limits of a log.
 
     Attributes:
-        ring: slots that are kept; S.
-        entry_bytes: the most that a slot takes.
-        batch_bytes: the most that it takes if several requests are decided together; 0: as much.
-        chunks: of a snapshot, at most.
-        chunk_bytes: of each.
-        digest_every: so many slots the states of all replicas are compared.
-        sessions: at a time; with one more, the one expires that did nothing for the most slots.
-        state_bytes: the most that the state may take. What would make it larger is refused.
-        large_bytes: of a state that one follower copies, not each, and of which none keeps a copy to find mistakes by.
+        ring: the number of slots that a memory retains. The log's invariants call it S.
+        entry_bytes: the maximum size of a slot.
+        batch_bytes: the maximum size of a slot that batches several requests. 0 means ``entry_bytes``.
+        chunks: the maximum number of chunks in a snapshot.
+        chunk_bytes: the maximum size of a snapshot chunk.
+        digest_every: the number of slots between comparisons of the replicas' states.
+        sessions: the maximum number of open sessions. Opening one more expires the least recently used session.
+        state_bytes: the maximum size of the state. A command that would exceed it is refused.
+        large_bytes: the size from which a state counts as large. Only one follower snapshots a large state, and no
+            replica keeps a copy of it for diagnosing divergence.
     """
 
     ring: int = 1024
@@ -191,35 +208,35 @@ class LogShape(Record, frozen=True):
     large_bytes: int = 1 << 20
 
     def __post_init__(self) -> None:
-        least = {
+        minimums = {
             "ring": 1, "entry_bytes": 2 * Entry.OVERHEAD, "chunks": 1, "chunk_bytes": 2 * Chunk.OVERHEAD,
             "digest_every": 1, "sessions": 1, "state_bytes": 1,
         }  # fmt: skip
-        for name, number in least.items():
-            if getattr(self, name) < number:
-                raise UsageError(f"a log can not have {name}={getattr(self, name)}; give at least {number}")
+        for name, minimum in minimums.items():
+            if getattr(self, name) < minimum:
+                raise UsageError(f"a log can not have {name}={getattr(self, name)}; give at least {minimum}")
 
     @property
     def snapshot_bytes(self) -> int:
-        """The most that a snapshot takes."""
+        """The maximum size of a snapshot."""
         return self.chunks * (self.chunk_bytes - Chunk.OVERHEAD)
 
     @property
     def limit(self) -> int:
-        """The most that the state may take. A snapshot has room for answers, too, and for commands in parts."""
+        """The maximum size of the state, in bytes. Half of a snapshot is reserved for results and partial commands."""
         return min(self.state_bytes, self.snapshot_bytes // 2)
 
     @property
     def command_bytes(self) -> int:
-        """The most that a command takes. What there is of it while it is decided is part of the state."""
+        """The maximum size of a command. The parts that have been decided so far must fit into a snapshot."""
         return self.snapshot_bytes // 4
 
     def register(self, slot: int, n: int) -> int:
-        """Where a slot lies in `LOG`, behind the promises of ``n`` processes."""
+        """Return the register of `LOG` that holds a slot. The ring follows the promises of the ``n`` processes."""
         return n + slot % self.ring
 
     def regions(self, n: int) -> list[Region]:
-        """The regions of every memory, for ``n`` processes."""
+        """Return the regions that every memory needs for a log with ``n`` processes."""
         log = Region(
             LOG,
             registers=n + self.ring,
@@ -251,5 +268,5 @@ read_batch: Callable[[bytes], Batch] = msgspec.msgpack.Decoder(Batch).decode
 
 
 def snapshot_of(process: int) -> str:
-    """The region with the snapshots of a process."""
+    """Return the name of the region that holds a process's snapshots."""
     return f"snapshot {process}"

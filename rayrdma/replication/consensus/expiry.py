@@ -1,8 +1,8 @@
-"""The ttl of a stand-alone actor. Its end is decided in the log, so a replica that is cut off cannot delete it.
+"""The ttl of a stand-alone actor. Expiry is decided in the log, so a partitioned replica cannot delete the actor.
 
 1. The actor's manager sends the read `CHECK_TTL`, which only a leader with a quorum handles.
-2. If the ttl is over, the leader proposes `Expire`. That takes effect only if nothing else was decided in between.
-3. From then on no command is executed, and the manager is told to delete the actor.
+2. If the ttl has elapsed, the leader proposes `Expire`. It takes effect only if nothing else was decided meanwhile.
+3. From then on no command is executed, and the read's result instructs the manager to delete the actor.
 """
 
 from __future__ import annotations
@@ -15,12 +15,15 @@ from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.state import ReplicaState
 
 CHECK_TTL = "check the ttl"
-"""A read whose argument is the ttl. Its result is 0 if the actor has expired, or else the seconds until it may."""
+"""A read whose argument is the ttl. It returns 0 if the actor has expired, or else the seconds until the next check."""
 RETRY_SECONDS = 0.1
 
 
 async def check_ttl(replica: Replica, ttl: float) -> float:
-    """Expire the actor if its ttl is over, and return the result of `CHECK_TTL`. A quorum has just confirmed a read."""
+    """Expire the actor if its ttl has elapsed, and return the result of `CHECK_TTL`.
+
+    The caller must be the leader, and must just have confirmed its leadership with a quorum.
+    """
     state = replica.state
     if not state.sessions.expired:
         if (seconds := seconds_to_live(state, ttl)) > 0:
@@ -32,7 +35,7 @@ async def check_ttl(replica: Replica, ttl: float) -> float:
 
 
 def seconds_to_live(state: ReplicaState, ttl: float) -> float:
-    """Return the seconds until the ttl is over if there is no further call. Messages and leases keep an actor alive."""
+    """Return the seconds until the actor may expire if no call arrives. Pending messages and leases keep it alive."""
     moment = state.moment()
     idle_seconds = moment.service_ns(state.sessions.time) / 1e9
     return max(ttl - idle_seconds, min(ttl, state.sessions.machine.keep_alive_seconds(moment)))

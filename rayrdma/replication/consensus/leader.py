@@ -1,4 +1,11 @@
-"""One term of a leader: it takes the memories over, and decides slot after slot, by one write a memory."""
+"""One term of a leader: it takes over the memories, then decides each slot with one write per memory.
+
+Each memory holds a copy of the log in a ring of slots, and only one process at a time has permission to write it. A new
+leader revokes the old leader's permission, so an acknowledged write proves that the writer had not been deposed on that
+memory. The invariants L1 to L12 are listed in `rayrdma.replication.consensus.log`.
+
+Durations are in milliseconds. The simulator counts one message delay as one millisecond.
+"""
 
 from __future__ import annotations
 
@@ -18,44 +25,52 @@ from rayrdma.replication.consensus.sessions import RequestRefused
 from rayrdma.replication.consensus.state import ReplicaState
 
 FIRST_NUMBER = 1
-PAUSE = 3.0
-"""In delays, or ms. For so long nothing must follow before a leader publishes how far it is, and so long it waits
-after it was refused."""
-PATIENCE = 15.0
-"""So long a leader that needs room waits for somebody else's snapshot."""
+"""The number of process 0's first term, which is the only term that starts without a takeover."""
+BACKOFF_AFTER_REJECTION_MS = 3.0
+"""How long a leader waits before it rejoins a memory that has rejected a write."""
+IDLE_COMMIT_DELAY_MS = 3.0
+"""How long a leader waits, once it has nothing to propose, before it publishes its commit index."""
+TERM_POLL_DELAY_MS = 15.0
+"""How long a leader waits after a memory has changed before it checks that memory for a higher term."""
+FOLLOWER_SNAPSHOT_WAIT_MS = 15.0
+"""How long a leader whose ring is filling up waits for a follower's snapshot before it acts itself."""
 
 SMALL = 1 << 17
-"""Bytes of a state up to which a leader that needs room does not wait, for its own snapshot takes no time."""
+"""The state size up to which a leader does not wait for a follower's snapshot, because taking its own is cheap."""
 COPIED = 50_000
-"""Bytes of a state that a process copies in a delay, or ms, at the least. Others leave it some time before they do
-so themselves; the leader most, for then all callers wait."""
+"""A lower bound on the speed of copying a state, in bytes per millisecond.
+
+A replica uses it to estimate how long to wait for another replica's snapshot before taking its own. The leader waits
+longest, because its snapshot blocks all callers.
+"""
 
 
 class MemoryState(Enum):
-    """What a leader is doing with one memory."""
+    """The state of replication to one memory, as tracked by the leader."""
 
     JOINING = auto()
-    """It takes the permission to write there, and reads all that is there."""
+    """The leader is taking the memory's write permission and reading its log."""
     CATCHING_UP = auto()
-    """It writes there what the memory lacks."""
+    """The leader is writing the slots that the memory lacks."""
     CURRENT = auto()
-    """The memory lacks nothing, and gets each new slot at once, in one call with the others."""
+    """The memory is up to date. It receives each new slot in a single call together with the other current memories."""
     REFUSED = auto()
-    """A write was refused, so another process has taken the permission. Nothing is written there for a while."""
+    """The memory rejected a write, so another process has taken the permission. The leader is backing off."""
 
 
 class MemoryProgress:
-    """How far the log is on one memory, as a leader knows it. All numbers are slots.
+    """The leader's view of the log on one memory.
 
     Attributes:
-        next: the first one that may be missing there. It is not kept up to date while the memory is `CURRENT`.
-        right: up to here the memory has what is or will be decided.
-        whole: below this one the memory's ring has gaps, and nothing may be said there about what is decided.
-        entries: what was found there when it was joined.
-        idle: completes with the next write, while the memory is `CURRENT`.
-        slot: the one that is being written; 0: the promise, once more.
-        read: the number of the last read that came before this write was sent.
-        confirmed: the same of the last write that was acked.
+        next: the first slot that the memory may lack. It is not updated while the memory is `CURRENT`.
+        right: the slot up to which the memory's entries match the leader's log.
+        whole: the slot at which a rewrite of the entire ring is complete, or 0 if none was needed. Until that slot is
+            written the ring has gaps, so earlier entries must not carry a commit index.
+        entries: the ring's contents when the leader joined the memory.
+        idle: while the memory is `CURRENT`, the event that hands its task a write that was not acknowledged at once.
+        slot: the slot being written. 0 means that the promise is being rewritten to confirm leadership.
+        read: the number of the latest read that arrived before the write in flight was sent.
+        confirmed: the number of the latest read that arrived before the last acknowledged write was sent.
     """
 
     def __init__(self, memory: int, base: int, state: MemoryState) -> None:
@@ -70,19 +85,19 @@ class MemoryProgress:
 
 
 class Leader:
-    """One term of a process as the leader. Its number is used by nobody else, and never again.
+    """One term of a process as the leader. The caller must supply a term number that no other term ever uses.
 
     Args:
-        full: happens when there will soon be no room: then this process has to know of snapshots, its own and others'.
-        moved: is called in the step in which the log goes on on other memories.
+        full: signalled when the ring is nearly full, so that the replica starts to poll the memories for snapshots.
+        moved: called synchronously when the leader applies a slot that moves the log to other memories.
 
     Attributes:
-        seen: the highest number of a term that it has seen.
-        last: the last slot that was begun; all before are decided.
-        commit: the last one that is decided, and applied here.
-        tail: the last one that was there when the term began.
-        needs: what this process has to have applied before it can lead.
-        looks: whether it has to know of snapshots, for there will soon be no room.
+        seen: the highest term number that this leader has seen.
+        last: the last slot proposed or adopted. All earlier slots are decided.
+        commit: the last slot that is decided and applied on this replica.
+        tail: the last slot that the leader found in the log when the term began.
+        needs: the slot that this replica must apply before it can lead, if it was too far behind. Otherwise 0.
+        looks: whether the ring is nearly full, so that the leader needs to learn of new snapshots.
     """
 
     def __init__(
@@ -100,25 +115,25 @@ class Leader:
         self.over = False
         self.looks = False
         self.prepared: Event[None] = process.event()
-        # Process 0 may write everywhere from the start.
+        # The first term needs no takeover, because process 0 initially holds the write permission on every memory.
         first = MemoryState.CATCHING_UP if number == FIRST_NUMBER else MemoryState.JOINING
         self.progresses = [MemoryProgress(memory, self.base, first) for memory in self.memories.memories]
         self.reads = Reads(process, self.majority)
         self._log: dict[int, bytes] = {}
-        self._proposed: Batch | None = None  # the last slot, if this term began it
+        self._proposed: Batch | None = None  # the batch of slot `last`, if this term proposed it
         self._found: dict[int, Sequence[Entry | None]] = {}
-        self._idle: dict[int, MemoryProgress] = {}  # those that lack nothing, by their memory
-        self._enough = 0  # up to this slot there is room, and more
-        self._acked: set[int] = set()  # the memories that have acked slot commit + 1
+        self._idle: dict[int, MemoryProgress] = {}  # the memories that are `CURRENT`, by memory id
+        self._enough = 0  # before this slot, the ring has ample free space and need not be checked
+        self._acked: set[int] = set()  # the memories that have acknowledged slot commit + 1
         self._full = full
         self._moved = moved
-        self._resting = process.signal()  # nothing is left to be decided
-        self._began = 0  # how deep this process was when it began the open slot, or the term
+        self._resting = process.signal()  # signalled when nothing is left to propose
+        self._began = 0  # the causal depth, in delays, at which the slot in flight or the term began
 
     async def run(self) -> None:
-        """Lead until something shows that another process does."""
+        """Lead until the term ends, for example because another process has taken over."""
         with self.process.nursery() as self._nursery:
-            if self.number == FIRST_NUMBER:  # process 0 may write everywhere from the start
+            if self.number == FIRST_NUMBER:  # process 0 starts with the permissions and an empty log
                 self.state.clock.end_wait()
                 self.prepared.set(None)
             self._nursery.start(self.publish())
@@ -127,16 +142,16 @@ class Leader:
                 self._nursery.start(self.keep(progress))
                 self._nursery.start(self.doubt(progress.memory))
             await self._nursery.first(1)
-        # L1: here every task of this term is fenced, and none of them sends an operation again.
+        # All tasks of this term are now fenced and cannot send another operation (L1: one writer per memory).
 
     def give_up(self) -> None:
-        """End the term."""
+        """End the term: cancel its tasks and fail its pending reads."""
         self.over = True
         self._nursery.cancel()
         self.reads.dismiss()
 
     async def keep(self, progress: MemoryProgress) -> None:
-        """Join a memory, and write there whatever it lacks; if that is refused, join it again."""
+        """Replicate the log to one memory: join it, write the slots that it lacks, and rejoin after a rejection."""
         while True:
             if progress.state is MemoryState.JOINING and not await self.join(progress):
                 return self.give_up()
@@ -145,21 +160,21 @@ class Leader:
                 if self.over:
                     return None
                 self.propose()
-            progress.state = MemoryState.REFUSED  # the other memories go on
-            await self.process.sleep(PAUSE)
+            progress.state = MemoryState.REFUSED  # replication to the other memories continues
+            await self.process.sleep(BACKOFF_AFTER_REJECTION_MS)
             if self.process.leader() != self.process.id:
                 return self.give_up()
-            progress.state = MemoryState.JOINING  # else the memory would have gaps (L5)
+            progress.state = MemoryState.JOINING  # resuming without a new join could leave gaps on the memory (L5)
 
     async def doubt(self, memory: int) -> None:
-        """Who has nothing to write is not refused: look whether another process has led meanwhile.
+        """Poll a memory for a higher term, and step down if there is one. An idle leader never sees a rejected write.
 
-        That one may have moved the log, and died before anybody else was told of the new memories.
+        The newer leader may have moved the log to other memories, and crashed before announcing them.
         """
         process, watch = self.process, self.process.watch(memory)
         while True:
             await watch.changed()
-            await process.sleep(PATIENCE)
+            await process.sleep(TERM_POLL_DELAY_MS)
             while self.last > self.commit or not self.prepared.done:
                 await self._resting.next()
             promises = await process.read_range(memory, LOG, 0, process.n)
@@ -167,22 +182,25 @@ class Leader:
                 return self.give_up()
 
     async def join(self, progress: MemoryProgress) -> bool:
-        """Steps a to d on one memory, and what follows for it; False: another process leads. The order is the proof."""
+        """Take over one memory, and find the first slot to write there. Return False if this term must end.
+
+        Safety depends on the order of steps a to d.
+        """
         process, memory = self.process, progress.memory
-        # a: take the exclusive write permission, and wait until that is done (L1).
+        # a: Take the exclusive write permission, and wait until the previous writer has lost it (L1).
         await process.change_permission(memory, LOG, exclusive_writer(process.id, process.n))
         if not self.prepared.done:
             self._began = process.current.depth - OPERATION_DELAYS
-        # b: promise. Refused, it must not go on: a lower number would not meet this one in its step d.
+        # b: Write the promise. Stop if it is rejected, because a lower term would then not see it in its step d.
         if await process.write(memory, LOG, process.id, self.number) is NAK:
             return False
-        # c: read everything, after b was acked. What was acked to an older leader came before a: it is seen here (L3).
+        # c: Read the log only after b is acknowledged. An older term's writes precede a, so this read sees them (L3).
         found = await process.read_range(memory, LOG, 0, process.n + self.ring)
         progress.entries = found[process.n :]
         promises = [promise for promise in found[: process.n] if promise is not None]
         entries = [entry for entry in progress.entries if entry is not None]
         self.seen = max(self.seen, *promises, *(entry.number for entry in entries))
-        # d: somebody has a higher number.
+        # d: Step down if the memory has seen a higher term.
         if self.seen > self.number:
             return False
         if not self.prepared.done:
@@ -190,27 +208,28 @@ class Leader:
             if len(self._found) == self.majority and not self.adopt():
                 return False
             await self.prepared
-        # L5: all up to its highest commit index is right on this memory; what is above is written again.
+        # The memory's entries are decided up to its own highest commit index (L5). Rewrite all later slots.
         progress.next = max(self.base, min(self.commit, max((entry.commit for entry in entries), default=0))) + 1
         progress.right, progress.whole = progress.next - 1, 0
         return True
 
     def adopt(self) -> bool:
-        """Take over the log from what a majority holds; False: this process can not lead now.
+        """Recover the log from the entries read on a majority. Return False if this process cannot lead now.
 
-        From that alone: a newer leader may have taught this process more, while an undecided entry still stands there.
+        Recovery must not use what this replica has applied. It may have applied slots of a newer leader in the
+        meantime, while the entries that it read earlier still show an undecided batch for them.
         """
         found = [entry for entries in self._found.values() for entry in entries if entry is not None]
         last = max((entry.index for entry in found), default=self.base)
         if self.state.applied < last - self.ring:
             self.needs = last - self.ring
             return False
-        if self.state.applied > last:  # it has learned from a newer leader
+        if self.state.applied > last:  # this replica has applied a slot from a newer leader
             return False
         for entry in sorted(found, key=lambda entry: entry.number):
             if entry.index > last - self.ring:
-                self._log[entry.index] = entry.batch  # L3: that of the highest number stays
-        # L4: at most one slot is open. It is written again, with this number.
+                self._log[entry.index] = entry.batch  # for each slot, the highest term's batch wins (L3)
+        # At most the last slot is undecided (L4). This term decides it by rewriting it with its own number.
         self.last = self.tail = last
         self.advance(max((entry.commit for entry in found), default=self.base))
         if self.over:
@@ -221,21 +240,21 @@ class Leader:
         return True
 
     async def write_next(self, progress: MemoryProgress) -> bool:
-        """Write the next slots that a memory lacks: whether that was acked."""
+        """Perform the next write to a memory, waiting for one if none is due. Return False if it was rejected."""
         slot = progress.next
         if slot <= self.last:
-            if slot <= self.last - self.ring:  # what is missing is not in the ring any more: write all of it anew,
-                slot = progress.next = self.last - self.ring + 1  # and claim nothing before the last of it is written
+            if slot <= self.last - self.ring:  # the memory is more than a ring behind, so rewrite the whole ring
+                slot = progress.next = self.last - self.ring + 1  # write no commit index before slot `whole`
                 progress.whole = self.last
             there = progress.entries[slot % self.ring] if progress.entries else None
-            if there is not None and there.index > slot:  # the open slot lies over this one, which is covered
+            if there is not None and there.index > slot:  # a snapshot covers this slot: keep the newer entry
                 progress.next += 1
                 return True
             write = self.write_missing(progress, slot)
         elif self.reads.waiting and progress.confirmed < self.reads.asked:
             progress.slot, progress.read = 0, self.reads.asked
             write = self.process.write(progress.memory, LOG, self.process.id, self.number)
-        else:  # it lacks nothing, and `write_on` writes there
+        else:  # the memory is up to date, so `write_on` writes to it until a write is not acknowledged at once
             progress.state = MemoryState.CURRENT
             progress.idle = self.process.event()
             self._idle[progress.memory] = progress
@@ -250,19 +269,20 @@ class Leader:
         return True
 
     def write_missing(self, progress: MemoryProgress, slot: int) -> Completion[Outcome]:
-        """Write all slots from this one on, as far as their registers lie side by side."""
+        """Write the slots from ``slot`` to the last one in a single operation, stopping where the ring wraps around."""
         end = min(self.last, slot + self.ring - 1 - slot % self.ring)
         progress.slot, progress.read = end, self.reads.asked
-        entries = [  # L4, L5, L6: a record says no more than that the slots up to its own are decided and there
+        entries = [  # a commit index may only cover slots that are decided and already on this memory (L4, L5, L6)
             Entry(each, self.number, min(self.commit, each) if each >= progress.whole else 0, self._log[each])
             for each in range(slot, end + 1)
         ]
         return self.process.write_range(progress.memory, LOG, self.state.shape.register(slot, self.process.n), entries)
 
     def write_on(self, register: int, value: int | Entry, slot: int = 0) -> bool:
-        """Write a new slot on every memory that lacks nothing, at once; the others come to it by themselves.
+        """Write to all up-to-date memories in one call. Return whether a majority acknowledged immediately.
 
-        Or, as slot 0, the promise once more, to see whether this process still may write: whether a majority has acked.
+        The value is either the entry of a new slot or, with ``slot`` 0, the promise. Rewriting the promise confirms
+        that this process still has the write permission. Memories that are behind are written by their own tasks.
         """
         writes = self.process.write_all(self._idle, LOG, register, value)
         if writes:
@@ -276,13 +296,13 @@ class Leader:
         return by_majority
 
     def hand_over(self, writes: Sequence[Completion[Outcome]], slot: int) -> None:
-        """Leave those writes that were not acked at once to the tasks of their memories."""
+        """Hand each write that was not acknowledged immediately to its memory's task, which waits for the outcome."""
         pairs, self._idle = tuple(zip(self._idle.values(), writes, strict=True)), {}
         task = self.process.current
         for progress, write in pairs:
             if write.done and write.value is ACK:
                 self._idle[progress.memory] = progress
-                task.depth = max(task.depth, write.depth)  # as if it had awaited that
+                task.depth = max(task.depth, write.depth)  # count the write's delays as if it had been awaited
             else:
                 progress.slot, progress.read = slot, self.reads.asked
                 progress.right = slot - 1 if slot else self.last
@@ -291,7 +311,15 @@ class Leader:
                 progress.idle.set(write)
 
     def acked(self, memories: Mapping[int, MemoryProgress], slot: int, read: int, depth: int) -> None:
-        """These memories have what was written there, so nobody had taken them over."""
+        """Record that these memories acknowledged a write, which proves that no other process had taken them over.
+
+        Commit the slot and complete pending reads if they now have a majority.
+
+        Args:
+            slot: the slot that was written, or 0 for the promise.
+            read: the number of the latest read that arrived before the write was sent.
+            depth: the causal depth of the acknowledgement, in delays.
+        """
         if slot == self.commit + 1:
             self._acked.update(memories)
             if len(self._acked) >= self.majority:
@@ -303,36 +331,43 @@ class Leader:
                 self.reads.answer([progress.confirmed for progress in self.progresses], self.commit)
 
     def advance(self, commit: int, depth: int = 0) -> None:
-        """All up to ``commit`` is decided: apply it, and answer who asked here."""
+        """Apply all slots up to ``commit`` and deliver their results. The caller must know that they are decided."""
         state = self.state
         while state.applied < commit:
             slot = state.applied + 1
             if slot == self.last and self._proposed is not None:
                 answers = state.apply(slot, self._proposed, self._log[slot], depth)
-                asked, self.requests.proposed = self.requests.proposed, []
-                for tell, answer in zip(asked, answers):  # noqa: B905 - one each; to see that takes as long as the rest
-                    tell(answer)
+                callbacks, self.requests.proposed = self.requests.proposed, []
+                # The lengths are always equal, and strict=True would double the cost of this hot loop.
+                for callback, answer in zip(callbacks, answers):  # noqa: B905
+                    callback(answer)
             else:
                 state.apply(slot, read_batch(self._log[slot]), self._log[slot], depth)
             if state.sessions.memories is not self.memories:
                 self.commit = slot
                 return self._moved()
-        self.commit = commit  # not before: who is answered may ask at once, and `propose` is under way
+        self.commit = commit  # set last, because a callback above may submit a request and so re-enter `propose`
         self._acked.clear()
 
     def propose(self) -> None:
-        """Have what waits decided. One slot is in flight; what comes meanwhile is the next batch."""
+        """Propose the queued requests. Only one slot is in flight, and requests that arrive meanwhile are batched."""
         while self.last == self.commit and self.prepared.done and not self.over:
             if not self.requests.waiting:
                 return self._resting.happens()
             if self.last >= self._enough and not self.has_room():
                 return self.state.clock.begin_wait()
-            roomy = self.state.has_room(self.requests.next_bytes)
-            batch = self.state.stamp(self.last + 1, self.requests.take() if roomy else self.requests.take(1))
+            state_has_capacity = self.state.has_room(self.requests.next_bytes)
+            batch = self.state.stamp(
+                self.last + 1, self.requests.take() if state_has_capacity else self.requests.take(1)
+            )
             self.begin(batch, ENCODE(batch))
 
     def at_once(self, request: Request, answer: Answer) -> bool:
-        """`propose` one request that nobody has to wait for: whether nothing was under way, and it fits a slot."""
+        """Propose one request without queueing it. The caller must ensure that the queue is empty.
+
+        Return False if this fast path does not apply, for example because a slot is in flight or the request is too
+        large. The caller must then queue the request.
+        """
         if self.last != self.commit or self.last >= self._enough or self.over or not self.prepared.done:
             return False
         if not self.state.has_room(self.requests.room):
@@ -347,7 +382,7 @@ class Leader:
         return True
 
     def begin(self, batch: Batch, data: bytes) -> None:
-        """Write the next slot, of which ``data`` is the encoded batch."""
+        """Start writing ``batch`` to the next slot. ``data`` is the encoded batch."""
         slot = self.last = self.last + 1
         self._proposed = batch
         self._log[slot] = data
@@ -356,40 +391,41 @@ class Leader:
         self._log.pop(slot - self.ring, None)
 
     def has_room(self) -> bool:
-        """L7: whether the next slot overwrites nothing that somebody may still need."""
-        covered = max(self.base, self.state.snapshots.covered(self.memories.memories))  # up to base nothing lies here
+        """Return whether the next slot may be written: a snapshot must cover the slot that it overwrites (L7)."""
+        covered = max(self.base, self.state.snapshots.covered(self.memories.memories))  # this set has no slot <= base
         self._enough = covered + self.ring - self.ring // 4
         self.looks = self.last >= self._enough
         if self.looks:
             self._full.happens()
         if self.last < covered + self.ring:
             return True
-        if self.state.stuck:  # nothing can be decided any more
+        if self.state.stuck:  # no snapshot can be taken, so the ring stays full
             self.requests.dismiss(RequestRefused(self.state.stuck))
         return False
 
     async def make_room(self) -> None:
-        """Take a snapshot oneself if nobody else does: there may be no other process."""
+        """Take a snapshot when the ring is nearly full and no follower has taken one. There may be no live follower."""
         while True:
             await self._full.next()
             if (size := self.state.sessions.size) > SMALL:
-                await self.process.sleep(PATIENCE)
+                await self.process.sleep(FOLLOWER_SNAPSHOT_WAIT_MS)
                 if self.looks and not self.state.add_to_snapshot():
                     await self.process.sleep(size / COPIED)
             if self.looks and self.state.snapshots.slot < self.commit:
                 self.state.take_snapshot(leads=True)
 
     def complete(self, slot: int) -> list[int]:
-        """The memories that lack nothing, if this term came to decide this slot, which is the last one."""
+        """Return the memories that hold the whole log up to ``slot``, or none unless ``slot`` is the commit index."""
         if self.commit != slot:
             return []
-        there = (one for one in self.progresses if one.state is MemoryState.CURRENT or one.right == slot)
-        return [progress.memory for progress in there]
+        up_to_date = (one for one in self.progresses if one.state is MemoryState.CURRENT or one.right == slot)
+        return [progress.memory for progress in up_to_date]
 
     async def read(self) -> bool:
-        """Wait until the state has everything that anybody was told before now: whether this process still led.
+        """Wait until the local state is safe for a linearizable read. Return False if the term ended first.
 
-        The slot that is open counts, too: followers may see that it is decided before this process hears so.
+        The state must reflect every result that any client has received. That includes the slot in flight, because a
+        follower may learn that it is decided before the leader does.
         """
         self.reads.asked += 1
         if self.prepared.done and self.write_on(self.process.id, self.number) and self.commit == self.last:
@@ -397,17 +433,17 @@ class Leader:
         return await self.reads.answered(self.last)
 
     async def publish(self) -> None:
-        """Say on each memory how much of it is decided, where no next record tells."""
+        """Publish the commit index on each memory when the log is idle and no new entry carries it to followers."""
         process = self.process
-        told: dict[int, tuple[int, Completion[Outcome]]] = {}
+        published: dict[int, tuple[int, Completion[Outcome]]] = {}
         while True:
             await self._resting.next()
-            await process.sleep(PAUSE)
+            await process.sleep(IDLE_COMMIT_DELAY_MS)
             if self.last > self.commit:
                 continue
             for progress in self.progresses:
                 commit = self.commit if progress.state is MemoryState.CURRENT else min(self.commit, progress.right)
-                before = told.get(progress.memory)
-                if commit > 0 and (before is None or (before[1].done and commit > before[0])):
+                previous = published.get(progress.memory)
+                if commit > 0 and (previous is None or (previous[1].done and commit > previous[0])):
                     write = process.write(progress.memory, NOTES, NOTES_EACH * process.id + PUBLISHED, commit)
-                    told[progress.memory] = commit, write
+                    published[progress.memory] = commit, write

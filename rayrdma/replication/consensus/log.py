@@ -1,27 +1,34 @@
-"""A log over memories, by Protected Memory Paxos: one live process and a majority of them decide slot after slot.
+"""A replicated log, based on Protected Memory Paxos.
 
-Assumes: processes and a minority of the memories crash; a process that lost its state comes back with a new life, and
-none of its old operations takes effect then; a memory that lost its content is another memory; Omega for progress;
-exclusive write permissions that can be revoked.
+A memory is a passive store that holds one copy of the log, in a ring of S slots. The log stays available while one
+process and a majority of the memories survive. Omega is the failure detector that nominates the leader, and a delay is
+the time that one message takes.
 
-Claims: a slot is decided in 2 delays, by one write a memory; 8 after a take-over. What was answered is lost only with a
-majority of the memories.
+Assumptions:
+    - Processes and a minority of the memories may crash.
+    - A process that lost its state returns as a new incarnation, and none of its old operations takes effect later.
+    - A memory that lost its contents counts as a different memory.
+    - Write permissions are exclusive and can be revoked.
+    - Omega is needed only for progress, never for safety.
 
-Invariants, of slot k, the number b of a term and the batch v:
-    L1  each memory has one writer at each instant; no promise falls, nor does a register's index, or for one index its
-        number.
-    L2  one batch a (k, b).
-    L3  once (k, b, v) is acked by a majority, every record of k with a number of b or above carries v.
-    L4  every commit index ever written is true; above the highest one at most one slot is open.
-    L5  memory i says c: its registers of c - S + 1 to c hold these indices or higher ones.
-    L6  ... and where the index is the same, the decided batch.
-    L7  k is written: k - S is covered by a snapshot on a majority.
-    L8  k is written on one set of memories only. Before others are told of a set, a majority of it has a snapshot of
-        its base or later; after that they are told of no older one.
-    L9  the same state, sessions included, at the same slot on all replicas; only what is decided is applied.
-    L10 each command changes the state at most once, and has one answer.
-    L11 what clients see is linearizable.
-    L12 with a majority of memories, one live process and a stable Omega every request is answered.
+Guarantees: a slot is decided in 2 delays with one write per memory, or in 8 delays including a takeover. An
+acknowledged command is lost only if a majority of the memories is lost.
+
+Invariants, for slot k, term number b and batch v:
+    L1  Each memory has one writer at a time. A promise never decreases, nor does the index in a register, nor the
+        term number stored for a given index.
+    L2  At most one batch is written for each (k, b).
+    L3  Once a majority has acknowledged (k, b, v), every entry for k with a term number of at least b carries v.
+    L4  Every commit index ever written covers only decided slots. Above the highest one, at most one slot is open.
+    L5  If a memory holds commit index c, its registers for slots c - S + 1 to c hold those indices or higher ones.
+    L6  Each of those registers that holds exactly that index holds the decided batch.
+    L7  Slot k is written only after a majority of the memories has a snapshot that covers slot k - S.
+    L8  Slot k is written to only one set of memories. A set is announced only after a majority of it has a snapshot
+        of its base slot or later, and no older set is announced afterwards.
+    L9  All replicas have the same state, including sessions, at the same slot. Only decided slots are applied.
+    L10 Each command changes the state at most once, and has one result.
+    L11 The history that clients observe is linearizable.
+    L12 Given a majority of the memories, one live process and a stable Omega, every request gets a response.
 """
 
 from __future__ import annotations
@@ -56,21 +63,24 @@ from rayrdma.replication.consensus.state import NOT_KEPT, Diverged, ReplicaState
 
 
 class Replica:
-    """One process of the log: it applies what is decided, and leads while it is named.
+    """One process of the log. It applies decided slots, and leads while Omega nominates it.
 
     Args:
-        memories: the first set, or any later one that it is told of.
-        clock: measures log time and outages. A function that returns nanoseconds stands for a clock that is never set.
-        tell: is told of the present set of memories once all older ones may be let go. Who lacks them has to `hear` of
-            it, then or later, or he waits for them for ever.
-        from_snapshot: whether the machine has no state yet.
-        life: 0, or of a process that comes back without its state a higher one than any process has had.
-        room: gives the most bytes that a state of a size may take by what is free here. Its shape may allow less.
+        memories: the log's first set of memories, or any later set that has been announced.
+        clock: measures log time and outages. A function that returns nanoseconds serves as a clock that never jumps.
+        tell: called to announce a new set of memories once all older sets may be released. The caller must eventually
+            pass the set to `hear` on the other replicas, or they may wait forever for released memories.
+        from_snapshot: whether the state machine has no state yet, and must first install a snapshot.
+        life: the incarnation number. It is 0 at first. A process that returns without its state must pass a number
+            higher than any process has used.
+        room: takes the state's current size, and returns the maximum size in bytes that this node's free memory allows.
+            The limit in ``shape`` applies as well.
         new_sessions: creates the sessions that wrap the state machine. A pool needs its own subclass.
 
     Attributes:
-        seen: the highest number of a term that it has seen or used.
-        leader: its present term, if it has one.
+        seen: the highest term number that this replica has seen or used.
+        told: the newest set of memories that has been announced to this replica.
+        leader: the current term, or None if this replica is a follower.
     """
 
     def __init__(
@@ -90,9 +100,9 @@ class Replica:
         self.process = process
         self.shape = shape
         self.snapshots = Snapshots(process, shape, life > 0)
-        # Who comes to a later set has to begin with a snapshot.
+        # A replica that joins at a later set of memories starts with none, and must first install a snapshot.
         first = memories if memories.base == 0 else MemorySet(0, ())
-        if from_snapshot:  # on the first set, too
+        if from_snapshot:  # a replica without state needs a snapshot even on the first set
             first = MemorySet(-1, ())
         clock = clock if isinstance(clock, LogClock) else LogClock(clock, clock)
         self.state = ReplicaState(process, machine, self.snapshots, shape, clock, diverged, first, room, new_sessions)
@@ -102,32 +112,33 @@ class Replica:
         self._tell = tell
         self._left: Sequence[int] = ()
         self.leader: Leader | None = None
-        self._heard = process.signal()  # of a set of memories
-        self._due = process.signal()  # a snapshot of a large state
-        self._looks = process.signal()  # at the memories, though it leads, or because it does not any more
+        self._heard = process.signal()  # signalled when a newer set of memories is announced
+        self._due = process.signal()  # signalled when a snapshot of a large state is due
+        # Resumes polling the memories: the leader needs snapshots, or its term has ended.
+        self._looks = process.signal()
 
     async def run(self) -> None:
-        """Follow, and lead when named, on one set of memories after the other. For ever."""
+        """Follow the log, and lead when nominated, on each successive set of memories. Never returns."""
         while True:
             memories = self.state.sessions.memories
             self.snapshots.begin(memories.memories)
             with self.process.nursery() as self._here:
                 if memories.memories:
-                    self._here.start(self.lead())  # the first leader need not look first
+                    self._here.start(self.lead())  # started first, so that the first leader skips polling
                 for memory in memories.memories:
                     self._here.start(self.follow(memory))
                     self._here.start(self.snapshots.write(memory, memories.base))
                 self._here.start(self.copy())
                 self._here.start(self.look_up())
                 await self._here.first(1)
-            for memory in self._left:  # no next record tells there that the last slot is decided
+            for memory in self._left:  # the old memories get no further entry, so publish their final commit index
                 self.process.write(
                     memory, NOTES, NOTES_EACH * self.process.id + PUBLISHED, self.state.sessions.memories.base
                 )
             self._left = ()
 
     async def lead(self) -> None:
-        """Begin a term whenever Omega names this process and it is in none."""
+        """Start a term whenever Omega nominates this process and no term is running."""
         while True:
             await self.process.elected()
             first = self.process.id == FIRST_LEADER and self.seen == self.state.applied == self.told.base == 0
@@ -143,7 +154,7 @@ class Replica:
                 await self.state.advanced.next()
 
     async def settle(self, leader: Leader) -> None:
-        """Have a snapshot on a new set of memories; from then on nobody needs the older ones."""
+        """Write a snapshot to a new set of memories, then announce the set so that older ones can be released (L8)."""
         await leader.prepared
         memories = leader.memories
         if self.told.base < memories.base:
@@ -152,25 +163,27 @@ class Replica:
                 await self.snapshots.changed.next()
             self.hear(memories)
             self._tell(memories)
-        await self.process.event()  # the term goes on
+        await self.process.event()  # block forever, because returning would end the term
 
     def _end_term(self, leader: Leader) -> None:
         self.leader = None
         self.seen = leader.seen
         self._looks.happens()
-        self.requests.dismiss(AskAgain())  # nobody knows what becomes of what was asked
+        self.requests.dismiss(AskAgain())  # the outcome of pending requests is unknown, so clients must retry
 
     def next_number(self) -> int:
-        """A number of this process alone, above everything that it has seen, and everything that it has used."""
+        """Return a term number that only this process can use, higher than any that it has seen or used."""
         n = self.process.n
         return (self.seen // n + 1) * n + self.process.id + 1
 
     def ask(self, request: Open | Command | Configure | Expire, answer: Answer, more: bool = False) -> None:
-        """Have a request decided. ``answer`` is called once, when it is applied here, or with `AskAgain`.
+        """Submit a request. ``answer`` is called once: with the result when the request is applied, or with a
+        rejection.
 
-        It must not raise, and whoever is told to ask again has to wait a little before he does.
+        The callback must not raise. If it receives `AskAgain`, the caller must back off briefly before retrying.
 
-        With ``more`` it waits for the next one: they are decided together, which costs no more than one alone.
+        With ``more``, the request is held back so that it is batched with the next one, which costs no extra round
+        trip. The caller must then submit another request or call `propose`.
         """
         leader = self.leader
         if leader is None:
@@ -181,15 +194,18 @@ class Replica:
             leader.propose()
 
     def propose(self) -> None:
-        """Have what waits for more requests decided without them."""
+        """Propose the requests that are being held back for batching, if this replica is the leader."""
         if self.leader is not None:
             self.leader.propose()
 
     async def read(self, enough: Callable[[], bool] = lambda: False) -> bool:
-        """Wait until the state has all that any client was told before this call, or is ``enough``: whether it is.
+        """Wait until the local state reflects every result that any client received before this call.
 
-        Else this process led, and does not any more. One that only follows may wait for something that is never
-        decided: give up after a while, and ask the leader.
+        Return True once it does, or on a follower once ``enough()`` is true. Return False if this process was the
+        leader and its term ended first.
+
+        A follower may wait for a slot that is never decided. The caller must therefore time out and retry at the
+        leader.
         """
         if self.leader is not None:
             asked_at = self.state.clock.elapsed()
@@ -200,7 +216,7 @@ class Replica:
             memories, slot = self.state.sessions.memories, self.state.applied + 1
             highest, entry = await next_entry(self.process, self.shape, memories.memories, slot)
             if highest < slot:
-                if self.state.sessions.memories is memories:  # else the log may have gone on elsewhere
+                if self.state.sessions.memories is memories:  # otherwise the log has moved: read the new memories
                     return True
             elif entry is not None and self.state.applied + 1 == highest and self.leader is None:
                 self.apply(highest, entry.batch)
@@ -210,9 +226,10 @@ class Replica:
         return True
 
     async def follow(self, memory: int) -> None:
-        """Look at one memory again and again, and apply what it says is decided.
+        """Poll one memory, and apply the slots that it reports as decided.
 
-        Each memory is looked at by itself: a dead one, or one that the leader left, holds up nobody.
+        Each memory has its own task, so one that has crashed or that the leader no longer writes does not block the
+        others.
         """
         process, place = self.process, self.shape.register
         watch = process.watch(memory)
@@ -230,18 +247,18 @@ class Replica:
             commit = max((note for note in notes[PUBLISHED::NOTES_EACH] if note is not None), default=0)
             commit = max(commit, after.commit if after is not None else 0)
             while slot <= commit:
-                # On the same memory, and asked for after it had said that this slot is decided.
+                # The entry must be read from the same memory as the commit index, and after it (L6).
                 entry = await process.read(memory, LOG, place(slot, process.n))
-                if entry.index > slot:  # its register is used again
+                if entry.index > slot:  # the ring has wrapped and overwritten this slot
                     await self.install(memory, notes)
                     await self.overtake(slot)
                     break
-                if slot == self.state.applied + 1:  # else another memory was faster
+                if slot == self.state.applied + 1:  # otherwise another memory's task has already applied it
                     self.apply(slot, entry.batch)
                 slot += 1
 
     def apply(self, slot: int, batch: bytes) -> None:
-        """Carry out what another process had decided."""
+        """Apply a slot that another process decided, and take a snapshot if one is due."""
         memories = self.state.sessions.memories
         self.state.apply(slot, read_batch(batch), batch)
         if self.state.sessions.memories is not memories:
@@ -253,7 +270,10 @@ class Replica:
                 self._due.happens()
 
     async def copy(self) -> None:
-        """Take snapshots of a large state, unless another follower does: that which took the last one comes first."""
+        """Take snapshots of a large state unless another follower does.
+
+        The follower that took the previous snapshot starts at once, and the others wait for it first.
+        """
         while True:
             await self._due.next()
             if self.state.sessions.calls is not None:
@@ -265,13 +285,15 @@ class Replica:
 
     @property
     def lacks_snapshot(self) -> bool:
-        """Whether half of the ring is in no snapshot that a majority of the memories has."""
+        """Whether half a ring or more of applied slots is not covered by a snapshot on a majority of the memories."""
         covered = self.snapshots.covered(self.state.sessions.memories.memories)
         return self.state.applied >= covered + self.shape.ring // 2
 
     async def overtake(self, slot: int) -> None:
-        """Come to a slot that is gone here. A majority of the memories has a snapshot that reaches it (L7), perhaps not
-        this one."""
+        """Catch up to a slot that has been overwritten, by searching all memories for a snapshot.
+
+        A majority has a snapshot that covers the slot (L7), but the memory that showed the overwrite may not.
+        """
         with self.process.nursery() as nursery:
             if self.state.applied < slot:
                 for memory in self.state.sessions.memories.memories:
@@ -280,7 +302,7 @@ class Replica:
                 await self.state.advanced.next()
 
     async def install(self, memory: int, notes: Sequence[Any]) -> None:
-        """Go on from the newest snapshot on a memory, if that leads any further."""
+        """Install the newest snapshot on a memory if it is ahead of the local state."""
         found = await self.snapshots.read(memory, notes)
         if found is not None and found.slot > self.state.applied:
             memories = self.state.sessions.memories
@@ -291,7 +313,10 @@ class Replica:
                 self.leader.give_up()
 
     def _move(self) -> None:
-        """Leave the memories that decide nothing more; in this step, for from now on others may answer clients."""
+        """Leave a set of memories that has decided its last slot.
+
+        This must happen without yielding, because a leader on the new set may respond to clients from now on.
+        """
         if (leader := self.leader) is not None:
             self._left = leader.complete(self.state.sessions.memories.base)
             leader.give_up()
@@ -299,13 +324,13 @@ class Replica:
         self._here.cancel()
 
     def hear(self, memories: MemorySet) -> None:
-        """All sets of memories before this one may be gone."""
+        """Record the announcement of a set of memories. All older sets may already have been released."""
         if memories.base > self.told.base:
             self.told = memories
             self._heard.happens()
 
     async def look_up(self) -> None:
-        """Go on from a snapshot on a set that this process was told of, if it does not come there by itself."""
+        """Fetch a snapshot from a newly announced set of memories, in case this replica cannot reach it via the log."""
         while True:
             while self.told.base <= self.state.sessions.memories.base:
                 await self._heard.next()
@@ -315,7 +340,7 @@ class Replica:
                 await self._heard.next()
 
     async def find_snapshot(self, memory: int) -> None:
-        """Install one from a memory as soon as there is one. With that the process moves."""
+        """Watch a memory, and install each snapshot that is ahead of the local state. Runs until cancelled."""
         watch = self.process.watch(memory)
         while True:
             await watch.changed()

@@ -1,10 +1,13 @@
 """A replica's view of log time, and of the outages since the last batch. See "Clocks" in docs/guarantees.md.
 
+Log time is the timestamp that the leader puts on each batch. It is divided into service, when the actor could serve
+calls, and outages, when it could not. Only service counts against a lease or a ttl.
+
 Invariants:
     T1  Log time advances with elapsed time. The wall clock only changes its rate, by at most a tenth.
     T2  A new leader continues from the log's time, as far as it could observe that time.
     T3  Time in which the actor could not serve calls is reported as an outage by the next batch.
-    T4  Idle time is no outage, and any period in which a leader runs counts partly as service. So leases do end.
+    T4  Idle time is not an outage, and any period with a running leader counts partly as service, so leases do expire.
 """
 
 from __future__ import annotations
@@ -17,13 +20,13 @@ SLEW_DIVISOR = 10
 SAMPLE_INTERVAL_NS = 50_000_000
 """How often a busy replica reads the wall clock and checks for an outage."""
 MAX_DELAY_NS = 400_000_000
-"""The longest time between two ticks, or waiting for a quorum or the storage, that still counts as service."""
+"""The longest gap between two ticks, or wait for a quorum or for storage, that still counts as service."""
 MAX_HEARING_DELAY_NS = 10 * SECOND_NS
-"""How late a follower on a busy node may learn of a batch. A larger, steady difference is an error of its own clock."""
+"""How late a follower on a busy node may learn of a batch. A larger, persistent lag means that its clock is ahead."""
 MAX_UNNOTICED_OUTAGE_NS = 60 * SECOND_NS
 """How long an actor is assumed to have been unavailable before a replica noticed that the leader or quorum was lost."""
 MAX_CONFIRMATION_NS = SECOND_NS
-"""A read that needs longer to reach a quorum shows that the quorum was lost."""
+"""If a quorum takes longer than this to confirm a read, the leader assumes that it had lost the quorum."""
 
 
 class LogClock:
@@ -51,15 +54,15 @@ class LogClock:
         self._offset = wall() - now if offset_ns is None else offset_ns
         self._saved_offset = offset_ns
         self._sampled_at = self._alive_at = self._next_sample = now
-        self._is_ticking = False  # without ticks, a pause cannot be told from idle time
-        self._waiting_since: int | None = None  # for a quorum, or for room in the log
+        self._is_ticking = False  # without ticks, a pause is indistinguishable from idle time
+        self._waiting_since: int | None = None  # start of the wait for a quorum or for free slots in the ring
         self._storing_since: int | None = None
         self._is_steady = False  # this replica proposed the last batch, and has kept its quorum since
-        self._outage = 0  # since the last stamp; used while steady
-        self._service = 0  # since the last batch was applied; used otherwise
+        self._outage = 0  # outage nanoseconds since the last stamp; used while `_is_steady`
+        self._service = 0  # service nanoseconds since the last batch was applied; used while not `_is_steady`
         self._window_start = 0, now  # the time of an earlier batch, and when it was applied here
-        self._window_offset: int | None = None  # the highest offset that a batch has shown since
-        self._leader_offsets: list[tuple[int, int]] = []  # ranges from `synchronize` that the next sample applies
+        self._window_offset: int | None = None  # the highest offset that any batch has implied since `_window_start`
+        self._leader_offsets: list[tuple[int, int]] = []  # offset ranges from `synchronize`, for the next sample
 
     def tick(self) -> None:
         """Record that the replica is running. Once called, this or `alive` must be called within `MAX_DELAY_NS`."""
@@ -68,7 +71,7 @@ class LogClock:
         self._is_ticking = True
 
     def alive(self) -> None:
-        """Record that the replica is resting and would notice a request. A gap is left for the next `tick` to find."""
+        """Record that the replica is idle but responsive. A gap that is too long is left for `tick` to detect."""
         now = self.elapsed()
         if now - max(self._alive_at, self._sampled_at) <= MAX_DELAY_NS:
             self._alive_at = now
@@ -81,7 +84,7 @@ class LogClock:
         return time, min(self._outage, passed) if self._is_steady else max(0, passed - self._service)
 
     def stamp(self, last_time: int) -> tuple[int, int]:
-        """Return what `read` returns, for a batch that waits for a quorum from now on."""
+        """Return the log time and outage for a new batch, as `read` does, and start timing its wait for a quorum."""
         now = self.elapsed()
         if now < self._next_sample and self._is_steady and not self._outage and self._storing_since is None:
             self._waiting_since, time = now, now + self._offset
@@ -104,22 +107,22 @@ class LogClock:
         if (now := self.elapsed()) >= self._next_sample:
             self._sample(now)
         self._waiting_since, self._service, self._is_steady = None, 0, False
-        offset = time - now  # too low by the time that the batch took to get here
+        offset = time - now  # an underestimate, by the time that the batch took to arrive
         self._offset = max(self._offset, offset)
         self._window_offset = best = offset if self._window_offset is None else max(self._window_offset, offset)
         first_time, first_heard = self._window_start
         if (passed := time - first_time) >= MAX_HEARING_DELAY_NS:
-            is_live = passed < 2 * (now - first_heard) < 4 * passed  # else this replica is catching up
+            is_live = passed < 2 * (now - first_heard) < 4 * passed  # false while catching up on old batches
             if is_live and self._offset > best + MAX_HEARING_DELAY_NS:
                 self._offset = best
             self._window_start, self._window_offset = (time, now), offset
 
     def synchronize(self, time: int, asked_at: int) -> None:
-        """Adopt the log time that the leader has returned for a request sent at this `elapsed` time."""
+        """Adopt the log time that the leader returned for a request that was sent at `elapsed` time ``asked_at``."""
         self._leader_offsets.append((time - self.elapsed(), time - asked_at))
 
     def begin_term(self, last_time: int) -> None:
-        """Record that this replica tries to take over. It does not serve until `end_wait`."""
+        """Record that this replica is starting a takeover. The time until `end_wait` counts as an outage."""
         self._doubt_service(0)
         self._offset = max(self._offset, last_time - self._sampled_at)
         self._window_start, self._window_offset = (0, self._sampled_at), None
@@ -141,16 +144,16 @@ class LogClock:
             self._doubt_service(waited)
 
     def begin_storing(self) -> None:
-        """Record that results wait for the storage until `end_storing`."""
+        """Record that results are blocked on a write to storage until `end_storing`."""
         if self._storing_since is None:
             self._storing_since = self.elapsed()
 
     def end_storing(self) -> None:
-        """Record that the storage has worked."""
+        """Record that the write to storage has succeeded."""
         self._storing_since = None
 
     def _doubt_service(self, waited: int) -> None:
-        """Take back the service of the recent past: an outage began some time before it was noticed."""
+        """Reclassify recent service as an outage, because an outage begins some time before it is noticed."""
         self._sample(self.elapsed())
         self._service = max(0, self._service - waited - MAX_UNNOTICED_OUTAGE_NS)
         self._is_steady = False

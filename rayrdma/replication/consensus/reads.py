@@ -1,9 +1,10 @@
-"""Linearizable reads: of a state that has everything that any client was told before the read began.
+"""Linearizable reads: a read must observe every result that any client received before the read began.
 
-At the leader it takes one round: a write that was sent after the read came, and acked by a majority, shows that no
-newer leader had answered anybody. The slot that was open then has to be decided, too: a follower may have seen that.
-At a follower it takes a look at a majority of the memories: how far the log reaches there, and whether its last slot is
-decided.
+A leader needs one round trip. If a majority of the memories acknowledges a write that was sent after the read arrived,
+no newer leader can have responded to a client before the read. The leader must also wait until the slot that was in
+flight is decided, because a follower may already have applied it.
+
+A follower reads a majority of the memories to learn how far the log extends and whether its last slot is decided.
 """
 
 from __future__ import annotations
@@ -18,11 +19,12 @@ from rayrdma.replication.consensus.entries import LOG, Entry, LogShape
 
 
 class Reads:
-    """Those that wait at a leader.
+    """The reads that wait for a leader to confirm its leadership. Reads are numbered from 1 within a term.
 
     Attributes:
-        asked: how many there were in this term.
-        waiting: those that are not answered yet: its number, the slot that has to be decided, and the answer.
+        asked: the number of the latest read. The leader increments it when a read arrives.
+        waiting: the pending reads, oldest first. Each has its number, the slot that must be decided first, and the
+            event that completes it.
     """
 
     def __init__(self, process: Process, majority: int) -> None:
@@ -32,29 +34,41 @@ class Reads:
         self.waiting: deque[tuple[int, int, Event[bool]]] = deque()
 
     def answered(self, slot: int) -> Event[bool]:
-        """The answer to the last one, once this slot is decided: whether this process still led after it came."""
+        """Queue the latest read, which must wait until ``slot`` is decided, and return its event.
+
+        The event's value is True if this process was still the leader after the read arrived, and False if the term
+        ended first.
+        """
         answer: Event[bool] = self._process.event()
         self.waiting.append((self.asked, slot, answer))
         return answer
 
     def answer(self, confirmed: Iterable[int], commit: int) -> None:
-        """Answer those that came before what a majority confirmed; of each memory that is the number of a read."""
-        sure = sorted(confirmed, reverse=True)[self._majority - 1]
-        while self.waiting and self.waiting[0][0] <= sure and self.waiting[0][1] <= commit:
+        """Complete the reads that a majority of the memories has confirmed and whose slots are decided.
+
+        Args:
+            confirmed: for each memory, the number of the latest read that arrived before an acknowledged write was
+                sent.
+            commit: the leader's commit index.
+        """
+        majority_confirmed = sorted(confirmed, reverse=True)[self._majority - 1]
+        while self.waiting and self.waiting[0][0] <= majority_confirmed and self.waiting[0][1] <= commit:
             self.waiting.popleft()[2].set(True)
 
     def dismiss(self) -> None:
-        """The term is over."""
+        """Complete all pending reads with False. The leader calls this when its term ends."""
         for *_, answer in self.waiting:
             answer.set(False)
 
 
 async def next_entry(process: Process, shape: LogShape, memories: Sequence[int], slot: int) -> tuple[int, Entry | None]:
-    """What stands in the register of a slot on a majority of the memories: the highest index, below ``slot`` if nothing
-    was ever written for that.
+    """Read a slot's register on a majority of the memories, and return the highest index found and a decided entry.
 
-    With the entry, if all of these have it by one leader: then it is decided (L3). Else the slot may be open, and stay
-    so until the next one is decided.
+    An index below ``slot`` means that the slot has not been written on this majority.
+
+    The entry is returned only if the whole majority holds the same index from the same term, which proves that it is
+    decided (invariant L3 in `log`). Otherwise None is returned: the slot may be undecided, and may remain so until a
+    leader decides the next one.
     """
     register, need = shape.register(slot, process.n), majority(len(memories))
     found = await process.first(need, [process.read(memory, LOG, register) for memory in memories])

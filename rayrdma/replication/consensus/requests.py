@@ -1,4 +1,4 @@
-"""What clients ask a leader for, until they are answered."""
+"""A leader's queue of client requests, from their arrival until their results are delivered."""
 
 from __future__ import annotations
 
@@ -20,37 +20,37 @@ from rayrdma.replication.consensus.entries import (
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, split
 
 Answer = Callable[[Any], None]
-"""Is called once, with what `Sessions.apply` says, or with `RequestRefused`."""
+"""A request's callback. It is called once, with the result from `Sessions.apply`, `RequestRefused` or `AskAgain`."""
 
 MOST = 100_000
-"""That wait; clients that ask faster than the log decides are slowed down."""
+"""The maximum length of the queue. It applies backpressure to clients that send faster than the log decides."""
 
 
 class Requests:
-    """Those of one replica.
+    """The requests that one replica has accepted but not yet applied.
 
     Args:
-        growth: gives the most bytes by which a call, a method with its arguments, makes the state larger.
+        growth: takes a method name and its arguments, and returns the most bytes that the call can add to the state.
     Attributes:
-        waiting: to be decided, each with the bytes that it takes.
-        proposed: who is to be told of what is being decided.
-        room: for requests that are decided together, in bytes.
+        waiting: the requests that have not been proposed yet, each with its size in bytes.
+        proposed: the callbacks of the requests in the batch that is in flight, in the batch's order.
+        room: the capacity in bytes of a batch with several requests.
     """
 
     def __init__(self, shape: LogShape, growth: Callable[[str, bytes], int]) -> None:
         self.waiting: deque[tuple[Request, int]] = deque()
         self.proposed: list[Answer] = []
         self.room = (shape.batch_bytes or shape.entry_bytes) - Entry.OVERHEAD
-        self._most = shape.entry_bytes - Entry.OVERHEAD  # for a single one
+        self._most = shape.entry_bytes - Entry.OVERHEAD  # the size limit for a request that has a slot to itself
         self._shape = shape
         self._growth = growth
-        self._asked: dict[Any, Answer] = {}  # for what waits
+        self._asked: dict[Any, Answer] = {}  # the callback of each queued request, by the request's identity
 
     def add(self, request: Open | Command | Configure | Expire, answer: Answer) -> None:
-        """One more. When too many wait, it has to be asked for again.
+        """Queue a request. If the queue is full or the request is too large, call ``answer`` at once instead.
 
-        Who asks again for what waits takes the place of who asked before: else a log that is slow for a while would get
-        more and more to do.
+        A retry of a queued request is not queued again: its callback replaces the earlier one. Otherwise retries would
+        pile up work for a log that is already slow.
         """
         identity = _identity(request)
         if identity not in self._asked:
@@ -66,21 +66,24 @@ class Requests:
         self._asked[identity] = answer
 
     def waits(self, request: Open | Command | Configure) -> bool:
-        """Whether it waits to be decided."""
+        """Return whether the request, or an earlier attempt of it, is in the queue."""
         return _identity(request) in self._asked
 
     def _too_large(self, request: Request, size: int) -> str:
         if type(request) is Command:
-            most, raised = self._shape.command_bytes, "a quarter of a snapshot; more chunks raise that"
+            most, remedy = self._shape.command_bytes, "a quarter of a snapshot; increase chunks"
         else:
-            most, raised = self._most, "a slot; larger entry_bytes raise that"
-        return f"a request of {size} bytes is too large for this log, which takes {most}: {raised}"
+            most, remedy = self._most, "one slot; increase entry_bytes"
+        return f"a request of {size} bytes is too large for this log, whose limit of {most} bytes is {remedy}"
 
     def take(self, most: int = MOST) -> tuple[Request, ...]:
-        """As many as fit a slot, and at most so many; one that is long, or may do anything, has it for itself."""
+        """Dequeue and return the next batch: as many requests as fit into a slot, but no more than ``most``.
+
+        A command that is large, or whose effect on the state's size is unknown, gets a batch to itself.
+        """
         waiting, room = self.waiting, self.room
         taken: list[Request] = []
-        asked = self.proposed = []
+        callbacks = self.proposed = []
         while waiting and len(taken) < most:
             request, size = waiting[0]
             if type(request) is Command:
@@ -91,23 +94,23 @@ class Requests:
             taken.append(request)
             more = (
                 type(request) is CommandPart and request.index < request.parts - 1
-            )  # who asked is told of the last part
-            asked.append(_nobody if more else self._asked.pop(_identity(request)))
+            )  # only the last part of a command produces its result
+            callbacks.append(_nobody if more else self._asked.pop(_identity(request)))
             room -= size
         return tuple(taken)
 
     @property
     def next_bytes(self) -> int:
-        """What the next slot will take at most."""
+        """An upper bound on the size of the next batch. The queue must not be empty."""
         return max(self.room, self.waiting[0][1])
 
     def dismiss(self, answer: Any) -> None:
-        """Tell everybody the same, and forget what waits."""
-        asked, self.proposed = [*self.proposed, *self._asked.values()], []
+        """Pass ``answer`` to the callback of every queued or proposed request, and empty the queue."""
+        callbacks, self.proposed = [*self.proposed, *self._asked.values()], []
         self.waiting.clear()
         self._asked.clear()
-        for tell in asked:
-            tell(answer)
+        for callback in callbacks:
+            callback(answer)
 
 
 def _identity(request: Request) -> Any:
@@ -117,4 +120,4 @@ def _identity(request: Request) -> Any:
 
 
 def _nobody(answer: Any) -> None:
-    """Hears it."""
+    """Discard a result that no client is waiting for."""

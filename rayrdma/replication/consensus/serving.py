@@ -1,4 +1,7 @@
-"""A replica that answers whoever asks. It does not matter where they are, or whether it has heard of them before."""
+"""The server side of the client protocol: it passes requests to a replica and sends back the responses.
+
+Clients need not register first, and may be local or remote.
+"""
 
 from __future__ import annotations
 
@@ -16,21 +19,21 @@ from rayrdma.replication.consensus.waits import WaitCall, Waits
 from rayrdma.replication.serde.values import dump, load
 
 READ_AGAIN = "read again"
-"""Noted by a replica whose log moved to other memories while it read, so that it had to read there, too."""
+"""The trace note that a replica records if the log moved to other memories during a read, which had to be repeated."""
 LOG_TIME = "log time"
-"""A read that returns the present log time in nanoseconds."""
+"""A built-in read that returns the current log time in nanoseconds."""
 CLOCK_READS = LOG_TIME, CHECK_TTL
 """Reads that depend on the leader's clock. They do not reach the state machine."""
 TIDY = 256
-"""After so many reads, those that are over are let go."""
+"""The number of reads after which the server drops its references to finished read tasks."""
 
 
-# Its tag, as those below, is the name that replay files of released versions have for it.
+# Explicit tags in this module are the names under which the replay files of released versions store these records.
 class ReadCall(Record, frozen=True, tag="Look"):
-    """A call of a method that changes nothing. It does not enter the log, and needs no session.
+    """A call of a read-only method. It does not enter the log and needs no session.
 
     Attributes:
-        stale: whether the state that the replica has by now will do.
+        stale: whether the replica may respond from its current state, without checking that the state is up to date.
     """
 
     method: str
@@ -39,25 +42,31 @@ class ReadCall(Record, frozen=True, tag="Look"):
 
 
 class ClientRequest(Record, frozen=True, tag="Ask"):
-    """A request, with a number of whoever asks; 0: it is only told if this replica does not lead."""
+    """A request from a client, with a number that the client chooses and the response repeats.
+
+    Number 0 means that the client wants no response to a command, except a `Redirect`.
+    """
 
     number: int
     request: Open | Command | Configure | ReadCall | WaitCall
 
 
 class Response(Record, frozen=True, tag="Told"):
-    """The answer to a request; None: who waits has to ask again, for there is no other answer yet."""
+    """The response to the request with this number.
+
+    An ``answer`` of None means that a `WaitCall` timed out without a change, and the client must send it again.
+    """
 
     number: int
     answer: Opened | UnknownSession | Forgotten | RequestRefused | MemorySet | bytes | None
 
 
 class Redirect(Record, frozen=True, tag="Again"):
-    """Ask again.
+    """A response that instructs the client to retry the request with this number.
 
     Attributes:
-        leader: whom, as far as this replica knows.
-        early: what was asked came before the command that it follows.
+        leader: the process that this replica believes to be the leader.
+        early: whether the command arrived before its predecessor in the session, and so was not executed.
     """
 
     number: int
@@ -66,11 +75,12 @@ class Redirect(Record, frozen=True, tag="Again"):
 
 
 class Server:
-    """Serves one replica to whoever asks.
+    """The request handler of one replica.
 
     Args:
-        longest: in delays, or ms, that somebody waits before he has to ask again; 0: for ever, if nobody can leave.
-        listens: whether a client would take an answer now.
+        longest: the milliseconds (delays, in the simulator) after which a `WaitCall` times out and must be resent. 0
+            means never, which is only suitable if clients cannot disconnect.
+        listens: returns whether a client is still connected and can receive a response.
     """
 
     def __init__(
@@ -85,10 +95,10 @@ class Server:
         self._longest = longest
         self._waits = Waits(process, replica, self._tell, listens)
         self._reads = 0
-        self._gathers = False  # whether commands may wait for others that have come with them
+        self._gathers = False  # whether commands are being held back, to be batched with those that arrived with them
 
     async def run(self) -> None:
-        """Run the replica, and answer. For ever."""
+        """Run the replica and serve requests. Never returns."""
         process = self._process
         with process.nursery() as self._nursery:
             self._nursery.start(self._replica.run())
@@ -100,9 +110,13 @@ class Server:
                 self.take(client, ask, process.has_message(ClientRequest))
 
     def take(self, client: int, ask: ClientRequest, more: bool) -> None:
-        """Begin to answer a request. With ``more`` another one follows at once, and both are decided together."""
+        """Start handling a request.
+
+        Pass ``more=True`` only if another request follows immediately. A command is then held back, so that both are
+        decided in one batch.
+        """
         if isinstance(ask.request, (ReadCall, WaitCall)):
-            if self._gathers:  # who asks for several things at once reads what he wrote before
+            if self._gathers:  # propose held-back commands first, so that a pipelined read sees the client's writes
                 self._replica.propose()
             self._nursery.start(self._look(client, ask.number, ask.request))
             self._reads += 1
@@ -112,7 +126,7 @@ class Server:
         self._gathers = more
         if ask.number or not self._replica.requests.waits(ask.request):
             self._replica.ask(ask.request, partial(self._tell, client, ask.number), more)
-        elif not more:  # somebody waits for the answer: who is not told must not take his place
+        elif not more:  # already queued: a retry that wants no response must not replace the waiting callback
             self._replica.propose()
 
     def _tell(self, client: int, number: int, answer: Any) -> None:
@@ -121,22 +135,22 @@ class Server:
         elif number:
             self._process.send(client, Response(number, answer))
 
-    async def _look(self, client: int, number: int, look: ReadCall | WaitCall) -> None:
+    async def _look(self, client: int, number: int, call: ReadCall | WaitCall) -> None:
         process, replica = self._process, self._replica
         memories = replica.state.sessions.memories
-        if isinstance(look, WaitCall):  # who only follows hears late of what changes
+        if isinstance(call, WaitCall):  # only the leader serves waits, because followers learn of changes late
             confirmed = replica.leader is not None and await replica.read()
         else:
-            confirmed = (look.stale and replica.state.applied > 0) or await replica.read()
-        if not confirmed or not (replica.leader or replica.state.sessions.reads_anywhere(look.method)):
+            confirmed = (call.stale and replica.state.applied > 0) or await replica.read()
+        if not confirmed or not (replica.leader or replica.state.sessions.reads_anywhere(call.method)):
             return process.send(client, Redirect(number, process.leader()))
         if replica.state.sessions.memories != memories:
             process.note(READ_AGAIN, number)
-        if isinstance(look, WaitCall):
-            return self._waits.add(client, number, look)
-        if look.method in CLOCK_READS:
-            return await self._read_clock(client, number, look)
-        process.send(client, Response(number, replica.state.sessions.read(look.method, look.arguments)))
+        if isinstance(call, WaitCall):
+            return self._waits.add(client, number, call)
+        if call.method in CLOCK_READS:
+            return await self._read_clock(client, number, call)
+        process.send(client, Response(number, replica.state.sessions.read(call.method, call.arguments)))
 
     async def _read_clock(self, client: int, number: int, read: ReadCall) -> None:
         process, replica = self._process, self._replica

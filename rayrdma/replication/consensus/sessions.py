@@ -1,7 +1,7 @@
-"""Sessions: each command is executed at most once, and a client's commands in their order.
+"""Client sessions, which ensure that each command is executed at most once, and each client's commands in order.
 
-All of this happens as a slot is applied, so it is the same on all replicas, and it is part of every snapshot. A client
-repeats a command with the same numbers, at any replica, until it has an answer.
+Sessions change only when a slot is applied, so they are identical on all replicas, and they are part of every snapshot.
+A client must retry a command with the same session id and sequence number, at any replica, until it gets a result.
 """
 
 from __future__ import annotations
@@ -32,27 +32,32 @@ from rayrdma.replication.consensus.outages import Outages, with_outage
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, SHORT, largest_number, may_have_large
 
 POSITIONS = 1 << 20
-"""More than a batch has requests: with it slot and position make one number."""
+"""An upper bound on the requests in a batch, so that ``slot * POSITIONS + position`` identifies a request."""
 
 TRIED = 1 << 20
-"""Bytes of a state from which on it takes too long to try a method on a copy only to see what it leaves."""
+"""The state size in bytes from which a dry run, which copies the state, is too slow to be a routine precaution."""
 
 UNKNOWN = 1 << 64
-"""Bytes by which a call may make the state larger if none like it was tried: more than there can be."""
+"""The assumed growth in bytes of a call unlike any that has had a dry run. It exceeds every real limit."""
 
 SIX = b"\x96"
-"""With it MessagePack begins an array of as many things."""
+"""The MessagePack header of an array with six elements, one for each field of `SessionsSnapshot`."""
 
 NEW = 4
-"""So many times `tidy` slots an answer is kept, whether there is room or not: with less, clients that look it up in the
-log while others are busy would come too late."""
+"""For how many eviction intervals a result is retained, even if the result cache is over capacity.
+
+With less, a client that looks up its result while other clients keep the log busy could find it already evicted.
+"""
 
 
 class AskAgain(Exception):
-    """No answer: who was asked does not lead, or not any more; or a part of a command came that is not the last one.
+    """A reply that carries no result: the client must retry.
+
+    The replica is not the leader or has lost its leadership, or it cannot execute the command yet. A part of a command
+    other than the last one also yields this reply.
 
     Attributes:
-        early: a command came before the one that it follows. Nothing was done.
+        early: whether the command arrived before its predecessor in the session, and so was not executed.
     """
 
     def __init__(self, early: bool = False) -> None:
@@ -61,41 +66,41 @@ class AskAgain(Exception):
 
 
 class UnknownSession(Record, frozen=True):
-    """The answer to a command of a session that has expired or never was: it is not executed.
+    """The reply to a command whose session has expired or never existed. The command is not executed now.
 
-    What became of the session's last command is unknown. The client must not send it again under another session.
+    An earlier attempt may have been executed, so the client must not resend the command under another session.
     """
 
 
 class Forgotten(Record, frozen=True):
-    """The answer to a command that was executed, if its answer is not kept any more.
+    """The reply to a command that was executed, but whose result is no longer cached.
 
-    Its client said that it has it, or there was no room for it.
+    Either the client acknowledged the result, or the result was evicted to free space.
     """
 
 
-# The tag is the name that replay files of released versions have for it.
+# The tag is the name under which the replay files of released versions store this record.
 class RequestRefused(Record, frozen=True, tag="Refused"):
-    """The answer to a request that was not carried out, and never will be."""
+    """The reply to a request that was not executed and never will be."""
 
     why: str
 
 
 class Opened(Record, frozen=True):
-    """The answer to `Open`."""
+    """The reply to `Open`, with the id of the session."""
 
     session: int
 
 
 class Session(msgspec.Struct, array_like=True):
-    """What all replicas know of a client.
+    """The replicated state of one client's session.
 
     Attributes:
-        nonce: that it was opened with.
-        last: the number of the last command that was executed.
-        used: in which slot its last request was.
-        answers: those that the client may still ask for, by the number of the command.
-        parts: that there are so far of the next command.
+        nonce: the nonce of the `Open` request that created the session.
+        last: the sequence number of the last executed command.
+        used: the slot of the session's most recent request.
+        answers: the cached results that the client may still request, by sequence number.
+        parts: the parts of the next command that have been decided so far, if it spans several slots.
     """
 
     nonce: Value
@@ -106,7 +111,7 @@ class Session(msgspec.Struct, array_like=True):
 
 
 class SessionsSnapshot(msgspec.Struct, array_like=True):
-    """What `Sessions.pieces` encodes. Snapshots of format 3 end after ``time``."""
+    """The snapshot format that `Sessions.pieces` encodes. Snapshots of storage format 3 end after ``time``."""
 
     memories: MemorySet
     sessions: dict[int, Session]
@@ -117,12 +122,12 @@ class SessionsSnapshot(msgspec.Struct, array_like=True):
 
 
 class Growth:
-    """How much larger the calls of a method make the state, beside their arguments, as a leader has seen it on copies.
+    """A leader's estimate, from dry runs, of how much a method's calls grow the state beyond their arguments' size.
 
     Attributes:
-        each: bytes, as of the last one that was tried.
-        total: of all that were carried out.
-        number: the largest that their arguments may have until one is tried again.
+        each: the growth per call in bytes, as measured by the latest dry run.
+        total: the estimated growth in bytes from all executed calls.
+        number: the largest number that a call's arguments may contain without requiring another dry run.
     """
 
     __slots__ = ("each", "number", "total")
@@ -132,23 +137,23 @@ class Growth:
 
 
 class Sessions:
-    """The state machine, and who may change it.
+    """A state machine together with its session table, which deduplicates and orders the commands.
 
     Args:
-        most: sessions at a time; beyond, the one that was not used for the most slots expires.
-        room: bytes for their answers; beyond, they are forgotten, in the same order of sessions.
-        tidy: so many slots apart it is seen to that.
+        most: the maximum number of sessions. Opening one more expires the least recently used session.
+        room: the capacity of the result cache in bytes. Results of the least recently used sessions are evicted first.
+        tidy: the number of slots between evictions from the result cache.
 
     Attributes:
-        memories: the set that the next slot is on.
-        time: of the last slot.
-        outages: the most recent ones, up to that time.
-        expired: whether `Expire` has ended the actor.
-        present: returns the moment that a command would have now. A pool's maintenance reads judge ttls by it.
-        size: of the state machine as it was last measured, in bytes, and of all that it was told since.
-        calls: where to keep what the state machine is told; None: nowhere.
-        known: the methods that were tried on a copy as this process led, and left a state that can be kept. Their calls
-            are not tried again before they have larger numbers as arguments.
+        memories: the set of memories that will hold the next slot.
+        time: the log time of the last applied slot, in nanoseconds.
+        outages: the most recent outages, up to ``time``.
+        expired: whether an `Expire` request has taken effect, after which no command is executed.
+        present: returns the `Moment` that a command would have now. A pool's maintenance reads use it to check ttls.
+        size: the estimated size of the state machine in bytes: its last measured size plus the estimated growth since.
+        calls: a list that records each executed call for diagnosing divergence, or None to record nothing.
+        known: the growth of each method that has passed a dry run while this replica was the leader. Further calls skip
+            the dry run unless their arguments contain larger numbers or the state is near its limit.
         on_executed: called with the method, arguments and result of each command, right after it was executed.
     """
 
@@ -164,14 +169,14 @@ class Sessions:
         self.known: dict[str, Growth] = {}
         self.on_executed: Callable[[str, bytes, bytes], None] | None = None
         self._growths: dict[str, Growth] = {}
-        self._reads: dict[str, int] = {}  # calls of each method that only reads
+        self._reads: dict[str, int] = {}  # the number of calls of each read-only method
         self._most = most
         self._room = room
         self._tidy = tidy
         self._open: dict[int, Session] = {}
 
     def apply(self, slot: int, batch: Batch) -> list[Any]:
-        """Carry out what a slot decided: the answers to its requests, in their order."""
+        """Apply the batch of a decided slot, and return the results of its requests in order."""
         if slot % self._tidy == 0:
             self._make_room(slot)
         self.time = time = batch.time
@@ -206,10 +211,10 @@ class Sessions:
         return with_outage(self.outages, time - outage_ns, time) if outage_ns else self.outages
 
     def read(self, method: str, arguments: bytes) -> bytes:
-        """The answer to a call that changes nothing. On a copy it is tried whether that is so.
+        """Execute a read and return its result. Occasional dry runs check that the method really changes nothing.
 
-        A method may change something now and then, so it is tried again each time that it has twice as many calls. A
-        state of more than 64 KB is copied once only.
+        A method may change the state only sometimes, so the check is repeated whenever the method's call count has
+        doubled. If the state has 64 KiB or more, only the first call is checked, and from `TRIED` bytes on none is.
         """
         calls = self._reads[method] = self._reads.get(method, 0) + 1
         tries = calls & (calls - 1) == 0 and self.size < (TRIED if calls == 1 else TRIED >> 4)
@@ -219,12 +224,12 @@ class Sessions:
         return self.machine.call(method, arguments, NEVER)
 
     def answer(self, command: Command) -> bytes | None:
-        """What was answered to a command, if it was carried out and that is kept."""
+        """Return the cached result of a command, or None if it has not been executed or its result was dropped."""
         session = self._open.get(command.session)
         return None if session is None else session.answers.get(command.number)
 
     def call_of(self, request: Request) -> tuple[str, bytes] | None:
-        """What a request would call if it were carried out now, and with what; None: nothing."""
+        """Return the method and arguments that a request would execute if applied now, or None if it would not."""
         if not isinstance(request, Command | CommandPart):
             return None
         session = self._open.get(request.session)
@@ -237,14 +242,14 @@ class Sessions:
         return _decode_call(b"".join((*session.parts[: request.index], request.data)))
 
     def _command(self, request: Command, slot: int, moment: Moment) -> Any:
-        """The answer to a command, which is carried out if it is its turn."""
+        """Return the reply to a command, executing the command only if it is the next one in its session."""
         session = self._open.get(request.session)
         if session is None:
             return UnknownSession()
         session.used = slot
         number, answers = request.number, session.answers
         if number == session.last + 1:
-            if self.expired:  # the client retries until it finds the actor deleted
+            if self.expired:  # the client retries until it finds that the actor has been deleted
                 return AskAgain()
             if self.calls is not None:
                 self.calls.append((request.method, request.arguments, moment))
@@ -252,25 +257,25 @@ class Sessions:
             if self.on_executed is not None:
                 self.on_executed(request.method, request.arguments, answer)
             session.last = number
-            if session.parts:  # of this command, which may be another one than that was to be
+            if session.parts:  # drop them even if a refusal or another command took their sequence number
                 session.parts = []
-            if request.done_below == number:  # the client asks for one thing at a time
+            if request.done_below == number:  # the client has no other command in flight
                 session.answers = {number: answer}
                 return answer
             answers[number] = answer
         elif number > session.last:
-            return AskAgain(early=True)  # nothing is done, and nothing is kept of it
-        said = answers.get(number, Forgotten())
+            return AskAgain(early=True)  # neither executed nor recorded, so the client must resend it
+        reply = answers.get(number, Forgotten())
         while answers and (first := next(iter(answers))) < request.done_below:
             del answers[first]
-        return said
+        return reply
 
     def _part(self, part: CommandPart, slot: int, moment: Moment) -> Any:
-        """The answer to the command whose last part this is; to the other parts `AskAgain`."""
+        """Store one part of a command. Return the command's reply once all parts are present, and `AskAgain` before."""
         session, method, arguments = self._open.get(part.session), "", b""
         if session is not None and part.number == session.last + 1:
             session.used = slot
-            if part.index == len(session.parts):  # else it came before, from another leader
+            if part.index == len(session.parts):  # otherwise a duplicate from a change of leader, or out of order
                 session.parts.append(part.data)
                 self.size += len(part.data)
             if len(session.parts) < part.parts:
@@ -279,40 +284,48 @@ class Sessions:
         return self._command(Command(part.session, part.number, part.done_below, method, arguments), slot, moment)
 
     def growth(self, method: str, arguments: bytes) -> int:
-        """The most bytes by which a call makes the state larger, going by one that was tried; or `UNKNOWN`."""
+        """Return the estimated bytes that a call adds to the state, or `UNKNOWN` if no similar call had a dry run."""
         known = self.known.get(method)
         if known is None or largest_number(arguments) > known.number:
             return UNKNOWN
         return len(arguments) + known.each
 
     def begin_term(self) -> None:
-        """From now on this replica may lead."""
+        """Prepare for this replica to become the leader. This hook does nothing unless a subclass overrides it."""
 
     @property
     def comparable(self) -> bool:
-        """Whether a leader may ask for a `digest` now."""
+        """Whether a leader may compute a `digest` now. Subclasses may restrict this."""
         return True
 
     def reads_anywhere(self, method: str) -> bool:
-        """Whether replicas that do not lead may answer a read."""
+        """Return whether followers may serve reads of this method. Subclasses may restrict a method to the leader."""
         return True
 
     def touched(self) -> Callable[[str], bool]:
-        """Tells of a method that only reads whether it may have another answer than when this was last called."""
+        """Return a predicate: whether a read-only method's result may have changed since the previous call of this.
+
+        This implementation tracks nothing, so its predicate is true for every method name.
+        """
         return bool
 
     def proposal(
         self, slot: int, time: int, requests: Sequence[Request], most: int, more: int, outage_ns: int = 0
     ) -> tuple[Request, ...]:
-        """What a leader proposes for its next slot, if these requests wait: see `vetted` and `tried`."""
+        """Return the requests that the leader should propose for its next slot, with failing calls replaced by
+        refusals.
+
+        The arguments of every call are checked (`vetted`). A request that is alone in its batch may also get a dry run
+        (`tried`).
+        """
         if len(requests) == 1:
             return self.tried(slot, time, self.vetted(requests[0]), most, more, outage_ns)
         return tuple(map(self.vetted, requests))
 
     def vetted(self, request: Request) -> Request:
-        """A request, or its refusal if the leader can not read its arguments.
+        """Return the request, or a `REFUSE` command in its place if the leader cannot unpickle its arguments.
 
-        So the log says which calls were carried out, and that does not depend on what a machine has installed later.
+        The log thus records which calls were executed, regardless of which packages a node has installed later.
         """
         if type(request) is Command:
             refusal = self.machine.try_arguments(request.method, request.arguments)
@@ -325,17 +338,17 @@ class Sessions:
     def tried(
         self, slot: int, time: int, request: Request, most: int, more: int, outage_ns: int = 0
     ) -> tuple[Request, ...]:
-        """What a leader proposes for its next slot, to which this request alone belongs.
+        """Return the requests to propose for a request that has a slot to itself, after a dry run if one is needed.
 
-        An upgrade comes with the digest of the state that it makes here. A call is tried on a copy if with its `growth`
-        and ``more`` bytes the state may take more than ``most``. Where that raises an exception, this takes the
-        request's place, and nothing changes.
+        An upgrade always gets a dry run, and is followed by the digest of the resulting state. Another call gets one if
+        its `growth` is unknown, or if that growth plus a margin of ``more`` bytes could take the state beyond ``most``
+        bytes. If the dry run fails, a `REFUSE` command replaces the request, and the state does not change.
         """
         if type(request) is Command and (known := self.known.get(request.method)) is not None:
             arguments = request.arguments
             small = may_have_large(arguments, 0, SHORT) is None or largest_number(arguments) <= known.number
             if small and self.size + len(arguments) + known.each + more <= most:
-                return (request,)  # as nearly all
+                return (request,)  # the common case: a known method, and far from the size limit
         if not isinstance(request, Command | CommandPart) or (call := self.call_of(request)) is None:
             return (request,)
         if self.expired:
@@ -353,7 +366,7 @@ class Sessions:
         return (Command(request.session, request.number, request.done_below, REFUSE, outcome),)
 
     def _try(self, method: str, arguments: bytes, moment: Moment, most: int, more: int) -> bytes:
-        """Why a call can not be made; nothing: it can, and others like it are `known`."""
+        """Dry-run a call if necessary, and update `known`. Return a refusal, or empty bytes if the call is accepted."""
         growth, large = self._growths.setdefault(method, Growth()), self.size >= TRIED
         known = 4 * growth.each <= self.size if large else self.growth(method, arguments) < UNKNOWN
         number = largest_number(arguments)
@@ -366,22 +379,22 @@ class Sessions:
         growth.number = max(growth.number, 2 * number)
         if 4 * growth.each <= (self.size if large else growth.total):
             self.known[method] = growth
-        else:  # it may double what is there, again and again
+        else:  # the growth is large relative to the state and may double it with each call, so keep checking
             self.known.pop(method, None)
         return b""
 
     def _has_room(self, more: int, most: int) -> bool:
-        """Whether the state may surely have so many bytes more."""
+        """Return whether the state can grow by ``more`` bytes without exceeding ``most``. Remeasure it if in doubt."""
         if self.size + more > most:
-            with suppress(UsageError):  # whoever tries a call hears of that
+            with suppress(UsageError):  # if the state cannot be serialized, the dry run reports that
                 self.measure()
         return self.size + more <= most
 
     def _opened(self, nonce: Value, slot: int, place: int) -> int:
-        """The session of this nonce: the same again, or a new one.
+        """Return the id of the session with this nonce, opening a new session if there is none.
 
-        It is named after its place in the log: a name that the client chose would come to life again with an old
-        request, after it had expired.
+        The id is the request's position in the log. If the client chose the id, a delayed `Open` could revive an
+        expired session, and old commands would be executed again.
         """
         for name, session in self._open.items():
             if session.nonce == nonce:
@@ -392,64 +405,67 @@ class Sessions:
         return place
 
     def _make_room(self, slot: int) -> None:
-        """Forget answers that have no room, but for new ones: their clients may be about to ask for them."""
+        """Evict results that exceed the cache's capacity, except recent ones that clients may still request."""
         for name in self._without_room():
             if self._open[name].used <= slot - NEW * self._tidy:
                 self._open[name].answers = {}
 
     def _without_room(self) -> set[int]:
-        """The sessions for whose answers there is no room: those that were not used for the most slots."""
+        """Return the ids of the least recently used sessions whose results do not fit into the cache."""
         held = {name: sum(map(len, session.answers.values())) for name, session in self._open.items()}
-        excess, without = sum(held.values()) - self._room, set()
+        excess, evicted = sum(held.values()) - self._room, set()
         for name in sorted(held, key=lambda name: (self._open[name].used, name)):
             if excess > 0:
                 excess -= held[name]
-                without.add(name)
-        return without
+                evicted.add(name)
+        return evicted
 
     def digest(self) -> int:
-        """The same at replicas whose state is the same, and hardly ever else; never 0.
+        """Return a nonzero hash that is equal on replicas with equal states, and almost never equal otherwise.
 
-        Answers do not count: equal ones may be other bytes.
+        Cached results are excluded, because equal values can be serialized to different bytes.
         """
         sessions = [(name, session.nonce, session.last, session.used) for name, session in self._open.items()]
         return zlib.crc32(_encode((self.memories, sessions, self.machine.digest()))) + 1
 
     def snapshot(self) -> bytes:
-        """All that `apply` depends on, but for answers that have no room: they would keep the state from having any."""
+        """Return everything that `apply` depends on, serialized.
+
+        Results beyond the cache's capacity are omitted, because they could crowd the state out of the snapshot.
+        """
         return b"".join(self.pieces())
 
     def pieces(self) -> Sequence[bytes]:
-        """The same in pieces."""
+        """Return a `snapshot` as consecutive pieces, which avoids copying a large state into one buffer."""
         machine = self.measure()
-        without = self._without_room()
+        evicted = self._without_room()
         sessions = {
-            name: msgspec.structs.replace(session, answers={}) if name in without else session
+            name: msgspec.structs.replace(session, answers={}) if name in evicted else session
             for name, session in self._open.items()
         }
         rest = _encode(self.time) + _encode(self.outages) + _encode(self.expired)
         return SIX, _encode(self.memories), _encode(sessions), *machine.encoded, rest
 
     def measure(self) -> Pieces:
-        """A snapshot of the state machine; from now on its size is known."""
+        """Return a snapshot of the state machine, and set `size` to its exact size."""
         state = Pieces(self.machine.pieces())
         self.size = state.size
         return state
 
     def restore(self, data: bytes) -> None:
-        """Go on from a snapshot."""
+        """Replace the sessions and the state machine's state with those in a snapshot."""
         self.memories, self._open, machine, self.time, self.outages, self.expired = astuple(_decode(data))
-        self.machine.restore(machine if len(machine) > HUGE else bytes(machine))  # a view takes no room
+        self.machine.restore(machine if len(machine) > HUGE else bytes(machine))  # a view saves a copy
         self.size = len(machine)
 
 
 def machine_in(snapshot: bytes) -> bytes:
-    """The snapshot of the state machine in one of `Sessions`."""
+    """Return the state machine's own snapshot from within a snapshot of `Sessions`."""
     return bytes(_decode(snapshot).machine)
 
 
 def split(command: Command, size: int) -> Iterator[CommandPart]:
-    """A command in parts of at most ``size`` bytes."""
+    """Split a command into parts with at most ``size`` bytes of data each."""
     data = _encode((command.method, command.arguments))
     parts = -(-len(data) // size)
     for index in range(parts):

@@ -1,7 +1,10 @@
-"""Snapshots: what lets the slots of the ring be used again, and brings who is behind up to date.
+"""Snapshots, which let the leader reuse the slots of the ring and let a lagging replica catch up.
 
-A slot may be overwritten once a majority of the memories has a complete snapshot that reaches it: then whoever is
-behind finds one, even if all other processes are dead.
+A slot may be overwritten once a majority of the memories has a complete snapshot that covers it. A lagging replica can
+then always find such a snapshot, even if all other processes have crashed.
+
+On each memory, a process has two halves for its snapshots. It writes a new copy of the state to one half while the
+other keeps the previous snapshot intact.
 """
 
 from __future__ import annotations
@@ -28,18 +31,20 @@ from rayrdma.replication.consensus.entries import (
 from rayrdma.replication.consensus.interface import StateTooLarge
 
 REPEATED = 1 << 16
-"""Bytes of batches that are added to any state, however small, before it is copied again. Who installs a snapshot
-carries them out in some milliseconds."""
+"""The bytes of batches that may be appended to a snapshot, however small its state, before the state is copied again.
+
+A replica that installs the snapshot replays that much in a few milliseconds.
+"""
 
 
 class Snapshot(NamedTuple):
-    """What a process begins with.
+    """A copy of the state and the batches that followed it, from which a replica can start.
 
     Attributes:
-        slot: the last one in it.
+        slot: the last slot that the snapshot includes.
         base: the slot after which the state was copied.
-        state: that copy.
-        batches: encoded, of the slots since then.
+        state: the serialized state after slot ``base``.
+        batches: the encoded batches of the slots after ``base``, up to ``slot``.
     """
 
     slot: int
@@ -49,17 +54,17 @@ class Snapshot(NamedTuple):
 
 
 class Snapshots:
-    """Those that this process takes, and what it knows of everybody's.
+    """The writer of this process's snapshots, and its record of the snapshots that all processes have completed.
 
-    What has changed since the last one is added to it, as the batches that did so. The state is written anew when these
-    take more than it does: so what a byte costs does not depend on how large the state is.
+    Snapshots are incremental: the batches since the previous snapshot are appended to it. The state is copied again
+    only when those batches outgrow it, so the cost per logged byte does not depend on the size of the state.
 
     Args:
-        lived: whether this process was there before, and lost its state.
+        lived: whether this process had an earlier incarnation, whose snapshots may still be on the memories.
 
     Attributes:
-        slot: the last one in the newest snapshot that this process took.
-        taker: the process that took the newest one of all.
+        slot: the last slot in the newest snapshot that this process has taken.
+        taker: the process that took the newest snapshot on the most recently polled memory.
     """
 
     def __init__(self, process: Process, shape: LogShape, lived: bool) -> None:
@@ -67,19 +72,19 @@ class Snapshots:
         self._lived = lived
         self._shape = shape
         self.slot = self.taker = 0
-        self._base = 0  # the slot after which the state in it was copied
+        self._base = 0  # the slot after which the state in this process's newest snapshot was copied
         self._chunks: list[Chunk] = []
-        self._there: dict[int, int] = {}  # how many of them each memory has
-        self._left = 0  # bytes of batches that it is worth while to add
-        self._least = 0  # the last slot that is in any snapshot of an earlier life
-        self.changed = process.signal()  # this process has a newer one, or there is one on some memory
-        self._complete = [0] * len(process.memories)  # of each memory the newest one on it, whoever took it
+        self._there: dict[int, int] = {}  # for each memory, how many of `_chunks` have been written
+        self._left = 0  # bytes of batches that may still be appended before a full copy is cheaper
+        self._least = 0  # the last slot in any snapshot of an earlier incarnation
+        self.changed = process.signal()  # signalled when a snapshot is taken here or found complete on a memory
+        self._complete = [0] * len(process.memories)  # per memory, the last slot in any process's complete snapshot
 
     def take(self, slot: int, pieces: Sequence[bytes]) -> None:
-        """Have a copy of the state after ``slot`` written to every memory.
+        """Start a full snapshot of the state after ``slot``. The `write` tasks copy it to the memories.
 
         Raises:
-            StateTooLarge: it does not fit.
+            StateTooLarge: the state exceeds the maximum size of a snapshot.
         """
         state = Pieces(pieces)
         if state.size > self._shape.snapshot_bytes:
@@ -94,7 +99,11 @@ class Snapshots:
         self.changed.happens()
 
     def add(self, slot: int, batches: Sequence[bytes]) -> bool:
-        """Have the last snapshot reach ``slot`` by the batches since: whether there is room, and it is worth it."""
+        """Extend the latest snapshot to ``slot`` by appending the batches since it was taken.
+
+        Return False if a full snapshot is needed instead, for example because the batches do not fit or outgrow the
+        state.
+        """
         size = sum(map(len, batches))
         if self._base <= self._least or size > self._left:
             return False
@@ -112,69 +121,75 @@ class Snapshots:
         return [Chunk(slot, data[start : start + size]) for start in range(0, len(data), size)]
 
     def begin(self, memories: Sequence[int]) -> None:
-        """From now on snapshots are written to these memories, which have nothing yet."""
+        """Direct future snapshots to a new set of memories. The next snapshot will be a full one."""
         self._there = dict.fromkeys(memories, 0)
         self.slot = self._left = 0
 
     async def write(self, memory: int, base: int) -> None:
-        """Keep the newest snapshot of this process on one memory. For ever; each memory goes at its own pace.
+        """Keep writing this process's newest snapshot to one memory, independently of the others. Never returns.
 
-        One from before ``base`` would lead who installs it back to memories that were left.
+        Snapshots from before slot ``base`` are skipped: they would send a replica back to memories that the log has
+        left.
         """
         process, size, ring = self._process, self._shape.chunks, self._shape.ring
         region, notes = snapshot_of(process.id), NOTES_EACH * process.id + FIRST_HALF
         half = done = 0
-        state, there = -1, 0  # of the present half: the slot of its state, and how many chunks are there
-        if self._lived:  # others rely on the newest one of its earlier lives, which stays until there is another
+        state, there = -1, 0  # of the current half: the slot of its state, and the number of chunks written
+        if self._lived:  # other replicas rely on the previous incarnation's newest snapshot, so do not overwrite it
             headers = [header or SnapshotHeader(0, 0) for header in await process.read_range(memory, NOTES, notes, 2)]
             newest = max(headers, key=attrgetter("slot"))
             half, done, there = headers.index(newest), newest.slot, newest.chunks
             self.complete(memory, done)
             self._least = max(self._least, done)
-            if self._base <= self._least:  # who reads an older one there would take chunks of both for one
+            if self._base <= self._least:  # take a new one, or a reader could mix chunks of two incarnations
                 self.slot = 0
-        older = 0  # chunks of the other half that nobody needs
+        older = 0  # the number of obsolete chunks in the other half
         while True:
             while self.slot <= done or self.slot < base:
-                if there > 0 and self._complete[memory] >= done + ring:  # somebody else sees to it that there is one
+                if there > 0 and self._complete[memory] >= done + ring:  # superseded, so free its chunks
                     blank, there, self._left = [Chunk(self._complete[memory], b"")] * there, 0, 0
                     await process.write_range(memory, region, half * size, blank)
                 else:
                     await self.changed.next()
-            if self._base != state:  # this half holds the newest complete one, which stays until there is another
+            if self._base != state:  # a new copy of the state: switch halves to keep the last complete snapshot intact
                 half, state, there, older = 1 - half, self._base, 0, there
             done, chunks = self.slot, self._chunks[there:]
             await process.write_range(memory, region, half * size + there, chunks)
             there += len(chunks)
-            # The header comes last: until then the snapshot ends where it ended.
+            # Write the header last, so that readers see the previous snapshot until all chunks are in place.
             await process.write(memory, NOTES, notes + half, SnapshotHeader(done, there))
             self.complete(memory, done)
             if state == self._base:
                 self._there[memory] = there
-                least = min(self._there.values())  # so many need not be kept here
-                self._chunks[:least] = [Chunk(done, b"")] * least
+                written_everywhere = min(
+                    self._there.values()
+                )  # every memory has these chunks, so free the local copies
+                self._chunks[:written_everywhere] = [Chunk(done, b"")] * written_everywhere
             if older > 0:
                 await process.write_range(memory, region, (1 - half) * size, [Chunk(done, b"")] * older)
                 older = 0
 
     def complete(self, memory: int, slot: int) -> None:
-        """There is a complete snapshot up to ``slot`` on a memory."""
+        """Record that a memory has a complete snapshot up to ``slot``."""
         if slot > self._complete[memory]:
             self._complete[memory] = slot
             self.changed.happens()
 
     def covered(self, memories: Sequence[int]) -> int:
-        """Up to this slot a majority of the memories has a complete snapshot. It never falls, so it may be old."""
+        """Return the last slot that complete snapshots are known to cover on a majority of the memories.
+
+        Coverage never decreases, so it is safe to act on an outdated value.
+        """
         return sorted((self._complete[memory] for memory in memories), reverse=True)[majority(len(memories)) - 1]
 
     def look(self, memory: int, notes: Sequence[Any]) -> None:
-        """Take in the notes of a memory."""
+        """Record the newest snapshot on a memory, given the contents of the memory's `NOTES` region."""
         header, note = _newest(notes)
         self.taker = note // NOTES_EACH
         self.complete(memory, header.slot)
 
     async def read(self, memory: int, notes: Sequence[Any]) -> Snapshot | None:
-        """The newest snapshot on a memory; None if there is none, or it is being replaced."""
+        """Return the newest snapshot on a memory, or None if there is none or it is being overwritten."""
         header, note = _newest(notes)
         if header.slot == 0:
             return None
@@ -184,7 +199,7 @@ class Snapshots:
         if any(chunk is None or chunk.slot > header.slot for chunk in chunks):
             return None
         base, *parts = (
-            (slot, b"".join(chunk.part for chunk in its)) for slot, its in groupby(chunks, key=attrgetter("slot"))
+            (slot, b"".join(chunk.part for chunk in group)) for slot, group in groupby(chunks, key=attrgetter("slot"))
         )
         return Snapshot(header.slot, *base, [batch for _, part in parts for batch in _read_batches(part)])
 
@@ -193,7 +208,7 @@ _read_batches = msgspec.msgpack.Decoder(tuple[bytes, ...]).decode
 
 
 def _newest(notes: Sequence[Any]) -> tuple[SnapshotHeader, int]:
-    """The header that reaches furthest, and which note it is."""
+    """Return the snapshot header with the highest slot, and the index of its register in `NOTES`."""
     newest, where = SnapshotHeader(0, 0), 0
     for place, note in enumerate(notes):
         if type(note) is SnapshotHeader and note.slot > newest.slot:

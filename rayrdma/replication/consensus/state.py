@@ -1,4 +1,4 @@
-"""What a replica has made of the log so far: the state machine and its sessions, after some slot."""
+"""A replica's applied state: the state machine and its sessions, as of the last applied slot."""
 
 from __future__ import annotations
 
@@ -15,25 +15,26 @@ from rayrdma.replication.consensus.sessions import Sessions, machine_in
 from rayrdma.replication.consensus.snapshots import Snapshot, Snapshots
 
 DIGESTS = 100
-"""A leader spends at most one part in so many of its time on comparing states, however large they are."""
+"""The time between two state digests, as a multiple of the time that one takes. It bounds their cost to about 1%."""
 
 ANSWERS = 1 << 17
-"""Bytes of answers that are kept for clients who may ask again; beyond that only new ones are."""
+"""The capacity in bytes of the cache of results for clients that retry. Recent results are kept even beyond it."""
 
 NOT_KEPT = b"not kept"
-"""In place of the copy of a large state."""
+"""The placeholder for the diagnostic copy of a state that is too large to keep a copy of."""
 
 LOOK = 1_000_000_000
-"""Nanoseconds between two looks of a leader at how much memory is free, and at what each method does to a copy."""
+"""The nanoseconds between a leader's checks of free memory, at which it also discards a small state's dry runs."""
 
 SMALL = 1 << 16
-"""Bytes of a state up to which that takes next to no time, so it is done again and again."""
+"""The state size in bytes below which dry runs are cheap enough to repeat once every `LOOK` nanoseconds."""
 
 Diverged = Callable[[int, bytes, Sequence[Call]], None]
-"""Is told of a slot before which the state here was another one than the leader's: some method is not deterministic.
+"""The callback for a replica whose state differs from the leader's, which means that a method is not deterministic.
 
-It gets a snapshot of the state machine from a while ago, and what that was told since; of a large one `NOT_KEPT`; or
-nothing, if it was an upgrade in this slot that made another state than at the leader, or none.
+The arguments are the slot before which the states differed, an earlier snapshot of the state machine, and the calls
+executed since that snapshot. The snapshot is `NOT_KEPT` if the state is large. It is empty if the slot itself is an
+upgrade that failed on this replica or produced a different state than on the leader.
 """
 
 
@@ -45,19 +46,19 @@ class SessionsFactory(Protocol):
 
 
 class ReplicaState:
-    """That of one replica.
+    """The state that one replica has built by applying the log.
 
     Args:
         clock: measures log time and outages.
-        room: gives the most bytes that a state of a size may take by what is free here.
+        room: takes the state's current size, and returns the maximum size in bytes that this node's free memory allows.
         new_sessions: creates the sessions that wrap the state machine.
 
     Attributes:
-        applied: the last slot in it.
-        advanced: happens when another one is.
-        sessions: with the state machine, and the memories that the next slot is on.
-        limit: the most bytes that the state machine may take now.
-        stuck: why there is no snapshot of it; empty if there can be one.
+        applied: the last applied slot.
+        advanced: signalled whenever ``applied`` increases.
+        sessions: the session table, which also holds the state machine and the current set of memories.
+        limit: the current maximum size of the state machine, in bytes.
+        stuck: the error message of the last attempt to take a snapshot, or an empty string if it did not fail.
         on_applied: called with the slot, its batch and the encoded batch once it has been applied, before any client
             gets a result.
     """
@@ -92,16 +93,16 @@ class ReplicaState:
         self.clock = clock
         self._diverged = diverged
         self._room = room
-        self._batches: deque[bytes] = deque(maxlen=shape.ring)  # that were applied last, encoded
+        self._batches: deque[bytes] = deque(maxlen=shape.ring)  # the latest applied batches, for incremental snapshots
         self.limit = shape.limit
         self._more = shape.batch_bytes or shape.entry_bytes
-        self._next_look = 0  # at what is free
+        self._next_look = 0  # the log time of the next check of free memory
         self._next_digest = 0
         self._stamped: Batch | None = None
         self.remember(self.sessions.snapshot())
 
     def stamp(self, slot: int, requests: tuple[Request, ...]) -> Batch:
-        """What a leader proposes for the next slot: with the time, and now and then with a digest of its state."""
+        """Return the batch for a leader's next slot: the checked requests, a timestamp and sometimes a state digest."""
         (time, outage_ns), digest = self.clock.stamp(self.sessions.time), 0
         if time >= self._next_look:
             self.limit = min(self.shape.limit, self._room(self.sessions.size))
@@ -117,7 +118,7 @@ class ReplicaState:
         return batch
 
     def now(self) -> int:
-        """The time that the next slot would have, in nanoseconds."""
+        """Return the log time that a batch would get now, in nanoseconds."""
         return self.clock.read(self.sessions.time)[0]
 
     def moment(self) -> Moment:
@@ -126,22 +127,23 @@ class ReplicaState:
         return Moment(time, 0, self.sessions.outages_at(time, outage_ns), legacy=False)
 
     def has_room(self, size: int) -> bool:
-        """Whether the state may surely have so many bytes more."""
+        """Return whether the state's estimated size can grow by ``size`` bytes without exceeding the limit."""
         return self.sessions.size + size <= self.limit
 
     def _digest(self) -> int:
         try:
             return self.sessions.digest()
-        except UsageError:  # the next snapshot tells
+        except UsageError:  # the state cannot be serialized, which the next snapshot will report
             return 0
 
     def apply(self, slot: int, batch: Batch, data: bytes, depth: int = 0) -> list[Any]:
-        """Carry out the next slot, which is decided, ``depth`` delays after it was proposed: the answers, in order.
+        """Apply a slot and return its requests' results in order. The slot must be decided and follow `applied`.
 
         Args:
-            data: the batch, encoded.
+            data: the encoded batch.
+            depth: the number of delays between the slot's proposal and its decision, for the trace.
         """
-        if self.process.observed and slot > self.process.slot:  # else it decided that in an earlier life
+        if self.process.observed and slot > self.process.slot:  # an earlier incarnation may already have traced it
             self.process.decide(batch, slot, depth)
         if batch.digest and self._before is not None and batch.digest != self._digest():
             before = self._before if self._before == NOT_KEPT else machine_in(self._before)
@@ -157,20 +159,20 @@ class ReplicaState:
         if len(batch.requests) == 2 and type(upgraded := batch.requests[1]) is Upgraded:
             if self.sessions.machine.digest() != upgraded.state:
                 self._diverged(slot, b"", ())
-            self._batches.clear()  # a whole snapshot: who begins anew need not come through the older version
+            self._batches.clear()  # force a full snapshot, so that a new replica need not run the old class version
             self.take_snapshot(leads=self._before is None)
         if self.on_applied is not None:
             self.on_applied(slot, batch, data)
         return answers
 
     def begin_term(self) -> None:
-        """From now on this replica may lead."""
+        """Prepare for this replica to become the leader. A leader keeps no copy for diagnosing divergence."""
         self.remember(None)
         self.sessions.begin_term()
         self.clock.begin_term(self.sessions.time)
 
     def take_snapshot(self, leads: bool) -> None:
-        """Have it written to the memories as it is now."""
+        """Take a snapshot of the current state, incrementally if possible. On failure, store the error in `stuck`."""
         self.stuck = ""
         if self.add_to_snapshot():
             return
@@ -182,18 +184,18 @@ class ReplicaState:
                 pieces = (b"".join(pieces),)
                 self.remember(None if leads else pieces[0])
             self.snapshots.take(self.applied, pieces)
-        except UsageError as error:  # it is too large, or a method put something into it that can not be copied
+        except UsageError as error:  # the state is too large, or contains a value that cannot be serialized
             self.stuck = str(error)
 
     def add_to_snapshot(self) -> bool:
-        """Have the last snapshot reach this state by the batches since then: whether it does."""
+        """Try to bring the latest snapshot up to date by appending batches. Return whether it is now up to date."""
         since = self.applied - self.snapshots.slot
         if since == 0:
             return True
         return since <= len(self._batches) and self.snapshots.add(self.applied, list(self._batches)[-since:])
 
     def install(self, snapshot: Snapshot) -> None:
-        """Go on from a snapshot."""
+        """Replace the state with a snapshot's, and replay the snapshot's batches."""
         self.sessions.restore(snapshot.state)
         self.remember(snapshot.state)
         for slot, data in enumerate(snapshot.batches, snapshot.base + 1):
@@ -206,9 +208,10 @@ class ReplicaState:
         self.advanced.happens()
 
     def remember(self, state: bytes | None) -> None:
-        """Should it turn out to be wrong, what happens from now on may tell why. None: the leader's is never wrong.
+        """Keep a copy of the state and start recording calls, so that a later divergence can be diagnosed.
 
-        Of a large state nothing is kept, as it would take as much memory again.
+        A leader passes None to keep nothing, because its state is the reference. A large state is not kept either,
+        because the copy would double its memory use.
         """
         self._before = state if state is None or len(state) < self.shape.large_bytes else NOT_KEPT
         self.sessions.calls = None if self._before in (None, NOT_KEPT) else []

@@ -1,11 +1,12 @@
-"""Reads that wait: each is answered as soon as its answer is another one than its caller has seen.
+"""Blocking reads: each gets its response as soon as its result differs from the one that its caller has seen.
 
-The state changes only as something is applied. After that each distinct call is made once, however many wait for it,
-and in between nothing is done at all.
+The state changes only when a slot is applied. Each distinct call is then evaluated once, however many clients wait for
+it. Nothing is polled in between.
 
-Who waits for something to take hands in the command that takes it. The leader carries that out as soon as it can
-succeed, so who waits hears of nothing before he has what he wants. It is a command as any other: it has its number in a
-session, and whoever repeats it, or gives it up by another one of that number, knows what became of it.
+A client that waits to take something, such as a queue's item, attaches the command that takes it. The leader submits
+that command as soon as it can succeed, which saves the client a round trip. It is an ordinary command with a sequence
+number in a session. A client can therefore learn its outcome by retrying it, or by cancelling it with another command
+of the same number.
 """
 
 from __future__ import annotations
@@ -23,16 +24,19 @@ from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.log import Replica
 
 GONE = 5.0
-"""In delays, or ms. If what one of many can take is still there after so long, who was told of it may be dead."""
+"""Milliseconds (delays, in the simulator) before the next waiter is woken, if the woken one has taken nothing.
+
+The waiter that was woken first may have died.
+"""
 
 
 class WaitCall(Record, frozen=True):
-    """A call of a method that changes nothing, to be answered when its answer is new.
+    """A call of a read-only method whose response is delayed until its result changes.
 
     Attributes:
-        seen: the `digest_of` the answer that is not.
-        in_turn: whether each change is for one of those who wait. The next one hears of it if that one leaves anything.
-        command: is carried out then, and answered in place of this.
+        seen: the `digest_of` the result that the client already has.
+        in_turn: whether a change wakes only the first waiter. The next is woken if the result still differs afterwards.
+        command: a command to submit when the result changes. The client then receives the command's result instead.
     """
 
     method: str
@@ -43,12 +47,12 @@ class WaitCall(Record, frozen=True):
 
 
 class Waiting(NamedTuple):
-    """Somebody who waits.
+    """A client that is blocked on a `WaitCall`.
 
     Attributes:
-        number: of his request.
-        command: to be carried out for him.
-        round: in which he asked.
+        number: the number of the client's request.
+        command: the command to submit when the client is woken, if any.
+        round: the round of `Waits.let_go`, which times out waiters, in which the request arrived.
     """
 
     client: int
@@ -58,16 +62,16 @@ class Waiting(NamedTuple):
 
 
 def digest_of(answer: bytes) -> bytes:
-    """What tells an answer from others."""
+    """Return a short hash that identifies a result."""
     return blake2b(answer, digest_size=8).digest()
 
 
 class Waits:
-    """Those that wait at one replica.
+    """The blocking reads that are pending at one replica.
 
     Args:
-        tell: is called with a client, the number of its request, and the answer; None: it is still the same.
-        listens: whether a client would take an answer now. Nothing is carried out for who has gone.
+        tell: sends a response, given the client, its request number and the result. A result of None reports a timeout.
+        listens: returns whether a client is still connected. No command is submitted for a client that has left.
     """
 
     def __init__(
@@ -79,28 +83,31 @@ class Waits:
     ) -> None:
         self._process, self._replica, self._state = process, replica, replica.state
         self._tell, self._listens = tell, listens
-        self._waiting: dict[WaitCall, dict[Any, Waiting]] = {}  # in their order
-        self._some = process.signal()  # begin to wait, where nobody did
+        self._waiting: dict[WaitCall, dict[Any, Waiting]] = {}  # each call's waiters, in order of arrival
+        self._some = process.signal()  # signalled when the first waiter arrives
         self._round = 0
-        self._left: set[str] = set()  # methods whose new answer some have not heard yet
+        self._left: set[str] = set()  # methods with a changed result and waiters that have not been woken yet
 
     def add(self, client: int, number: int, call: WaitCall) -> None:
-        """One more. The state has to have everything that this client was told."""
+        """Register a waiter, or respond at once if the result has already changed.
+
+        The caller must first ensure that the local state reflects every result that this client has received.
+        """
         if not self._listens(client):
             return None
-        one, event = Waiting(client, number, call.command, self._round), call
+        waiter, event = Waiting(client, number, call.command, self._round), call
         answer = self._state.sessions.read(call.method, call.arguments)
         if call.command is not None:
             event = msgspec.structs.replace(call, command=None)
-            if self._state.sessions.call_of(call.command) is None:  # it was carried out, or never will be
-                return self._answer(one, answer)
+            if self._state.sessions.call_of(call.command) is None:  # already executed, or not executable
+                return self._answer(waiter, answer)
         if digest_of(answer) != call.seen:
-            return self._answer(one, answer)
+            return self._answer(waiter, answer)
         if not self._waiting:
             self._some.happens()
-        # Who asks again keeps his place.
-        place = (client, number) if call.command is None else (call.command.session, call.command.number)
-        self._waiting.setdefault(event, {})[place] = one
+        # A retry has the same key, so the client keeps its position in the queue.
+        key = (client, number) if call.command is None else (call.command.session, call.command.number)
+        self._waiting.setdefault(event, {})[key] = waiter
 
     def _answer(self, one: Waiting, answer: bytes) -> None:
         tell = partial(self._tell, one.client, one.number)
@@ -110,34 +117,41 @@ class Waits:
             self._replica.ask(one.command, tell)
 
     async def run(self) -> None:
-        """Look whenever something was applied. For ever."""
+        """Re-evaluate the pending calls whenever a slot has been applied. Never returns."""
         while True:
             while not self._waiting:
                 await self._some.next()
             applied = self._state.applied
             left = self._look()
-            if self._state.applied == applied:  # else there may be something for the next one
+            if self._state.applied == applied:  # otherwise a waiter's command has changed the state: check again
                 gone = [self._process.sleep(GONE)] if left else []
                 await self._process.first(1, [self._state.advanced.next(), *gone])
 
     async def let_go(self, longest: float) -> None:
-        """Have everybody ask again after a while: so who has gone leaves nothing behind. For ever."""
+        """Time out each waiter within ``longest`` milliseconds, so that departed clients leave nothing behind.
+
+        Clients that are still alive resend their requests. Never returns.
+        """
         while True:
             while not self._waiting:
                 await self._some.next()
             await self._process.sleep(longest / 2)
             for event, waiting in list(self._waiting.items()):
-                for place, one in list(waiting.items()):
-                    if one.round == self._round - 1:
-                        self._tell(one.client, one.number, None)
-                    if one.round < self._round - (one.command is not None):  # he keeps his place for a while
-                        del waiting[place]
+                for key, waiter in list(waiting.items()):
+                    if waiter.round == self._round - 1:
+                        self._tell(waiter.client, waiter.number, None)
+                    # A command keeps its position one more round.
+                    if waiter.round < self._round - (waiter.command is not None):
+                        del waiting[key]
                 if not waiting:
                     del self._waiting[event]
             self._round += 1
 
     def _look(self) -> bool:
-        """Answer who has not seen the present answer, and of those in turn the first one: whether some are left."""
+        """Wake the waiters whose result has changed, but only the first one of an ``in_turn`` call.
+
+        Return whether any waiter with a changed result remains to be woken.
+        """
         touched, before, self._left = self._state.sessions.touched(), self._left, set()
         for event, waiting in list(self._waiting.items()):
             if not touched(event.method) and event.method not in before:
@@ -145,10 +159,10 @@ class Waits:
             answer = self._state.sessions.read(event.method, event.arguments)
             if digest_of(answer) == event.seen:
                 continue
-            for place, one in list(waiting.items()):
-                del waiting[place]
-                if self._listens(one.client):
-                    self._answer(one, answer)
+            for key, waiter in list(waiting.items()):
+                del waiting[key]
+                if self._listens(waiter.client):
+                    self._answer(waiter, answer)
                     if event.in_turn:
                         break
             if waiting:

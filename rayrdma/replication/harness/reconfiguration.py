@@ -1,7 +1,7 @@
-"""The log as it moves to other memories while clients ask. Replicas start late, or lose their state and come back.
+"""A test protocol that moves the replicated log to other memories while clients send requests.
 
-The last process is the operator: it has the log move from one set of memories to the next, keeps a directory of where
-it is, and lets the old memories go.
+Replicas may start late, or lose their state and restart. The last process is the operator: it moves the log from one
+set of memories to the next, keeps a directory of the log's current set, and releases the old memories.
 """
 
 from __future__ import annotations
@@ -14,43 +14,43 @@ from rayrdma.replication.consensus.serving import ClientRequest, Redirect, Respo
 from rayrdma.replication.harness.replicated_log import Client, ReplicatedLog
 
 LATEST = 200
-"""The latest time at which anything here begins by itself."""
+"""The upper bound, in delays, of the random wait before a late start, a restart or a move."""
 
 
 class Named(Record, frozen=True):
-    """Where the log is: from a replica to the directory, and from there to all."""
+    """An announcement of the log's memories. A replica sends it to the directory, which forwards it to all replicas."""
 
     memories: MemorySet
 
 
 class LookUp(Record, frozen=True):
-    """From a replica that starts: where is the log?"""
+    """A starting replica's request to the directory for the log's current memories."""
 
 
 class Begin(Record, frozen=True):
-    """The answer: there, and with this life."""
+    """The directory's response to `LookUp`: the log's current memories, and the replica's incarnation number."""
 
     memories: MemorySet
     life: int
 
 
 class MovingLog(ReplicatedLog):
-    """One process of it."""
+    """One process of the reconfiguration test: a replica, a client or the operator."""
 
     name = "moving-log"
     messages = (ClientRequest, Response, Redirect, Named, LookUp, Begin)
     clients = 3
     sets = 3
-    waits = False  # a replica that has lost its state does not know who waits there
+    waits = False  # no blocking reads, because a replica that restarts forgets its waiters
 
     @classmethod
     def tolerates(cls, n: int, m: int) -> Failures:
-        """Of memories a minority of each set, which is the same as of one: anybody may be in any of them."""
+        """Return the tolerated failures. Only a minority of one set may crash, since all crashes may hit that set."""
         return Failures(processes=n - cls.clients - 1, memories=(m // cls.sets - 1) // 2)
 
     @property
     def directory(self) -> int:
-        """The operator's process."""
+        """The id of the operator's process, which keeps the directory."""
         return self.process.n - 1
 
     async def propose(self, value: Value) -> None:
@@ -73,13 +73,13 @@ class MovingLog(ReplicatedLog):
             dies = False
 
     async def listen(self) -> None:
-        """Hear where the log is."""
+        """Pass the directory's announcements to the replica."""
         while True:
             _, named = await self.process.receive(Named)
             self.replica.hear(named.memories)
 
     async def settle(self) -> None:
-        """Every replica that is up has to find the last memories, wherever the others left it."""
+        """Wait until this replica reaches the last set of memories. A run ends only when all live replicas have."""
         while self.replica.state.sessions.memories.memories != self.set_of_memories(self.sets - 1):
             await self.replica.state.advanced.next()
         self.settled = True
@@ -89,7 +89,7 @@ class MovingLog(ReplicatedLog):
 
 
 class Operator(Client):
-    """Has the log move, and says where it is."""
+    """The client that moves the log, and keeps the directory of its current memories."""
 
     def __init__(self, process: Process, log: MovingLog) -> None:
         super().__init__(process, log.replicas, "operator")
@@ -98,7 +98,7 @@ class Operator(Client):
         self._named = process.signal()
 
     async def operate(self) -> None:
-        """Use all sets of memories, one after the other."""
+        """Move the log through all sets of memories, releasing each old set once its successor has been announced."""
         process = self.process
         with process.nursery() as nursery:
             nursery.start(self.listen())
@@ -112,18 +112,18 @@ class Operator(Client):
                 for memory in old.memories:
                     process.release(memory)
             self._log.settled = True
-            await process.event()  # others may still ask where the log is
+            await process.event()  # keep serving the directory for replicas that start later
 
     async def answer(self) -> None:
-        """Keep the directory. It may hear of an older set after a newer one."""
-        born: set[int] = set()
+        """Serve the directory. Announcements may arrive out of order, so those of older sets are ignored."""
+        started: set[int] = set()
         lives = 0
         while True:
             replica, message = await self.process.receive(Named, LookUp)
             if isinstance(message, LookUp):
-                lives += replica in born
-                self.process.send(replica, Begin(self._present, lives if replica in born else 0))
-                born.add(replica)
+                lives += replica in started
+                self.process.send(replica, Begin(self._present, lives if replica in started else 0))
+                started.add(replica)
             elif message.memories.base > self._present.base:
                 self._present = message.memories
                 self._named.happens()

@@ -1,7 +1,7 @@
-"""The log as a protocol that both engines run: replicas, and clients that ask and check what they are told.
+"""The replicated log as a protocol for the simulator and for Ray: replicas, and clients that record their results.
 
-The state is one register. Each ``swap`` puts another value there and returns the old one, so that the answers chain all
-of them together: one that was lost, carried out twice or in the wrong order shows.
+The state is a single register. Each ``swap`` stores a new value and returns the old one, so the results chain all swaps
+together. A swap that was lost, executed twice or reordered breaks the chain, which the checks detect.
 """
 
 from __future__ import annotations
@@ -24,20 +24,23 @@ from rayrdma.replication.consensus.sessions import Forgotten, UnknownSession
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
 
 ASKED, TOLD, REFUSED, EXECUTED, DIVERGED = "asked", "told", "refused", "executed", "diverged"
-"""What clients note for the checks, a request, its answer, or that it was refused; and replicas, a swap, and that their
-state is wrong."""
+"""The labels of the trace notes that the checks read.
+
+A client notes each request (`ASKED`), and its result (`TOLD`) or refusal (`REFUSED`). A replica notes each command that
+it executes (`EXECUTED`), and that its state differs from the leader's (`DIVERGED`).
+"""
 READ, SWAP = "read", "swap"
 FULL = b"full"
-"""The answer to a swap that the register has no room for."""
+"""The result of a swap whose value would exceed the state's size limit."""
 FAILS = b"!"
-"""The end of an upgrade that raises an exception, and that exception."""
+"""The suffix that makes an upgrade fail if its argument ends with it. It also stands for the resulting exception."""
 
 
 class RegisterMachine(StateMachine):
-    """The state.
+    """A state machine that holds one register.
 
-    Every other version of it keeps the value backwards. So a replica that has another version than its state, or than
-    the others have, gives wrong answers.
+    Each upgrade toggles whether the value is stored reversed. A replica therefore returns wrong results if its version
+    does not match its state or the other replicas' version.
     """
 
     def __init__(self, process: Process) -> None:
@@ -47,7 +50,7 @@ class RegisterMachine(StateMachine):
 
     @property
     def value(self) -> bytes:
-        """What the register holds."""
+        """The register's value."""
         return self._kept[::-1] if self._backwards else self._kept
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
@@ -59,7 +62,7 @@ class RegisterMachine(StateMachine):
         old = self.value
         if method == UPGRADE:
             self._backwards = not self._backwards
-            # Nobody should come to one that has failed at the leader: it may do anything.
+            # An upgrade that failed its dry run must never be applied. If it is, make the replicas diverge.
             self._kept = b"%d" % self._process.id if arguments.endswith(FAILS) else self._kept[::-1]
         else:
             self._kept = arguments[::-1] if self._backwards else arguments
@@ -89,7 +92,7 @@ def _digest(backwards: bool, kept: bytes) -> int:
 
 
 class ReplicatedLog(Protocol):
-    """One process of the log, or one of its clients: these are the last ones."""
+    """One process of the test: a replica or, for the highest process ids, a client."""
 
     name = "replicated-log"
     messages: ClassVar[tuple[type[Record], ...]] = (ClientRequest, Response, Redirect)
@@ -99,14 +102,14 @@ class ReplicatedLog(Protocol):
         ring=4, entry_bytes=320, chunks=8, chunk_bytes=320, digest_every=1, sessions=2, state_bytes=400, large_bytes=100
     )
     requests: ClassVar[int] = 6
-    """Of each client."""
+    """The number of requests that each client sends."""
     waits: ClassVar[bool] = True
-    """Whether clients may wait for a change in the end."""
+    """Whether clients may finish with blocking reads, which wait for the register to change."""
 
     def __init__(self, process: Process) -> None:
         super().__init__(process)
         self.replicas = process.n - self.clients
-        self.present = MemorySet(0, self.set_of_memories(0))  # that the log is on as this replica begins
+        self.present = MemorySet(0, self.set_of_memories(0))  # the log's memories when this replica starts
         self.life = 0
 
     @classmethod
@@ -118,7 +121,7 @@ class ReplicatedLog(Protocol):
         return Failures(processes=n - cls.clients - 1, memories=(m - 1) // 2)
 
     async def propose(self, value: Value) -> None:
-        """A replica proposes what clients ask for; a client asks for values that begin with ``value``."""
+        """Run this process as a replica or as a client. A client writes values that start with ``value``."""
         if self.process.id >= self.replicas:
             await Client(self.process, self.replicas, str(value)).run(self.requests, self.waits)
             self.settled = True
@@ -139,20 +142,20 @@ class ReplicatedLog(Protocol):
             await Server(self.process, self.replica).run()
 
     async def settle(self) -> None:
-        """It serves for ever, so nobody waits for its end."""
+        """Mark this replica as settled at once. It serves forever, so the run must not wait for it to finish."""
         self.settled = True
 
     def set_of_memories(self, number: int) -> tuple[int, ...]:
-        """The memories of one set."""
+        """Return the ids of the memories in the set with this number, counting from 0."""
         size = len(self.process.memories) // self.sets
         return tuple(range(number * size, (number + 1) * size))
 
     def tell(self, memories: MemorySet) -> None:
-        """The log has settled on other memories. It does not happen here."""
+        """Announce a new set of memories. This does nothing here, because only subclasses move the log."""
 
 
 class AwaitedAnswer(Event[Any]):
-    """An answer that a client waits for."""
+    """A response that a client is waiting for. If the run hangs, it reports whether a majority of memories is lost."""
 
     process: Process
 
@@ -165,15 +168,18 @@ class AwaitedAnswer(Event[Any]):
 
 
 class Client:
-    """Asks for so many things, up to two at a time, and repeats each until it is answered."""
+    """A client that sends random requests, up to two at a time, and retries each until it gets a response."""
 
     LONG = 0.1
-    """So many of the values take more than one slot."""
+    """The fraction of values that are padded so that their command spans several slots."""
     UPGRADES = 0.1
-    """So many commands change the version of the register instead of its value; every other one of them fails."""
-    WAIT, PAUSE = 20.0, 2.0
+    """The fraction of commands that upgrade the register instead of swapping its value. About half of them fail."""
+    WAIT = 20.0
+    """The delays after which a request without a response is retried."""
+    PAUSE = 2.0
+    """The delays that a client backs off before each retry."""
     TRIES = 200
-    """It waits in vain for ever after so many. By then everything has long been quiet."""
+    """The number of attempts after which a client stops resending and blocks. All injected faults end long before."""
 
     def __init__(self, process: Process, replicas: int, name: str) -> None:
         self.process = process
@@ -185,7 +191,7 @@ class Client:
         self._session: Event[ClientSession] | None = None
 
     async def run(self, requests: int, waits: bool = False) -> None:
-        """Ask for so many things, and perhaps wait for a change; return once all is answered."""
+        """Send this many requests and wait for their results. With ``waits``, blocking reads may follow."""
         self._left = requests
         with self.process.nursery() as listening:
             listening.start(self.listen())
@@ -193,7 +199,7 @@ class Client:
                 working.start(self.work())
                 working.start(self.work())
                 await working.first(2)
-            if waits and self.process.rng.random() < 0.5:  # else other mistakes show, which what follows would hide
+            if waits and self.process.rng.random() < 0.5:  # only sometimes, because these requests hide other bugs
                 with self.process.nursery() as waiting:
                     seen = await self.read()
                     waiting.start(self.wait(seen))
@@ -203,7 +209,7 @@ class Client:
                     await waiting.first(2)
 
     async def listen(self) -> None:
-        """Take in what replicas say."""
+        """Deliver the replicas' responses and redirects to the pending requests."""
         while True:
             _, message = await self.process.receive(Response, Redirect)
             answer, again = self._asking[message.number]
@@ -213,7 +219,7 @@ class Client:
                 again.happens()
 
     async def work(self) -> None:
-        """One request after the other."""
+        """Send reads and swaps one at a time until the client's quota is used up."""
         while self._left > 0:
             self._left -= 1
             if self.process.rng.random() < 0.4:
@@ -222,14 +228,14 @@ class Client:
                 await self.swap()
 
     async def read(self) -> bytes:
-        """Read the register, at any replica."""
+        """Read the register at a random replica."""
         number = self.note(READ)
         held: bytes = await self.ask(number, ReadCall(READ, b""), self.anyone())
         self.told(number, held)
         return held
 
     async def wait(self, seen: bytes) -> None:
-        """Wait in turn until the register holds something else: to hear of that, or to put another value there."""
+        """Wait until the register differs from ``seen``, then either read it or swap it, chosen at random."""
         call = WaitCall(READ, b"", digest_of(seen), in_turn=True)
         if self.process.rng.random() < 0.5:
             number = self.note(READ)
@@ -245,11 +251,11 @@ class Client:
             self.told(number, answer)
 
     def anyone(self) -> int:
-        """A replica that may be up: Omega names the first of them, if it is accurate."""
+        """Return a random replica, skipping those before the leader: an accurate Omega names the first live one."""
         return self.process.rng.randrange(self.process.leader() % self.replicas, self.replicas)
 
     async def swap(self) -> bool:
-        """Put another value into the register: whether that was surely done."""
+        """Swap in a new value, or sometimes send an upgrade. Return whether the value was certainly changed."""
         if self._session is None:
             self._session = self.process.event()
             nonce = self.next()
@@ -271,58 +277,58 @@ class Client:
             self._session = None
         if answer == FULL:
             self.process.note(REFUSED, number)
-        elif not upgrades and not isinstance(answer, UnknownSession | Forgotten):  # else it is lost, if there was one
+        elif not upgrades and not isinstance(answer, UnknownSession | Forgotten):  # these two replies carry no result
             self.told(number, answer)
         return answer != FULL and not upgrades and not isinstance(answer, UnknownSession)
 
     def next(self) -> int:
-        """The number of a request."""
+        """Return a new request number."""
         self._asked += 1
         return self._asked
 
     def note(self, what: str) -> int:
-        """Note what is asked for now."""
+        """Record the start of a request in the trace, and return its new request number."""
         number = self.next()
         self.process.note(ASKED, (number, what))
         return number
 
     def told(self, number: int, held: bytes) -> None:
-        """Note what a request was answered: what the register held, nothing at first."""
+        """Record a request's result in the trace: the register's value, or None for the initial empty value."""
         self.process.note(TOLD, (number, held.decode() or None))
 
     async def ask(
         self, number: int, request: Open | Command | Configure | ReadCall | WaitCall, replica: int | None = None
     ) -> Any:
-        """Send a request again and again until it is answered, at first to this replica, or to the leader."""
+        """Send a request until it gets a response, and return the result. Try ``replica`` first, if one is given."""
         answer, again = self._asking[number] = AwaitedAnswer(self.process), self.process.signal()
         with self.process.nursery() as nursery:
             nursery.start(self.repeat(ClientRequest(number, request), replica, again))
             return await answer
 
     async def repeat(self, ask: ClientRequest, replica: int | None, again: Signal) -> None:
-        """Whoever follows can answer a read, too; but if that takes long, it goes to the leader."""
+        """Keep resending a request. Only the first attempt goes to ``replica``, since a follower's read may block."""
         process = self.process
         for _ in range(self.TRIES):
             leader = process.leader()
             process.send(leader % self.replicas if replica is None else replica, ask)
             replica = None
-            # Who waits is told, however long it takes: else this would hide that somebody was forgotten.
+            # Blocking reads have no timeout, because a retry would hide the bug of a forgotten waiter.
             late = [] if isinstance(ask.request, WaitCall) else [process.sleep(self.WAIT)]
             await process.first(1, [*late, process.deposed(leader), again.next()])
             await process.sleep(self.PAUSE)
 
 
 class ClientSession:
-    """A session, as its client knows it."""
+    """A client's view of its session."""
 
     def __init__(self, name: int, life: int) -> None:
         self.name = name
-        self.life = life  # after so many commands the client opens another one
+        self.life = life  # the number of commands after which the client opens a new session
         self.last = 0
         self.open: list[int] = []
 
     def next(self, value: str, method: str) -> Command:
-        """The next command."""
+        """Return the session's next command, and record it as in flight."""
         self.last += 1
         self.open.append(self.last)
         return Command(self.name, self.last, min(self.open), method, value.encode())

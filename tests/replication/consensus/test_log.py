@@ -201,7 +201,7 @@ def test_a_command_may_take_many_slots_but_not_more_than_a_quarter_of_a_snapshot
     _, one, refused, two = answers(Shelf, calls, shape=SMALL).answers
     assert (one, two) == (1, 2)
     assert isinstance(refused, RequestRefused)
-    assert "is too large for this log, which takes 1000: a quarter of a snapshot; more" in refused.why
+    assert "is too large for this log, whose limit of 1000 bytes is a quarter of a snapshot; increase" in refused.why
 
 
 def test_what_a_full_object_has_no_room_for_is_refused_and_changes_nothing() -> None:
