@@ -1,1 +1,1 @@
-"""The actors of an experiment: coordinator, processes and memories, with what goes wrong and what is measured."""
+"""The Ray actors of an experiment (coordinator, processes and memories), fault injection, and benchmark actors."""

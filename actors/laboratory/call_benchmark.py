@@ -1,4 +1,4 @@
-"""A replicated actor beside a plain one: called in every way, started, and joined."""
+"""Benchmark subjects: a replicated counter and a plain Ray actor, compared on calls, start time and idle CPU use."""
 
 from __future__ import annotations
 
@@ -15,22 +15,26 @@ import ray
 
 from rayrdma.actors.objects.api.decorator import Handle, read, replicated
 
-PROCESSES, STARTS = 3, 7
-"""Of a replicated actor; and how many are started to see how long that takes."""
+PROCESSES = 3
+"""The default number of replicas of a replicated actor. The baseline starts the same number of plain actors."""
+STARTS = 7
+"""The number of times that `time_starts` measures each kind of start."""
 IDLE = 10.0
-"""Seconds without calls, in which nothing but time passes."""
+"""The length in seconds of the period without calls over which `time_idle` measures CPU use."""
 MANY = 500
-"""Calls that one caller makes without waiting for their answers."""
+"""The number of calls that `Contender.add_many` has in flight at once."""
 
 
 class Contender(NamedTuple):
-    """Something that keeps a counter, and one way to call it.
+    """A system under test: a counter, and one way to call it.
 
     Attributes:
-        add: adds one, and returns what the counter is then. If it raises an OSError, nobody knows whether it was done.
-        get: returns what it is. An event loop calls those that are coroutine functions, threads call the others.
-        kill: does a ``kill -9`` of the process that leads, or of the only one.
-        add_many: makes `MANY` calls at once, and waits for all answers, if that can be done.
+        name: the label of this system in the benchmark's rows.
+        add: increments the counter and returns the new value. An OSError means that the outcome is unknown.
+        get: returns the counter's value. If `add` or `get` is a coroutine function, the benchmark calls it from an
+            event loop, otherwise from threads.
+        kill: sends SIGKILL to the system's leader, or to its only process.
+        add_many: issues `MANY` increments concurrently and waits for all results. None if the system cannot do that.
     """
 
     name: str
@@ -41,47 +45,51 @@ class Contender(NamedTuple):
 
 
 class TimedCounter:
-    """What all of them hold."""
+    """The counter that both the plain and the replicated actors of the benchmarks run."""
 
     def __init__(self) -> None:
         self.value = 0
 
     def add(self, amount: int) -> int:
-        """The new value."""
+        """Add ``amount`` to the counter and return the new value."""
         self.value += amount
         return self.value
 
     @read
     def get(self) -> int:
-        """The value."""
+        """Return the counter's value."""
         return self.value
 
 
 class PlainCounter(TimedCounter):
-    """The same in a plain actor."""
+    """The counter for a plain Ray actor. It also reports its PID, so that the benchmark can kill or observe it."""
 
     def pid(self) -> int:
-        """The operating system's number of this process."""
+        """Return the PID of the actor's process."""
         return os.getpid()
 
 
 @contextmanager
 def called_actors(folder: Path) -> Iterator[list[Contender]]:
-    """A plain actor, a replicated one, which is called in each of the ways that there are, and one that is stored."""
+    """Start a plain, a replicated and a durable counter actor, and yield a contender for each way to call them.
+
+    The plain actor comes first because it is the baseline. The durable actor stores its journal in ``folder``. All
+    actors are stopped on exit.
+    """
     plain = ray.remote(num_cpus=0, max_restarts=-1, max_task_retries=-1)(PlainCounter).remote()
-    ours = replicated()(TimedCounter).remote()
+    replicated_counter = replicated()(TimedCounter).remote()
     stored = replicated(storage_path=folder)(TimedCounter).options(name="stored counter").remote()
 
-    def kill(actor: Handle = ours) -> None:
+    def kill(actor: Handle = replicated_counter) -> None:
         while (leader := actor.status().leader) is None:
             time.sleep(0.01)
         os.kill(leader.pid, signal.SIGKILL)
 
     async def add() -> Any:
-        return await ours.add.call_async(1)
+        return await replicated_counter.add.call_async(1)
 
     async def get() -> Any:
-        return await ours.get.call_async()
+        return await replicated_counter.get.call_async()
 
     async def add_many() -> None:
         await asyncio.gather(*(add() for _ in range(MANY)))
@@ -98,78 +106,82 @@ def called_actors(folder: Path) -> Iterator[list[Contender]]:
     try:
         yield [
             through_ray("a plain Ray actor", plain, lambda: os.kill(ray.get(plain.pid.remote()), signal.SIGKILL)),
-            Contender("a replicated actor, directly", lambda: ours.add(1), ours.get, kill),
+            Contender("a replicated actor, directly", lambda: replicated_counter.add(1), replicated_counter.get, kill),
             Contender("a replicated actor, from an event loop", add, get, kill, add_many),
-            through_ray("a replicated actor, by .remote()", ours, kill),
+            through_ray("a replicated actor, by .remote()", replicated_counter, kill),
             Contender("a replicated actor on disk, directly", lambda: stored.add(1), stored.get, lambda: kill(stored)),
         ]
     finally:
-        ours.stop()
+        replicated_counter.stop()
         stored.stop()
         ray.kill(plain)
 
 
 @contextmanager
 def joined_actor(leads: bool) -> Iterator[Contender]:
-    """A replicated actor that this process holds, too."""
-    ours = replicated()(TimedCounter).remote()
+    """Start a replicated counter, join it from this process, and yield a contender that calls the local replica.
+
+    Args:
+        leads: whether the replica in this process is the leader (True) or a follower (False).
+    """
+    replicated_counter = replicated()(TimedCounter).remote()
     try:
-        with ours.join(leads) as joined:
+        with replicated_counter.join(leads) as joined:
             while joined.status().leads != leads:
                 time.sleep(0.01)
             name = f"a replicated actor, joined where it {'leads' if leads else 'does not lead'}"
             yield Contender(name, lambda: joined.add(1), joined.get)
     finally:
-        ours.stop()
+        replicated_counter.stop()
 
 
 def time_starts() -> tuple[list[int], list[int]]:
-    """Nanoseconds to start plain actors, as many as a replicated one has processes; and to start that."""
-    plain, ours = ray.remote(num_cpus=0)(TimedCounter), replicated()(TimedCounter)
-    times = [(start_plain(plain), start_replicated(ours)) for _ in range(STARTS)]
+    """Return start times in nanoseconds: one list for `PROCESSES` plain actors, one for a replicated actor."""
+    plain, replicated_counter = ray.remote(num_cpus=0)(TimedCounter), replicated()(TimedCounter)
+    times = [(start_plain(plain), start_replicated(replicated_counter)) for _ in range(STARTS)]
     return [one for one, _ in times], [other for _, other in times]
 
 
 def start_plain(kind: Any) -> int:
-    """Nanoseconds until as many plain actors answer as a replicated one has processes."""
+    """Start `PROCESSES` plain actors and return the nanoseconds until all of them have responded to a call."""
     start = time.perf_counter_ns()
     actors = [kind.remote() for _ in range(PROCESSES)]
     ray.get([actor.add.remote(1) for actor in actors])
-    took = time.perf_counter_ns() - start
+    elapsed = time.perf_counter_ns() - start
     for actor in actors:
         ray.kill(actor)
-    return took
+    return elapsed
 
 
 def start_replicated(kind: Any) -> int:
-    """Nanoseconds until all processes of a replicated actor answer."""
+    """Start a replicated actor and return the nanoseconds until all of its replicas are up."""
     start = time.perf_counter_ns()
     actor = kind.remote()
     while len(replicas := actor.status().replicas) < PROCESSES or not all(replicas.values()):
         time.sleep(0.001)
-    took = time.perf_counter_ns() - start
+    elapsed = time.perf_counter_ns() - start
     actor.stop()
-    return took
+    return elapsed
 
 
 def time_idle() -> tuple[float, float]:
-    """Per cent of a processor that plain actors take while nobody calls them, and a replicated one of as many."""
-    plain, ours = ray.remote(num_cpus=0)(PlainCounter), replicated()(TimedCounter).remote()
+    """Return the idle CPU use of `PROCESSES` plain actors and of one replicated actor, in percent of one core."""
+    plain, replicated_counter = ray.remote(num_cpus=0)(PlainCounter), replicated()(TimedCounter).remote()
     actors = [plain.remote() for _ in range(PROCESSES)]
-    while len(replicas := ours.status().replicas) < PROCESSES or not all(replicas.values()):
+    while len(replicas := replicated_counter.status().replicas) < PROCESSES or not all(replicas.values()):
         time.sleep(0.1)
     both = ray.get([actor.pid.remote() for actor in actors]), [replica.pid for replica in replicas.values() if replica]
-    time.sleep(1)  # they have just begun
+    time.sleep(1)  # keep start-up work out of the measurement
     before = [processor_time(pids) for pids in both]
     time.sleep(IDLE)
-    took = [processor_time(pids) - earlier for pids, earlier in zip(both, before, strict=True)]
-    ours.stop()
+    elapsed = [processor_time(pids) - earlier for pids, earlier in zip(both, before, strict=True)]
+    replicated_counter.stop()
     for actor in actors:
         ray.kill(actor)
-    return took[0] / IDLE / 1e7, took[1] / IDLE / 1e7
+    return elapsed[0] / IDLE / 1e7, elapsed[1] / IDLE / 1e7
 
 
 def processor_time(pids: Iterable[int]) -> int:
-    """Nanoseconds for which the threads of these processes have run."""
+    """Return the total CPU time that the live threads of the given processes have used, in nanoseconds."""
     threads = (thread for pid in pids for thread in Path(f"/proc/{pid}/task").glob("*/schedstat"))
     return sum(int(thread.read_text().split()[0]) for thread in threads)

@@ -1,7 +1,7 @@
-"""Where the time of one direct call of a replicated actor goes.
+"""Break the latency of a direct call to a replicated actor down into stages.
 
-The functions on its way note the time while this measures; nobody else pays for it. The clock is that of the machine,
-the same for the caller and for the leader, which is in another process.
+The methods on the call's path are patched to record timestamps only while the measurement runs, so normal calls have no
+overhead. The caller and the leader are different processes on one host, so their timestamps come from the same clock.
 """
 
 from __future__ import annotations
@@ -29,12 +29,17 @@ STAGES = (
     "unpacked by the caller",
 )
 WARM = 100
-"""Calls before those that are timed."""
+"""The number of untimed warm-up calls before the measurement."""
 
 
 @contextmanager
 def noting(times: list[int], *functions: tuple[type, str]) -> Iterator[None]:
-    """Have methods of classes note when they begin and end, unless they fail."""
+    """Patch methods so that each successful call appends its start and end time to ``times``. Undo that on exit.
+
+    Args:
+        times: the list that receives the timestamps, in nanoseconds.
+        functions: the methods to patch, as (class, method name) pairs.
+    """
 
     def noted(method: Callable[..., Any]) -> Callable[..., Any]:
         def call(*args: Any) -> Any:
@@ -45,18 +50,18 @@ def noting(times: list[int], *functions: tuple[type, str]) -> Iterator[None]:
 
         return call
 
-    usual = [getattr(owner, name) for owner, name in functions]
-    for (owner, name), method in zip(functions, usual, strict=True):
+    originals = [getattr(owner, name) for owner, name in functions]
+    for (owner, name), method in zip(functions, originals, strict=True):
         setattr(owner, name, noted(method))
     try:
         yield
     finally:
-        for (owner, name), method in zip(functions, usual, strict=True):
+        for (owner, name), method in zip(functions, originals, strict=True):
             setattr(owner, name, method)
 
 
 class Leader:
-    """Leads an object from a process of its own."""
+    """A Ray actor that joins the replicated counter as its leader and records when it receives and executes calls."""
 
     def __init__(self, counter: Handle) -> None:
         self._times: list[int] = []
@@ -67,33 +72,36 @@ class Leader:
             time.sleep(0.01)
 
     def times(self) -> list[int]:
-        """Of each call: when its request began to be received, and had been; and the same of carrying it out."""
+        """Return four timestamps per call: the start and end of receiving the request, then of executing it."""
         return self._times
 
 
 def time_stages(calls: int) -> dict[str, list[int]]:
-    """Nanoseconds of each stage of each call. Ray has to be there."""
+    """Make ``calls`` direct calls and return, for each stage, its duration in each call in nanoseconds.
+
+    Ray must already be initialized. Calls that were retried are left out.
+    """
     counter = replicated()(TimedCounter).remote()
     leader = ray.remote(num_cpus=0)(Leader).remote(counter)
     ray.get(leader.times.remote())
     for _ in range(WARM):
         counter.add(1)
-    here: list[int] = []
+    caller_times: list[int] = []
     callers = []
-    with noting(here, (MessageStream, "send"), (MessageStream, "receive")):
+    with noting(caller_times, (MessageStream, "send"), (MessageStream, "receive")):
         for _ in range(calls):
             began = time.perf_counter_ns()
             counter.add(1)
-            callers.append((began, *here, time.perf_counter_ns()))
-            here.clear()
-    there = ray.get(leader.times.remote())
+            callers.append((began, *caller_times, time.perf_counter_ns()))
+            caller_times.clear()
+    leader_times = ray.get(leader.times.remote())
     ray.kill(leader)
     counter.stop()
     stages: dict[str, list[int]] = {stage: [] for stage in STAGES}
     for began, sent, *_, answered, ended in callers:
-        noted = there[bisect(there, sent) : bisect(there, answered)]
-        if len(noted) == 4:  # else the leader was slow, and was asked twice
-            moments = began, sent, *noted[1:], answered, ended
-            for stage, (start, end) in zip(STAGES, pairwise(moments), strict=True):
+        noted = leader_times[bisect(leader_times, sent) : bisect(leader_times, answered)]
+        if len(noted) == 4:  # any other count means that the leader was slow and the call was retried
+            timestamps = began, sent, *noted[1:], answered, ended
+            for stage, (start, end) in zip(STAGES, pairwise(timestamps), strict=True):
                 stages[stage].append(end - start)
     return stages

@@ -1,11 +1,12 @@
-"""The driver's hold on a run: a context that has all parties made, and ends them whatever happens.
+"""The driver's handle on an experiment: a context manager that starts the run's actors and always stops them.
 
-What happens when an experiment starts on Ray:
-1. `Coordinator.start` turns the scenario into a `Wiring`, which every actor gets.
-2. The coordinator's actor has the actors of processes and memories made (`Parties`), each on its machine.
-3. Each memory opens what it is reached by: shared memory, an RDMA device, or channels.
+An experiment starts on Ray in these steps:
+
+1. `Coordinator.start` serializes the scenario into a `Wiring`, which every actor receives.
+2. The coordinator actor creates the process and memory actors (`Parties`), each on its assigned node.
+3. Each memory opens its transport: shared memory, an RDMA device, or Ray channels.
 4. Each process connects to the memories and to the other processes, and starts its heartbeats.
-5. `run_round` has every process run one instance of the protocol, while the `Injector` does what the faults say.
+5. `run_round` runs one protocol instance on every process, while the `Injector` injects the planned faults.
 """
 
 from __future__ import annotations
@@ -32,14 +33,14 @@ from rayrdma.transports.links import CARRIER
 
 
 class Coordinator:
-    """The driver's hold on a run: a context manager made by `start`.
+    """The driver's handle on one run of a scenario on Ray. Use `start` to create it.
 
     Attributes:
-        transports: how many (process, memory) pairs use which transport.
-        queue_pairs: how many the devices of all processes hold.
-        messages: what carries messages between processes.
-        machines: the parties of each, as "p0" or "m2".
-        addresses: the IP address of each machine.
+        transports: the number of (process, memory) pairs that use each transport, by transport name.
+        queue_pairs: the total number of RDMA queue pairs that the processes hold.
+        messages: the name of the transport that carries messages between processes.
+        machines: for each node, the processes and memories on it, named like "p0" and "m2".
+        addresses: the IP address of each node.
     """
 
     def __init__(
@@ -47,7 +48,7 @@ class Coordinator:
     ) -> None:
         self._scenario = scenario
         self._actor = actor
-        self._round: ray.ObjectRef | None = None  # that is under way
+        self._round: ray.ObjectRef | None = None  # the round in flight, if any
         self.transports = transports
         self.queue_pairs = queue_pairs
         self.messages = CARRIER
@@ -57,23 +58,24 @@ class Coordinator:
     @classmethod
     @contextlib.contextmanager
     def start(cls, scenario: Scenario) -> Iterator[Coordinator]:
-        """Make all parties of a scenario on Ray, and end them afterwards, whatever happened.
+        """Start the scenario's processes and memories on Ray, yield the coordinator, and always stop them on exit.
 
         Raises:
-            EnvironmentProblem: Ray can not be reached, or the place lacks something.
-            UsageError: the scenario can not be had here.
+            EnvironmentProblem: Ray is unreachable, or the cluster lacks a resource that the scenario needs.
+            UsageError: the scenario asks for a fault or a transport that this cluster cannot provide.
         """
         for fault in scenario.faults:
             if isinstance(fault, LostCompletion | ClockSkew):
-                raise UsageError(f"fault {fault} can only be had in the simulator (--engine sim)")
+                raise UsageError(f"fault {fault} is only supported in the simulator; use --engine sim")
         wiring = Wiring.of(scenario)
         with ray_session(scenario.address):
             nodes = first_machines(scenario.machines, scenario.needs)
             known = {node["NodeID"]: node["NodeManagerAddress"] for node in ray.nodes()}
             addresses = [known[node] for node in nodes]
             wiring = replace(wiring, tcp=len(set(addresses)) > 1)
-            here = NodeAffinitySchedulingStrategy(nodes[0], soft=False)  # only its loss, and the driver's, ends a run
-            actor = CoordinatorActor.options(scheduling_strategy=here).remote(wiring, nodes)
+            # Pin the coordinator to the first node. A run survives the loss of any node but that one and the driver's.
+            on_first_node = NodeAffinitySchedulingStrategy(nodes[0], soft=False)
+            actor = CoordinatorActor.options(scheduling_strategy=on_first_node).remote(wiring, nodes)
             coordinator = None
             try:
                 with naming_lost(nodes, "the run began"):
@@ -85,59 +87,70 @@ class Coordinator:
                     ray.get(actor.close.remote(), timeout=15)
                 ray.kill(actor)
                 if coordinator is not None and coordinator._round is not None:
-                    # It was interrupted, and Ray prints errors that nobody has seen.
+                    # The round was interrupted. Fetch its error, because Ray prints errors that are never retrieved.
                     with contextlib.suppress(RayError):
                         ray.get(coordinator._round, timeout=1)
 
     def pids(self) -> dict[str, int]:
-        """The operating system's process of every live party: "p0" -> pid, "m0" -> pid."""
+        """Return the PID of every live process and memory, keyed by names such as "p0" and "m0"."""
         pids: dict[str, int] = _get(self._actor.pids.remote())
         return pids
 
     def dead(self) -> tuple[list[int], list[int]]:
-        """The processes and the memories that have crashed so far."""
+        """Return the ids of the processes and the ids of the memories that have crashed so far."""
         dead: tuple[list[int], list[int]] = _get(self._actor.dead.remote())
         return dead
 
     def crash_after(self, process: int, after: After) -> None:
-        """Between two rounds: have a process crash after so many operations, counted from now on."""
+        """Make a process crash after the number of further operations that ``after`` gives. Call between rounds."""
         _get(self._actor.crash_after.remote(process, after))
 
     def never_struck(self) -> list[Fault]:
-        """The planned faults that have not struck so far."""
+        """Return the planned faults that have not occurred yet."""
         faults: list[Fault] = _get(self._actor.never_struck.remote())
         return faults
 
     def run_round(self, instance: int) -> Observation:
-        """Run one instance of the protocol at every live process. Instances count from 1 and only go up.
+        """Run one instance of the protocol on every live process and return the outcome.
 
+        Args:
+            instance: the instance number. Numbers start at 1 and must increase from call to call.
         Raises:
-            ProtocolError: the protocol's code failed.
+            ProtocolError: the protocol's code raised an exception.
         """
         return observe(self._scenario, self.reports(instance))
 
     def reports(self, instance: int) -> list[InstanceReport]:
-        """`run_round`, as the processes reported it."""
+        """Run one instance as `run_round` does, but return each process's report instead of the combined outcome."""
         self._round = self._actor.run_round.remote(instance)
         reports: list[InstanceReport] = _get(self._round)
         self._round = None
         return reports
 
     def rounds(self) -> Iterator[Observation]:
-        """The rounds of the scenario, one after the other."""
+        """Run all rounds of the scenario in order and yield the outcome of each."""
         for instance in range(1, self._scenario.rounds + 1):
             yield self.run_round(instance)
 
 
 @contextlib.contextmanager
 def count_machines(address: str | None, needs: Needs) -> Iterator[int]:
-    """How many machines a run would take. That Ray stays connected meanwhile, so that the run finds the same one."""
+    """Yield the number of nodes that a run would use.
+
+    Ray stays connected inside the ``with`` block, so a run that starts there uses the same cluster.
+    """
     with ray_session(address):
         yield len(first_machines(needs=needs))
 
 
 def _get(call: Any) -> Any:
-    """An answer of the coordinator; the library's own errors as they were raised, the protocol's by one line."""
+    """Return the result of a call to the coordinator actor, and unwrap Ray's exceptions.
+
+    Raises:
+        RayrdmaError: the actor raised this error. It is re-raised without Ray's wrapper.
+        EnvironmentProblem: Ray lost the coordinator or another actor of the run.
+        ProtocolError: the protocol's code raised any other exception. The message summarizes it in one line.
+    """
     try:
         return ray.get(call)
     except RayTaskError as error:

@@ -1,8 +1,8 @@
-"""The coordinator's actor: schedules the rounds of a run over its parties.
+"""The coordinator actor, which runs the rounds of an experiment on its process and memory actors.
 
-The other actors belong to it, and it belongs to the driver: when either dies, Ray ends what belongs to it.
-The private folder is removed by a reaper that waits for the coordinator's end, and segments are unlinked as
-soon as everybody has them mapped, so that not even ``kill -9`` leaves a file.
+The driver owns the coordinator, and the coordinator owns the other actors. Ray kills an actor when its owner dies, so
+no actor outlives the driver. A reaper process removes the run's private directory when the coordinator exits, and
+shared-memory segments are unlinked as soon as every process has mapped them, so even ``kill -9`` leaves no files.
 """
 
 from __future__ import annotations
@@ -30,21 +30,22 @@ from rayrdma.faults.plan import After, Fault, Restart
 from rayrdma.transports import SHARED_MEMORY
 
 GRACE_SECONDS = 5.0
-"""How long after a round's time-out an actor may take to report."""
+"""The extra time, after a round's timeout, that the coordinator waits for an actor's report."""
 GLANCE = 0.2
-"""Seconds between two looks whether those who have not reported can be reached."""
+"""Seconds between checks of whether the actors that have not reported yet are still reachable."""
 
 
 class CoordinatorHost:
-    """One run on Ray. Made into an actor by `CoordinatorActor`.
+    """The coordinator of one run. `CoordinatorActor` wraps this class as a Ray actor.
 
     Args:
-        nodes: Ray's names of the machines, the coordinator's first.
+        wiring: the configuration of the run.
+        nodes: the Ray node ids of the run's nodes, starting with the coordinator's own node.
     """
 
     def __init__(self, wiring: Wiring, nodes: Sequence[str]) -> None:
-        place = SHARED_MEMORY if SHARED_MEMORY.is_dir() else Path(tempfile.gettempdir())
-        folder = tempfile.mkdtemp(prefix="rayrdma-", dir=place)
+        parent = SHARED_MEMORY if SHARED_MEMORY.is_dir() else Path(tempfile.gettempdir())
+        folder = tempfile.mkdtemp(prefix="rayrdma-", dir=parent)
         self._reaper, self._claim = Reaper(folder), claim(Path(folder), os.getpid())
         self._scenario = wiring.scenario
         self._network = Network(self._scenario.faults)
@@ -56,12 +57,12 @@ class CoordinatorHost:
         self._restarted: set[Restart] = set()
 
     def set_up(self) -> tuple[dict[str, int], int]:
-        """Make all parties and connect them.
+        """Create the process and memory actors, connect them, and start heartbeats and failure monitoring.
 
         Returns:
-            How many (process, memory) pairs use which transport, and how many queue pairs that takes.
+            The number of (process, memory) pairs that use each transport, and the total number of RDMA queue pairs.
         Raises:
-            EnvironmentProblem, UsageError: it can not be done here.
+            EnvironmentProblem, UsageError: the scenario cannot run on this cluster.
         """
         connected = self._parties.set_up()
         self._injector = Injector(self._parties, self._scenario.faults)
@@ -71,34 +72,37 @@ class CoordinatorHost:
         return connected
 
     def run_round(self, instance: int) -> list[InstanceReport]:
-        """Run one instance at every live process; what each reports, without those that died in it.
+        """Run one instance on every live process and return the reports of the processes that did not crash.
 
-        A process that says nothing until after the time-out (somebody has stopped it) counts as undecided. Who can not
-        be reached is not waited for once all others are done.
+        A process that has not reported by the timeout (for example after SIGSTOP) counts as undecided. Once all other
+        processes are done, the coordinator does not wait for processes that are unreachable.
         """
         if not self._began:
             assert self._injector is not None
             self._began = time.monotonic()
             self._injector.begin()
         self._empty_memories(instance)
-        began = time.perf_counter_ns()  # once: the times of all traces count from it
+        began = time.perf_counter_ns()  # read once, so that all traces have the same time origin
         reports: list[InstanceReport] = []
         calls = {}
-        for party in reversed(self._parties.processes):  # p0 leads at first: the start of others would slow it down
+        # Start p0 last: it is the initial leader, and the start-up of the others would slow it down.
+        for party in reversed(self._parties.processes):
             if party.alive and self._machines.away(party.node):
                 reports += _lost(party)
             elif party.alive:
                 calls[party.actor.run_round.remote(instance, self._scenario.timeout, began)] = party
         deadline = time.monotonic() + self._scenario.timeout + GRACE_SECONDS
-        goes_on = self._scenario.protocol.goes_on
-        if goes_on:
+        runs_after_deciding = self._scenario.protocol.goes_on
+        if runs_after_deciding:
             self._await_settled(instance, list(calls.values()), deadline)
         cut_off: set[int] = set()
         while calls:
             cut_off |= self._cut_off(calls.values(), reports)
-            free = cut_off | self._anew()
-            if goes_on or all(self._lawless(party) or free.issuperset(party.members) for party in calls.values()):
-                # Nobody needs anything of those who are left, and they might go on for ever.
+            not_awaited = cut_off | self._anew()
+            if runs_after_deciding or all(
+                self._lawless(party) or not_awaited.issuperset(party.members) for party in calls.values()
+            ):
+                # The round does not need a decision from the remaining processes, and they might run forever.
                 for party in calls.values():
                     party.actor.end_round.remote(instance)
             done, _ = ray.wait(list(calls), num_returns=1, timeout=self._patience(deadline))
@@ -110,7 +114,7 @@ class CoordinatorHost:
                     self._parties.lost(party)
             for call in [call for call, party in calls.items() if self._machines.away(party.node)]:
                 party = calls.pop(call)
-                party.actor.end_round.remote(instance)  # should it come back
+                party.actor.end_round.remote(instance)  # stops the round there if the node comes back
                 reports += _lost(party)
             if time.monotonic() > deadline:
                 reports += self._silent(list(calls.values()))
@@ -124,12 +128,16 @@ class CoordinatorHost:
         ]
 
     def _patience(self, deadline: float) -> float:
-        """How long to wait until somebody has to be looked for."""
-        left = max(0.0, deadline - time.monotonic())
-        return min(left, GLANCE) if self._network or self._machines.others or self._restarts else left
+        """Return the timeout for the next wait for actors, in seconds.
+
+        The timeout is the time until ``deadline``. If the run has partitions, restarts or other nodes, it is capped at
+        the polling interval, because no call completes when those change.
+        """
+        remaining = max(0.0, deadline - time.monotonic())
+        return min(remaining, GLANCE) if self._network or self._machines.others or self._restarts else remaining
 
     def _await_settled(self, instance: int, parties: Sequence[Party], deadline: float) -> None:
-        """Wait until all that can be reached and obey the protocol have nothing left to do."""
+        """Wait until every reachable, non-Byzantine process has settled (has no work left), or until ``deadline``."""
         settling = {party.actor.settled.remote(instance): party for party in parties if not self._lawless(party)}
         while settling and time.monotonic() < deadline:
             done, _ = ray.wait(list(settling), num_returns=len(settling), timeout=self._patience(deadline))
@@ -140,7 +148,7 @@ class CoordinatorHost:
             }
 
     def _cut_off(self, parties: Iterable[Party], reports: Collection[InstanceReport]) -> set[int]:
-        """Their processes between which and all of those who are done something is in the way."""
+        """Return the processes in ``parties`` that a partition separates from every settled process."""
         hears, now = self._network.hears, time.monotonic() - self._began
         done = [f"p{report.process}" for report in reports if report.settled]
         if not done or not self._network:
@@ -153,12 +161,15 @@ class CoordinatorHost:
         }
 
     def _anew(self) -> set[int]:
-        """The processes that started anew: they need not decide once all others have."""
+        """Return the processes that have been restarted. A round can end without their decision."""
         now = time.monotonic() - self._began
         return {fault.process for fault in self._restarts if fault.at < now}
 
     def _silent(self, parties: list[Party]) -> list[InstanceReport]:
-        """Reports on those that made none in time."""
+        """Return placeholder reports for the processes of actors that did not report in time.
+
+        Each actor gets one second to say where its protocol code is stuck.
+        """
         asked = [party.actor.place.remote() for party in parties]
         answered, _ = ray.wait(asked, num_returns=len(asked), timeout=1) if asked else ([], [])
         places = [ray.get(call) if call in answered else None for call in asked]
@@ -172,9 +183,10 @@ class CoordinatorHost:
         return self._scenario.byzantine().keys() >= set(party.members)
 
     def _empty_memories(self, instance: int) -> None:
-        """Empty every live memory for a new instance; one that does not answer in time has crashed.
+        """Reset every live memory for a new instance. Treat a memory that does not respond in time as crashed.
 
-        One whose machine can not be reached takes part again when it has heard of the instance.
+        A memory on an unreachable node is neither awaited nor marked as crashed. It takes part again once the reset
+        reaches it.
         """
         calls = {party.actor.reset.remote(instance): party for party in self._parties.memories if party.alive}
         deadline = time.monotonic() + self._scenario.timeout
@@ -192,19 +204,19 @@ class CoordinatorHost:
                 return
 
     def pids(self) -> dict[str, int]:
-        """The operating system's process of every live party on this host: "p0" -> pid."""
+        """Return the PID of every live process and memory, keyed by names such as "p0" and "m0"."""
         return self._parties.pids()
 
     def crash_after(self, process: int, after: After) -> None:
-        """Have a process crash after so many operations, counted from now on."""
+        """Make a process crash after the number of further operations that ``after`` gives."""
         ask([self._parties.process(process).actor.crash_after.remote(process, after)])
 
     def dead(self) -> tuple[list[int], list[int]]:
-        """The processes and the memories that have crashed so far."""
+        """Return the ids of the processes and the ids of the memories that have crashed so far."""
         return sorted(self._parties.dead_processes), sorted(self._parties.dead_memories)
 
     def never_struck(self) -> list[Fault]:
-        """The planned faults that have not struck so far."""
+        """Return the planned faults that have not occurred yet."""
         assert self._injector is not None
         restarts = [fault for fault in self._restarts if fault not in self._restarted]
         lasted = time.monotonic() - self._began if self._began else -1
@@ -212,7 +224,7 @@ class CoordinatorHost:
         return [*self._injector.never_struck(), *restarts, *cuts]
 
     def close(self) -> None:
-        """End all actors and remove every file."""
+        """Stop all actors of the run and remove its files."""
         if self._injector is not None:
             self._injector.close()
         self._machines.close()
@@ -226,4 +238,4 @@ def _lost(party: Party) -> list[InstanceReport]:
 
 
 CoordinatorActor: Any = ray.remote(num_cpus=0, max_restarts=0, max_task_retries=0, max_concurrency=4)(CoordinatorHost)
-"""`CoordinatorHost` as a Ray actor."""
+"""The Ray actor class for `CoordinatorHost`."""

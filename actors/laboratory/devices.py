@@ -1,4 +1,4 @@
-"""The RDMA device of this actor's host: opened once, shared by all parties of the actor."""
+"""Access to this host's RDMA device. Each actor opens it once and shares it among its processes or memories."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ if TYPE_CHECKING:
 
 @cache
 def use_device() -> Device:
-    """The device.
+    """Return this host's RDMA device, which is opened on the first call.
 
     Raises:
-        EnvironmentProblem: there is none that can be used.
+        EnvironmentProblem: the host has no usable RDMA device.
     """
     return open_device()
 
 
 @cache
 def why_no_device() -> str:
-    """Why there is no device that can be used; empty if there is one."""
+    """Return the reason why this host has no usable RDMA device, or an empty string if it has one."""
     try:
         use_device()
     except EnvironmentProblem as error:
@@ -33,5 +33,5 @@ def why_no_device() -> str:
 
 
 def device_soft() -> bool:
-    """Whether its operations cost this host's processors."""
+    """Return whether this host's RDMA device is emulated in software, so that its operations use the CPU."""
     return not why_no_device() and use_device().soft

@@ -1,4 +1,7 @@
-"""One run of a protocol by the processes of a group, in whatever actors they live. They meet in a folder."""
+"""Run a protocol once among the members of a group, inside whichever actors they live in.
+
+There is no coordinator. The members find each other through files in a shared directory.
+"""
 
 from __future__ import annotations
 
@@ -21,18 +24,21 @@ from rayrdma.model.regions import Value
 from rayrdma.transports.shm import Segment
 
 INSTANCE = 1
-"""Of the protocol; the next run has memories of its own."""
+"""The protocol instance number. It is always 1 because every run creates its own memories."""
 TICK = 0.002
-"""Seconds between two looks at what others have left in the folder."""
+"""Seconds between polls for the files that other members publish in the run's directory."""
 
 
 class GroupRun:
-    """What one process knows of a run.
+    """One member's view of a protocol run.
 
     Args:
-        place: the folder that all processes of the group share.
-        n: how many processes there are, also those that never take part.
-        name: the same at all of them.
+        place: the directory that all members of the group share.
+        n: the number of processes in the group, including those that never take part.
+        memories: the number of memories that the run uses.
+        rank: this member's process id.
+        protocol: the protocol to run.
+        name: the name of the run. All members must pass the same name.
     """
 
     def __init__(self, place: Path, n: int, memories: int, rank: int, protocol: type[Protocol], name: str) -> None:
@@ -41,25 +47,30 @@ class GroupRun:
         self._folder = place / f"run-{hashlib.blake2b(f'{protocol.name}/{name}'.encode(), digest_size=8).hexdigest()}"
 
     def decide(self, value: Value, timeout: float) -> Value:
-        """Take part, and return the decision. Who did so before it lost its state waits for that of the others.
+        """Propose ``value`` and return the decision.
+
+        A member that already took part in this run and then lost its state does not take part again. It waits for
+        another member's decision instead.
 
         Raises:
-            UsageError: the protocol can not be run so.
+            UsageError: the protocol cannot run with this group's configuration or with this value.
             EnvironmentProblem: there is no decision after ``timeout`` seconds.
         """
-        until = time.monotonic() + timeout
+        deadline = time.monotonic() + timeout
         wiring = Wiring.of(Scenario(self._protocol, (value,) * self._n, self._memories), str(self._folder))
         self._make_memories(wiring)
         if not self._leave("began", b""):
-            return self._decided_by_others(until)
-        loop = self._loop(wiring, until)
-        if self._left("decided") and not self._protocol.byzantine:  # who has decided may send nothing any more
+            return self._decided_by_others(deadline)
+        loop = self._loop(wiring, deadline)
+        # A member that has decided may have stopped sending, so adopt its published decision instead of running the
+        # protocol. A Byzantine protocol cannot trust that file.
+        if self._left("decided") and not self._protocol.byzantine:
             loop.close()
-            decision = self._decided_by_others(until)
+            decision = self._decided_by_others(deadline)
         else:
             decision = self._take_part(loop, timeout)
         self._leave("decided", pickle.dumps(decision))
-        if len(self._left("decided")) == self._n:  # nobody needs them any more
+        if len(self._left("decided")) == self._n:  # every member has decided, so the memories can be removed
             for memory in self._folder.glob("m*"):
                 memory.unlink(missing_ok=True)
         return decision
@@ -73,7 +84,10 @@ class GroupRun:
         return report.value
 
     def _run(self, loop: Loop, timeout: float) -> None:
-        """Some protocols go on after their decision, for the others: up to the end of the time that these have."""
+        """Run the protocol on a background thread, then close ``loop``.
+
+        Some protocols keep running after they decide in order to help the other members. ``timeout`` limits how long.
+        """
         loop.run_round(INSTANCE, timeout, time.perf_counter_ns())
         loop.close()
 
@@ -83,33 +97,36 @@ class GroupRun:
     def _decided_by_others(self, until: float) -> Value:
         while not (decided := self._left("decided")):
             if time.monotonic() > until:
-                raise self._undecided("others, for this process took part before it was started again")
+                raise self._undecided("another process's decision, because this one restarted after taking part")
             time.sleep(TICK)
         value: Value = pickle.loads(decided[0].read_bytes())
         return value
 
     def _make_memories(self, wiring: Wiring) -> None:
-        """Make them, unless another process was faster."""
+        """Create the run's directory and memories atomically, unless another member has already done so."""
         if self._folder.exists():
             return
         new = Path(tempfile.mkdtemp(dir=self._folder.parent))
         for memory in range(self._memories):
-            for place, regions in enumerate(wiring.parts_of(memory).values()):
-                Segment.create(new / f"m{memory}-{place}", self._n, regions, INSTANCE * (1 - place)).close()
+            for index, regions in enumerate(wiring.parts_of(memory).values()):
+                Segment.create(new / f"m{memory}-{index}", self._n, regions, INSTANCE * (1 - index)).close()
         try:
             new.rename(self._folder)
         except OSError:
             shutil.rmtree(new)
 
     def _loop(self, wiring: Wiring, until: float) -> Loop:
-        """What steps this process, connected to the memories and to the others."""
+        """Return the event loop for this member, connected to the memories and to the other members.
+
+        For a Byzantine protocol, first wait until every member has published its public key.
+        """
         loop = Loop(wiring, [self._rank], "")
         files = [sorted(self._folder.glob(f"m{memory}-*")) for memory in range(self._memories)]
         loop.dialled(self._rank, [connect_to_segments(self._rank, *each, wiring) for each in enumerate(files)])
         self._leave("key", loop.listens()["keys"][self._rank])
         while len(keys := self._left("key")) < self._n and self._protocol.byzantine:
             if time.monotonic() > until:
-                raise self._undecided(f"{self._n - len(keys)} of {self._n} processes, which have not begun")
+                raise self._undecided(f"{self._n - len(keys)} of {self._n} processes, which have not started")
             time.sleep(TICK)
         everybody = range(self._n)
         loop.meet(
@@ -122,7 +139,7 @@ class GroupRun:
         return loop
 
     def _leave(self, what: str, data: bytes) -> bool:
-        """Leave something for the others: whether it was not there."""
+        """Publish ``data`` atomically as the file "<rank>.<what>". Return False if that file already exists."""
         new = self._folder / f"{self._rank}.{what}-{os.getpid()}"
         new.write_bytes(data)
         try:

@@ -1,4 +1,4 @@
-"""One process of the model where it lives: what it keeps over all instances."""
+"""The state of one protocol process that persists across instances: its connections, keys and failure detector."""
 
 from __future__ import annotations
 
@@ -26,8 +26,14 @@ SETUP_SECONDS = 60.0
 
 @dataclass(frozen=True)
 class MemoryConnections:
-    """One process's connections to one memory; ``segment`` where that is shared memory, and ``answers`` the descriptor
-    that tells of answers from another node."""
+    """One process's connections to one memory.
+
+    Attributes:
+        protocol: the connection for the protocol's operations.
+        pulse: the connection for heartbeats. None if heartbeats are sent as messages.
+        segment: the shared-memory segment with the protocol's regions. None for other transports.
+        answers: a file descriptor that becomes readable when a response arrives over TCP. None for other transports.
+    """
 
     protocol: Connection
     pulse: Connection | None = None
@@ -36,7 +42,7 @@ class MemoryConnections:
     answers: int | None = None
 
     def through(self, network: LiveNetwork, process: int, memory: int) -> MemoryConnections:
-        """The same, with partitions in between."""
+        """Return a copy whose connections are subject to the partitions of ``network``."""
         protocol, pulse = (
             None if connection is None else CutConnection(connection, network, process, memory)
             for connection in (self.protocol, self.pulse)
@@ -46,15 +52,20 @@ class MemoryConnections:
 
     @property
     def queue_pairs(self) -> int:
-        """How many the process's device holds towards this memory."""
+        """The number of RDMA queue pairs that the process holds for this memory."""
         return self.protocol.queue_pairs + (self.pulse.queue_pairs if self.pulse is not None else 0)
 
 
 @dataclass
 class Ports:
-    """A process's ports on its host's device, made when first needed: its heartbeats run on a thread of their own.
+    """A process's ports on its host's RDMA device, each created on first use.
 
-    ``secret`` is what the agents of memories know it by.
+    Heartbeats have a separate port because they run on their own thread.
+
+    Attributes:
+        secret: the token that authenticates the process to the memories' agents.
+        protocol: the port for the protocol's operations.
+        pulse: the port for heartbeats.
     """
 
     secret: str
@@ -62,8 +73,8 @@ class Ports:
     pulse: Port | None = None
 
     def of(self, part: int) -> Port:
-        """For a part of a memory: the protocol's regions, or, below 0, the heartbeats."""
-        from rayrdma.transports.verbs.lines import Port  # pyverbs is loaded only where it is used
+        """Return the port for a memory part: the heartbeat port if ``part`` is negative, else the protocol port."""
+        from rayrdma.transports.verbs.lines import Port  # imported lazily, because pyverbs is optional
 
         which = "protocol" if part >= 0 else "pulse"
         if getattr(self, which) is None:
@@ -72,7 +83,7 @@ class Ports:
         return port
 
     def connect(self, process: int, part: int, agent: str, regions: Sequence[Region], n: int) -> VerbsConnection:
-        """Connect to a part of a memory whose agent is asked at ``agent``."""
+        """Open a verbs connection to one part of a memory. ``agent`` is the address of that part's agent."""
         from rayrdma.transports.verbs.connection import VerbsConnection
 
         connection = VerbsConnection(self.of(part), agent, self.secret, regions, process, n)
@@ -80,19 +91,19 @@ class Ports:
         return connection
 
     def close(self) -> None:
-        """Give them back, after the connections."""
+        """Close the ports. The caller must close the connections that use them first."""
         for port in (self.protocol, self.pulse):
             if port is not None:
                 port.close()
 
 
 class HostedProcess:
-    """One process, as the loop that steps it knows it.
+    """The state that the event loop keeps for one protocol process across instances.
 
     Attributes:
-        key: its private one, for its links; the public one stands in the addresses of its inboxes.
-        dialled: its connections to each memory, once they are made.
-        stopped: it has crashed.
+        key: the private key for the process's message links. The public key is part of its inboxes' addresses.
+        dialled: the process's connections, indexed by memory. Empty until the process is connected.
+        stopped: whether the process has crashed.
     """
 
     def __init__(self, id: int, wiring: Wiring, address: str, network: LiveNetwork) -> None:
@@ -118,5 +129,5 @@ class HostedProcess:
 
     @property
     def refused(self) -> int:
-        """How many of its operations on the protocol's regions the memories' devices refused so far."""
+        """The number of this process's protocol operations that the memories' RDMA devices have rejected so far."""
         return sum(dialled.protocol.refused for dialled in self.dialled)

@@ -1,4 +1,4 @@
-"""Makes the planned faults of a live run happen."""
+"""Inject the planned crashes and pauses into a run on Ray."""
 
 from __future__ import annotations
 
@@ -16,10 +16,13 @@ from rayrdma.model.errors import UsageError
 
 
 class Injector:
-    """Crashes and pauses the parties of a run; those that count operations do it by themselves, and are only told.
+    """Crashes and pauses the processes and memories of a run at the planned times.
+
+    A crash that is planned after a number of operations is not timed here: the process or memory counts its operations
+    and crashes itself. The injector only sends that plan to the memories.
 
     Raises:
-        UsageError: a process is to pause whose actor has others, too.
+        UsageError: a pause is planned for a process that shares its actor with other processes.
     """
 
     def __init__(self, parties: Parties, faults: Iterable[Fault]) -> None:
@@ -30,14 +33,14 @@ class Injector:
         for fault in self._faults:
             if isinstance(fault, Pause) and len(parties.process(fault.process).members) > 1:
                 raise UsageError(
-                    f"fault {fault}: process {fault.process} shares its actor with others, which would stand still "
+                    f"fault {fault}: process {fault.process} shares its actor with others, which would be paused "
                     "too; use --processes-per-actor 1"
                 )
             if isinstance(fault, Crash) and fault.memory is not None and isinstance(fault.at, After):
                 ask([parties.memory(fault.memory).actor.crash_after.remote(fault.memory, fault.at)])
 
     def begin(self) -> None:
-        """The run begins: what is to happen at time 0 happens, and the rest is timed."""
+        """Start the run's clock: inject the faults planned for time 0 now, and the later ones from a thread."""
         self._began = time.monotonic()
         timed: list[tuple[float, Callable[[], None]]] = []
         for fault in self._faults:
@@ -72,8 +75,9 @@ class Injector:
         return lambda: self._parties.crash_memory(memory)
 
     def never_struck(self) -> list[Crash | Pause]:
-        """Those of the faults that have not struck so far."""
-        for fault in self._faults:  # a memory that counts operations dies by itself, and is asked whether it has
+        """Return the planned crashes and pauses that have not occurred yet."""
+        # A memory that counts its operations kills itself, so probe its actor to find out whether it has.
+        for fault in self._faults:
             if isinstance(fault, Crash) and fault.memory is not None and isinstance(fault.at, After):
                 party = self._parties.memory(fault.memory)
                 try:
@@ -89,5 +93,5 @@ class Injector:
         return fault.process in self._parties.dead_processes or fault.memory in self._parties.dead_memories
 
     def close(self) -> None:
-        """Nothing more is to happen."""
+        """Cancel the faults that have not been injected yet."""
         self._closed.set()

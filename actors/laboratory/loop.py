@@ -1,4 +1,4 @@
-"""The processes that share a process of the operating system, and the one loop that steps them. Without Ray."""
+"""The event loop that steps all protocol processes hosted in one OS process. It makes no Ray calls."""
 
 from __future__ import annotations
 
@@ -30,20 +30,23 @@ from rayrdma.transports.shm import MAX_BATCH, ShmFan
 if TYPE_CHECKING:
     from rayrdma.transports.verbs.connection import VerbsConnection
 
-SPIN = 2000  # steps without an event before the loop sleeps between steps
+SPIN = 2000  # idle iterations before the loop starts to sleep between steps
 NAP = 0.001
-SOFT_PACE, FAR_PACE = 10, 5
-"""So many times as long are the periods of heartbeats through a software device, which would be busy with nothing else,
-and between machines; there naps are as much longer, too."""
+SOFT_PACE = 10
+"""The factor on the heartbeat period with a software RDMA device, which heartbeats would otherwise saturate."""
+FAR_PACE = 5
+"""The factor on the heartbeat period, and on the loop's idle sleep, if a memory is reached over TCP."""
 AGENTS_SECONDS = 0.1
-"""So long a round waits, before it begins, for agents of memories to tell keys. They are asked again when needed."""
+"""The longest wait, before a round, for the memories' agents to send RDMA keys. Missing keys are requested later."""
 
 
 class Loop:
-    """The processes ``ids`` of a run.
+    """An event loop that runs some of the protocol processes of a run on one thread.
 
     Args:
-        address: of this host, for what they receive over TCP.
+        wiring: the configuration of the run.
+        ids: the ids of the processes that this loop runs.
+        address: this host's IP address, on which the processes listen if messages use TCP.
     """
 
     def __init__(self, wiring: Wiring, ids: Sequence[int], address: str) -> None:
@@ -53,7 +56,7 @@ class Loop:
         self._network = LiveNetwork(faults)
         self._seats = {id: HostedProcess(id, wiring, address, self._network) for id in ids}
         self._turn = threading.Lock()
-        self._thread = 0  # that runs the round
+        self._thread = 0  # the id of the thread that runs the current round
         self._running = False
         self._over = self._settled = 0
         self._settling = threading.Condition()
@@ -68,20 +71,20 @@ class Loop:
             id: Clockwork(crashes.get(id), kill_this_process if len(ids) == 1 else self._stopper(id)) for id in ids
         }
 
-    # Before the first round
+    # Setup, before the first round
 
     def dialled(self, id: int, dialled: list[MemoryConnections]) -> None:
-        """Give a process its connections to the memories."""
+        """Set the connections of process ``id`` to the memories, and subject them to any planned partitions."""
         if self._network:
             dialled = [each.through(self._network, id, memory) for memory, each in enumerate(dialled)]
         self._seats[id].dialled = dialled
 
     def listens(self) -> dict[str, Any]:
-        """Where its processes receive, and the keys that they sign with."""
+        """Return each local process's public signing key, message address and heartbeat address, by process id."""
         return {
-            "keys": {id: seat.signer.public for id, seat in self._seats.items()},
-            "inboxes": {id: seat.inbox.address for id, seat in self._seats.items()},
-            "pulses": {id: seat.pulse.address for id, seat in self._seats.items() if seat.pulse is not None},
+            "keys": {id: hosted.signer.public for id, hosted in self._seats.items()},
+            "inboxes": {id: hosted.inbox.address for id, hosted in self._seats.items()},
+            "pulses": {id: hosted.pulse.address for id, hosted in self._seats.items() if hosted.pulse is not None},
         }
 
     def meet(
@@ -91,60 +94,68 @@ class Loop:
         keys: Mapping[int, bytes],
         pids: Mapping[int, int],
     ) -> None:
-        """Let the processes, whose memories are dialled, know each other.
+        """Connect the local processes to all other processes and create their failure detectors. Call `dialled` first.
 
-        ``pids`` are the operating system's numbers of those on this host.
+        Args:
+            inboxes: the address at which each process receives protocol messages.
+            pulses: the address at which each process receives heartbeats. Unused if heartbeats are written to memories.
+            keys: each process's public signing key.
+            pids: the PID of each process that runs on this host.
         """
         if self._wiring.tcp:
             admit(inboxes)
         verifier = Verifier(dict(keys))
-        for seat in self._seats.values():
-            seat.fans = self._fans(seat)
-            seat.outbox = Outbox(seat.id, inboxes, seat.key)
-            seat.identity = Identity(seat.signer, verifier)
-            through_device = seat.ports is not None and seat.ports.pulse is not None
-            far = any(dialled.answers is not None for dialled in seat.dialled)
-            pace = SOFT_PACE if through_device and device_soft() else FAR_PACE if far else 1
-            seat.omega = LiveOmega(
-                seat.id,
+        for hosted in self._seats.values():
+            hosted.fans = self._fans(hosted)
+            hosted.outbox = Outbox(hosted.id, inboxes, hosted.key)
+            hosted.identity = Identity(hosted.signer, verifier)
+            through_device = hosted.ports is not None and hosted.ports.pulse is not None
+            remote = any(dialled.answers is not None for dialled in hosted.dialled)
+            pace = SOFT_PACE if through_device and device_soft() else FAR_PACE if remote else 1
+            hosted.omega = LiveOmega(
+                hosted.id,
                 self._scenario.n,
-                self._board(seat, pulses),
+                self._board(hosted, pulses),
                 PERIOD * pace,
                 pids.get,
-                partial(self._steps, seat),
-                patience=LITTLE_PATIENCE if far else PATIENCE,
+                partial(self._steps, hosted),
+                patience=LITTLE_PATIENCE if remote else PATIENCE,
             )
 
-    def _steps(self, seat: HostedProcess) -> int | None:
-        """How many steps its process has taken in the round that is under way."""
-        return seat.current.steps if self._running and seat.current is not None else None
+    def _steps(self, hosted: HostedProcess) -> int | None:
+        """Return the number of steps that the process has taken in the current round, or None between rounds."""
+        return hosted.current.steps if self._running and hosted.current is not None else None
 
     def beat(self) -> None:
-        """Start the failure detectors, if the protocol asks them anything."""
+        """Start the failure detectors and their heartbeats, unless the protocol does not elect a leader."""
         if not self._scenario.protocol.elects:
             return
-        for seat in self._seats.values():
-            assert seat.omega is not None
-            seat.omega.start()
+        for hosted in self._seats.values():
+            assert hosted.omega is not None
+            hosted.omega.start()
 
-    def _board(self, seat: HostedProcess, pulses: Mapping[int, str]) -> Board:
-        shown = [dialled.pulse for dialled in seat.dialled if dialled.pulse is not None]
-        if shown:
-            return MemoryBoard(seat.id, shown)
-        assert seat.pulse is not None
-        seat.pulse_outbox = Outbox(seat.id, pulses, seat.key)
-        return MessageBoard(seat.id, self._scenario.n, seat.pulse, seat.pulse_outbox)
+    def _board(self, hosted: HostedProcess, pulses: Mapping[int, str]) -> Board:
+        connections = [dialled.pulse for dialled in hosted.dialled if dialled.pulse is not None]
+        if connections:
+            return MemoryBoard(hosted.id, connections)
+        assert hosted.pulse is not None
+        hosted.pulse_outbox = Outbox(hosted.id, pulses, hosted.key)
+        return MessageBoard(hosted.id, self._scenario.n, hosted.pulse, hosted.pulse_outbox)
 
-    def _fans(self, seat: HostedProcess) -> dict[str, Any]:
-        """Where all memories are shared memory, or all behind a device, one call writes to all of them."""
-        if self._scenario.graph is not None or not seat.dialled or self._network:
+    def _fans(self, hosted: HostedProcess) -> dict[str, Any]:
+        """Return, by region name, the objects that write to all memories in one call.
+
+        That is possible only if all memories use shm or all use verbs, and the run has no graph and no partitions.
+        Otherwise the result is empty.
+        """
+        if self._scenario.graph is not None or not hosted.dialled or self._network:
             return {}
-        if all(dialled.protocol.transport == "verbs" for dialled in seat.dialled):
-            return self._device_fans([cast("VerbsConnection", dialled.protocol) for dialled in seat.dialled])
-        segments = [dialled.segment for dialled in seat.dialled if dialled.segment is not None]
-        if len(segments) < len(seat.dialled) or len(segments) > MAX_BATCH:
+        if all(dialled.protocol.transport == "verbs" for dialled in hosted.dialled):
+            return self._device_fans([cast("VerbsConnection", dialled.protocol) for dialled in hosted.dialled])
+        segments = [dialled.segment for dialled in hosted.dialled if dialled.segment is not None]
+        if len(segments) < len(hosted.dialled) or len(segments) > MAX_BATCH:
             return {}
-        return {region.name: ShmFan(segments, region, seat.id, 0) for region in self._regions if not region.covers}
+        return {region.name: ShmFan(segments, region, hosted.id, 0) for region in self._regions if not region.covers}
 
     def _device_fans(self, connections: Sequence[VerbsConnection]) -> dict[str, Any]:
         from rayrdma.transports.verbs.fan import VerbsFan
@@ -154,50 +165,53 @@ class Loop:
     # Rounds
 
     def run_round(self, instance: int, timeout: float, epoch_ns: int) -> list[InstanceReport]:
-        """Run one instance of the protocol until its processes here are done, or ``timeout`` seconds.
+        """Run one protocol instance until the local processes finish or ``timeout`` seconds pass. Return their reports.
 
-        ``epoch_ns`` is when it began, for the times of the trace.
+        ``epoch_ns`` is the round's start time on the ``perf_counter_ns`` clock. Times in the trace are relative to it.
         """
-        with self._turn:  # an actor that was stopped may find a later call waiting when it goes on
+        with self._turn:  # after a pause, the call for a later round may already be waiting
             self._thread = threading.get_ident()
             return self._run(instance, timeout, epoch_ns)
 
     def place(self) -> str:
-        """Where the code of its processes is, which may never return."""
+        """Return the source location that the round's thread is executing, to diagnose protocol code that hangs."""
         lines = list(traceback.walk_stack(sys._current_frames()[self._thread]))
         return place(reversed(lines))
 
     def end_round(self, instance: int) -> None:
-        """All correct processes are done: a Byzantine one, which may go on for ever, has to stop now."""
+        """Stop round ``instance``, even if a local process (a Byzantine one, for example) would run forever."""
         self._over = max(self._over, instance)
 
     def settled(self, instance: int) -> None:
-        """Return when all correct processes here have decided, or never will; they may go on for the others."""
+        """Block until every correct local process has decided or never will. They may keep running to help others."""
         with self._settling:
             self._settling.wait_for(lambda: self._settled >= instance)
 
     def _run(self, instance: int, timeout: float, epoch_ns: int) -> list[InstanceReport]:
         self._network.begin()
         if self._wiring.tcp:
-            epoch_ns = time.perf_counter_ns()  # another machine's clock says nothing here
+            epoch_ns = time.perf_counter_ns()  # the coordinator's clock is meaningless on another host
         processes = []
-        for seat in self._seats.values():
-            if not seat.stopped:
-                seat.current = self._process(seat, instance, epoch_ns)
-                processes.append(seat.current)
+        for hosted in self._seats.values():
+            if not hosted.stopped:
+                hosted.current = self._process(hosted, instance, epoch_ns)
+                processes.append(hosted.current)
         self._prepare([process.id for process in processes])
         deadline = time.monotonic() + timeout
         refused = {process.id: self._seats[process.id].refused for process in processes}
         queues = {
             port.completions.descriptor: port.completions
-            for seat in self._seats.values()
-            if seat.ports is not None and (port := seat.ports.protocol) is not None
+            for hosted in self._seats.values()
+            if hosted.ports is not None and (port := hosted.ports.protocol) is not None
         }
-        far = any(each.answers is not None for seat in self._seats.values() for each in seat.dialled)
-        # All that this one waits for wakes it, and a look in vain takes the processor from a memory on this machine.
-        alone = processes[0] if far and len(processes) == 1 and not queues else None
-        nap = NAP if self._network else NAP * FAR_PACE  # nothing wakes it for the end of a cut, or for another leader
-        # A Byzantine process may go on for ever; alone in its actor it does so until the coordinator ends the round.
+        remote = any(each.answers is not None for hosted in self._seats.values() for each in hosted.dialled)
+        # A single process with remote memories can block instead of spinning: every response and message wakes it, and
+        # spinning would take the CPU from a memory on this host.
+        alone = processes[0] if remote and len(processes) == 1 and not queues else None
+        # Limit the sleep, because neither the end of a partition nor a leader change wakes the loop.
+        max_sleep = NAP if self._network else NAP * FAR_PACE
+        # A Byzantine process may run forever, so wait only for the correct ones. If there are none here, run until the
+        # coordinator ends the round.
         awaited = [process for process in processes if process.instead is None] or processes
         for process in processes:
             process.begin(self._scenario.inputs[process.id])
@@ -206,28 +220,28 @@ class Loop:
             if self._settled < instance and all(process.settled for process in awaited):
                 self._settle(instance)
             if alone is not None and not alone.ready and (rests := alone.rests) > NAP / 2:
-                alone.wait(min(rests, nap), self._answers(processes))
+                alone.wait(min(rests, max_sleep), self._answers(processes))
                 idle = 0
-            # While a memory may answer within microseconds, a short spin; else sleep until something comes or is due.
-            drowsy = idle > SPIN or (idle and min(process.rests for process in processes) > NAP / 2)
+            # Spin briefly while a memory may respond within microseconds. Otherwise sleep until an event or a timer.
+            may_sleep = idle > SPIN or (idle and min(process.rests for process in processes) > NAP / 2)
             while self._restarts and self._network.passed >= self._restarts[0].at:
                 restart = self._restarts.pop(0)
                 for process in processes:
                     if process.id == restart.process and not process.stopped:
                         process.begin_anew(restart, self._scenario.inputs[process.id])
-            if drowsy:  # and look once more: what completes from here on wakes it
+            if may_sleep:  # arm the queues before the last poll, so that no completion is missed
                 for queue in queues.values():
                     queue.arm()
-            happened = False
+            progressed = False
             for process in processes:
                 if not process.finished:
-                    happened |= process.step()
-            idle = 0 if happened else idle + 1
-            if idle and not far:
-                os.sched_yield()  # where there are fewer cores than processes, another one may have something to do
+                    progressed |= process.step()
+            idle = 0 if progressed else idle + 1
+            if idle and not remote:
+                os.sched_yield()  # with fewer cores than processes, another process may have work to do
             if time.monotonic() > deadline or self._over >= instance:
                 break
-            if drowsy and not happened:
+            if may_sleep and not progressed:
                 for descriptor in processes[0].wait(NAP, [*queues, *self._answers(processes)]) & queues.keys():
                     queues[descriptor].awake()
         self._running = False
@@ -235,7 +249,10 @@ class Loop:
         return [self.report(id, refused[id]) for id in refused]
 
     def _answers(self, processes: Iterable[LiveProcess]) -> list[int]:
-        """The descriptors that tell of answers that are awaited. Nobody takes a late one, so it would wake for ever."""
+        """Return the file descriptors of the TCP connections on which a process awaits a response.
+
+        Other connections are left out: a late response is never read, so its descriptor would wake the loop forever.
+        """
         return [
             descriptor
             for process in processes
@@ -245,7 +262,10 @@ class Loop:
         ]
 
     def _prepare(self, ids: Iterable[int]) -> None:
-        """With the keys of the instance at hand, a process needs no agent any more for what it may do."""
+        """Wait briefly until the verbs connections have this instance's RDMA keys.
+
+        With the keys, a process can perform its permitted operations without contacting a memory's agent.
+        """
         connections = [dialled.protocol for id in ids for dialled in self._seats[id].dialled]
         waiting = [connection for connection in connections if connection.transport == "verbs"]
         deadline = time.monotonic() + AGENTS_SECONDS
@@ -259,38 +279,41 @@ class Loop:
             self._settled = instance
             self._settling.notify_all()
 
-    def _process(self, seat: HostedProcess, instance: int, epoch_ns: int) -> LiveProcess:
+    def _process(self, hosted: HostedProcess, instance: int, epoch_ns: int) -> LiveProcess:
         scenario = self._scenario
-        for part in (*(dialled.protocol for dialled in seat.dialled), *seat.fans.values()):
+        for part in (*(dialled.protocol for dialled in hosted.dialled), *hosted.fans.values()):
             part.start(instance)
-        assert seat.omega is not None
-        assert seat.outbox is not None
-        assert seat.identity is not None
+        assert hosted.omega is not None
+        assert hosted.outbox is not None
+        assert hosted.identity is not None
         process = LiveProcess(
-            seat.id,
+            hosted.id,
             scenario.n,
             {region.name: region for region in self._regions},
-            [dialled.protocol for dialled in seat.dialled],
+            [dialled.protocol for dialled in hosted.dialled],
             f"{scenario.seed}/{instance}",
             instance=instance,
             epoch_ns=epoch_ns,
             protocol=scenario.protocol,
-            inbox=seat.inbox,
-            outbox=seat.outbox,
-            omega=seat.omega,
-            fans=seat.fans,
-            clockwork=self._clockworks[seat.id],
-            identity=seat.identity,
+            inbox=hosted.inbox,
+            outbox=hosted.outbox,
+            omega=hosted.omega,
+            fans=hosted.fans,
+            clockwork=self._clockworks[hosted.id],
+            identity=hosted.identity,
             trace=scenario.trace,
             graph=scenario.graph,
             pause=NAP if scenario.protocol.clients else SHORTEST_PAUSE,
         )
-        if seat.behaviour is not None:
-            process.instead, process.sends = seat.behaviour(process, scenario.protocol, self._plan), None
+        if hosted.behaviour is not None:
+            process.instead, process.sends = hosted.behaviour(process, scenario.protocol, self._plan), None
         return process
 
     def report(self, id: int, refused_before: int = 0) -> InstanceReport:
-        """How the round goes, or went, at a process; devices had refused so many of its operations before."""
+        """Return the report of process ``id`` on the current or most recent round.
+
+        ``refused_before`` is the number of its operations that RDMA devices had rejected before that round.
+        """
         process, protocol = self._seats[id].current, self._scenario.protocol
         assert process is not None
         return InstanceReport(
@@ -312,39 +335,39 @@ class Loop:
             earlier=tuple(process.earlier),
         )
 
-    # Its end
+    # Crashes and shutdown
 
     def crash_after(self, id: int, after: After) -> None:
-        """Have a process crash after so many operations, counted from now on."""
+        """Make process ``id`` crash after the number of further operations that ``after`` gives."""
         clockwork = self._clockworks[id]
         clockwork.crash_after, clockwork.counted = after, 0
 
     def stop(self, id: int) -> None:
-        """A crash of one process among several: it takes no step any more, its heartbeats end."""
+        """Crash process ``id`` without killing the actor, which hosts others. Its steps and heartbeats stop."""
         self._stopper(id)()
 
     def _stopper(self, id: int) -> Any:
         def stop() -> None:
-            seat = self._seats[id]
-            seat.stopped = True
-            if seat.current is not None:
-                seat.current.stopped = True
-            if seat.omega is not None:
-                seat.omega.stop()
+            hosted = self._seats[id]
+            hosted.stopped = True
+            if hosted.current is not None:
+                hosted.current.stopped = True
+            if hosted.omega is not None:
+                hosted.omega.stop()
 
         return stop
 
     def close(self) -> None:
-        """Let go of everything, in order."""
-        for seat in self._seats.values():
-            if seat.omega is not None:
-                seat.omega.stop()
-                if seat.omega.is_alive():
-                    seat.omega.join(timeout=2)
-            for dialled in seat.dialled:
+        """Stop each process's failure detector, then close its connections, ports and message links."""
+        for hosted in self._seats.values():
+            if hosted.omega is not None:
+                hosted.omega.stop()
+                if hosted.omega.is_alive():
+                    hosted.omega.join(timeout=2)
+            for dialled in hosted.dialled:
                 dialled.protocol.close()
                 if dialled.pulse is not None:
                     dialled.pulse.close()
-            for part in (seat.ports, seat.outbox, seat.pulse_outbox, seat.inbox, seat.pulse):
+            for part in (hosted.ports, hosted.outbox, hosted.pulse_outbox, hosted.inbox, hosted.pulse):
                 if part is not None:
                     part.close()

@@ -1,11 +1,12 @@
-"""The actor that stands for a memory, or for several of them.
+"""The Ray actor that hosts one or more memories of an experiment.
 
-Over shm its processes operate on the segments by themselves, and the actor does nothing but make, empty and
-end them: it takes no step when a process reads or writes, as the model wants it. Over channels nobody else has the
-segments, and it is what operates on them.
+With the shm transport, processes access the segments directly, and the actor only creates, resets and closes them. It
+takes no step when a process reads or writes, as the model requires. With Ray channels, only the actor maps the
+segments, and it executes the operations that processes send to it.
 
-Every memory has two parts: the protocol's regions, emptied for every instance, and the heartbeats, which go
-on for ever; the number of the latter is ``-1 - number``. On a shared-memory graph heartbeats are messages.
+A memory has two parts. Part ``number`` holds the protocol's regions and is reset for every instance. Part ``-1 -
+number`` holds the heartbeats and is never reset. On a shared-memory graph there is no second part, because heartbeats
+are sent as messages.
 """
 
 from __future__ import annotations
@@ -41,11 +42,11 @@ if TYPE_CHECKING:
     from rayrdma.transports.verbs.lines import Port
 
 FOREVER = 2**63 - 1
-"""A memory that crashed in this instance has crashed in all of them."""
+"""The highest instance number. Passing it to `Segment.crash` marks a memory as crashed in every instance."""
 
 
 class CountedService(MemoryService):
-    """Of a memory that may crash at one of its operations: they take effect one after the other, and are counted."""
+    """A memory service that executes operations one at a time and counts them, to crash at a planned operation."""
 
     def __init__(
         self, connection: Connection, regions: Sequence[Region], clockwork: Clockwork, turn: threading.Lock
@@ -61,7 +62,7 @@ class CountedService(MemoryService):
 
 
 class MemoryHost(PartyHost):
-    """The memories of one actor. Made into an actor by `MemoryActor`."""
+    """The memories that one actor hosts. `MemoryActor` wraps this class as a Ray actor."""
 
     def __init__(self, wiring: Wiring, numbers: list[int]) -> None:
         self._wiring = wiring
@@ -76,14 +77,15 @@ class MemoryHost(PartyHost):
         self._servers: list[ChannelServer] = []
 
     def open(self, transport: str, secrets: Mapping[int, str]) -> dict[int, dict[str, Any]]:
-        """Make the memories, in shared memory, behind a device or behind channels.
+        """Create this actor's memories and make them reachable over ``transport``.
 
         Args:
-            secrets: of each process, by which others than shared memory know who asks.
+            transport: "shm", "verbs" or "ray-channel".
+            secrets: each process's token, by process id. Transports other than shm use it to authenticate the process.
         Returns:
-            What `MemoryAddress` says of where each memory is reached.
+            For each memory, the `MemoryAddress` fields that say how to reach it.
         Raises:
-            EnvironmentProblem: no room for a segment, or the device refused.
+            EnvironmentProblem: there is no space for a segment, or the RDMA device rejected the memory.
         """
         opened: dict[int, dict[str, Any]] = {}
         self._secrets = dict(secrets)
@@ -100,7 +102,8 @@ class MemoryHost(PartyHost):
             opened[number] = {"server": server.address}
             if transport == "verbs":
                 opened[number]["agents"] = tuple(self._register(part, regions) for part, regions in parts)
-            # Behind a device these only refuse, to processes out of reach. On another machine there is no such folder.
+            # With verbs, these segments serve only to reject operations from processes that may not reach the memory.
+            # The run's directory exists only on the coordinator's host, so other hosts use the default.
             with tempfile.TemporaryDirectory(dir=folder if os.path.isdir(folder) else None) as own:
                 for part, regions in parts:
                     self._map(own, part, regions)
@@ -112,7 +115,7 @@ class MemoryHost(PartyHost):
         return path
 
     def _register(self, part: int, regions: list[Region]) -> str:
-        from rayrdma.transports.verbs.agent import VerbsMemory  # pyverbs is loaded only where it is used
+        from rayrdma.transports.verbs.agent import VerbsMemory  # imported lazily, because pyverbs is optional
 
         address = ray.util.get_node_ip_address()
         secrets = {secret: process for process, secret in self._secrets.items() if self._wiring.reaches(process, part)}
@@ -123,38 +126,44 @@ class MemoryHost(PartyHost):
         return memory.address
 
     def unlink(self) -> None:
-        """All segments and channels are open on both ends: their files are not needed, and can not be left behind."""
+        """Remove the files of the segments and channels, so that a crash cannot leave them behind.
+
+        Call this only after both ends have opened them.
+        """
         for segment in self._segments.values():
             segment.unlink()
         forget_semaphores()
 
     def reset(self, instance: int) -> None:
-        """Empty the protocol's regions for a new instance; what belongs to older ones takes no effect any more."""
+        """Clear the protocol's regions for a new instance. Operations of older instances no longer take effect."""
         for number in self._numbers:
-            for kept in (self._segments, self._registered):
-                if number in kept:
-                    kept[number].reset(instance)
+            for parts in (self._segments, self._registered):
+                if number in parts:
+                    parts[number].reset(instance)
 
     def crash(self, number: int) -> None:
-        """A crash of one memory among several: it answers nothing any more."""
+        """Crash one memory without killing the actor, which hosts others. The memory never responds again."""
         for part in self._wiring.parts_of(number):
             self._segments[part].crash(FOREVER)
             if part in self._registered:
                 self._registered[part].crash()
 
     def crash_after(self, number: int, after: After) -> None:
-        """Die right after an operation has taken effect; only a memory that answers by itself can count them."""
+        """Make the actor kill itself right after the operation on memory ``number`` that ``after`` selects.
+
+        This works only if the actor executes the operations itself, because otherwise it cannot count them.
+        """
         self._clockworks[number].crash_after = after
 
     def accept(self, number: int, process: int, requests: Any, reader: Any, node: str) -> Any:
-        """Serve one process over a pair of channels; the channel of the replies."""
+        """Serve one process's requests from the channel ``requests``, and return the channel for the replies."""
         replies = make_channel(reader, node, frame_bytes(self._wiring.scenario.regions()))
         pause = 0.0 if number >= 0 else PERIOD / 2
         self._servers.append(ChannelServer(self._serve(number, process), process, requests, replies, pause))
         return replies
 
     def _serve(self, part: int, process: int) -> MemoryService:
-        """What carries out the operations that a process sends here."""
+        """Return the service that executes a process's operations on one part of a memory."""
         number = max(part, -1 - part)
         regions = as_bytes(self._wiring.parts_of(number)[part])
         if part in self._registered and self._wiring.reaches(process, number):
@@ -165,7 +174,7 @@ class MemoryHost(PartyHost):
         return CountedService(connection, regions, self._clockworks[number], self._turn)
 
     def _relay(self, part: int, process: int, regions: list[Region]) -> MemoryService:
-        """For a process that has no device, on a memory that is behind one."""
+        """Return a service that forwards operations to an RDMA memory on behalf of a process without an RDMA device."""
         from rayrdma.transports.verbs.connection import VerbsConnection
         from rayrdma.transports.verbs.lines import Port
 
@@ -177,7 +186,7 @@ class MemoryHost(PartyHost):
         return service
 
     def close(self) -> None:
-        """Let go of everything, in order."""
+        """Release all resources. Services and connections are closed before the ports and memories that they use."""
         for service, _, _ in self._relayed:
             service.close()
         for server in self._servers:
@@ -192,4 +201,4 @@ class MemoryHost(PartyHost):
 
 
 MemoryActor = ray.remote(num_cpus=0, max_restarts=0, max_task_retries=0, max_concurrency=8)(MemoryHost)
-"""`MemoryHost` as a Ray actor."""
+"""The Ray actor class for `MemoryHost`."""

@@ -1,4 +1,4 @@
-"""What a memory is put behind: its host's device, shared memory, or channels."""
+"""Choose the transport for a memory: RDMA verbs, shared memory, or Ray channels."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from rayrdma.transports import SHARED_MEMORY
 
 
 class Placed(Protocol):
-    """An actor, as far as this asks.
+    """The facts about an actor's location that the choice of transport depends on.
 
     Attributes:
-        host: which one it runs on.
-        no_device: why that has no device; empty if it has one.
+        host: the identity of the host that the actor runs on.
+        no_device: the reason why that host has no usable RDMA device, or an empty string if it has one.
     """
 
     host: str
@@ -22,29 +22,35 @@ class Placed(Protocol):
 
 
 def carrier_of(wanted: str, memory: Placed, processes: Sequence[Placed], host: str, counts: bool) -> str:
-    """The transport ``wanted`` for a memory; of "auto", verbs where there are devices, else shm on one host.
+    """Return the transport to use for a memory, and check that the cluster supports it.
+
+    "auto" selects verbs if the memory and at least one process have an RDMA device. Otherwise it selects shm if all
+    actors are on the coordinator's host, and ray-channel if they are not.
 
     Args:
-        host: the coordinator's.
-        counts: whether the memory is to crash at one of its operations.
+        wanted: the requested transport, or "auto".
+        memory: the location of the memory's actor.
+        processes: the locations of the process actors.
+        host: the identity of the coordinator's host.
+        counts: whether the memory must count its operations, because it is planned to crash at one of them.
     Raises:
-        EnvironmentProblem: somebody has no device.
-        UsageError: that transport can not do it here.
+        EnvironmentProblem: verbs was requested, but an actor's host has no RDMA device.
+        UsageError: shm was requested across hosts, or the transport cannot count operations.
     """
-    together = all(other.host == host for other in (memory, *processes))
+    same_host = all(other.host == host for other in (memory, *processes))
     carrier = wanted
     if wanted == "auto":
         devices = not memory.no_device and not all(other.no_device for other in processes)
-        carrier = "verbs" if devices else "shm" if together and SHARED_MEMORY.is_dir() else "ray-channel"
-    if carrier == "shm" and not together:
-        raise UsageError("the transport shm needs all parties on one host; use --transport auto or ray-channel")
+        carrier = "verbs" if devices else "shm" if same_host and SHARED_MEMORY.is_dir() else "ray-channel"
+    if carrier == "shm" and not same_host:
+        raise UsageError("the shm transport needs all actors on one host; use --transport auto or ray-channel")
     if wanted == "verbs":
         for other in (memory, *processes):
             if other.no_device:
-                raise EnvironmentProblem(f"the transport verbs needs a device at every party: {other.no_device}")
+                raise EnvironmentProblem(f"the verbs transport needs an RDMA device on every node: {other.no_device}")
     if counts and carrier != "ray-channel":
         raise UsageError(
-            f"over {carrier} nobody sees a memory's operations, so it can not crash at one; "
+            f"over {carrier} a memory cannot count its operations, so it cannot crash at one; "
             "give a time (m0@0.5) or use --transport ray-channel"
         )
     return carrier

@@ -1,8 +1,8 @@
-"""How a process reaches a memory: through a device, over shared memory, over channels, or by tcp between nodes.
+"""Connect a process to a memory over RDMA verbs, shared memory, Ray channels, or TCP between nodes.
 
-Every process has two connections to every memory: one for the protocol, and one for heartbeats, which must not wait
-for each other. On a shared-memory graph it has one to each memory within its reach, and to the others none that would
-cost anything: should it try, they refuse.
+Every process has two connections to every memory, so that protocol operations and heartbeats never wait for each other.
+On a shared-memory graph, a process has one connection to each memory that it may reach. For the other memories it gets
+only a connection that is free until used, and those memories reject its operations.
 """
 
 from __future__ import annotations
@@ -24,29 +24,29 @@ from rayrdma.transports.tcp import TcpEnd
 
 
 def connect(node: str, process: int, address: MemoryAddress, wiring: Wiring, ports: Ports) -> MemoryConnections:
-    """Connect a process of this actor, which is on ``node``, to the memory at ``address``."""
+    """Connect a process of this actor, which runs on the Ray node ``node``, to the memory at ``address``."""
     if address.segments is not None:
         return connect_to_segments(process, address.number, address.segments, wiring)
     connections: list[Connection] = []
     answers = None
-    near = wiring.reaches(process, address.number)
-    through_device = near and address.agents is not None and not why_no_device()
+    reachable = wiring.reaches(process, address.number)
+    through_device = reachable and address.agents is not None and not why_no_device()
     for index, (part, layout) in enumerate(wiring.parts_of(address.number).items()):
         if through_device and address.agents is not None:
             connections.append(ports.connect(process, part, address.agents[index], layout, wiring.scenario.n))
             continue
-        if near and address.node == node and not wiring.tcp:
+        if reachable and address.node == node and not wiring.tcp:
             connections.append(FrameConnection(_channels(node, process, address, part, layout), layout))
             continue
         end = TcpEnd(f"{address.server}|{ports.secret}", part, process, life=0)
-        if near and part >= 0:
+        if reachable and part >= 0:
             answers = end.fileno()
         connections.append(FrameConnection(end, layout))
     return MemoryConnections(*connections, answers=answers)
 
 
 def connect_to_segments(process: int, memory: int, paths: Iterable[str | Path], wiring: Wiring) -> MemoryConnections:
-    """Connect a process to a memory whose parts are in these files."""
+    """Connect a process to a shared-memory memory. ``paths`` are the segment files of the memory's parts."""
     segments = [Segment.attach(path) for path in paths]
     parts = wiring.parts_of(memory).values()
     connections = [ShmConnection(segment, part, process, 0) for segment, part in zip(segments, parts, strict=True)]

@@ -1,4 +1,4 @@
-"""Whether other machines can be reached. Ray itself takes a minute to say that one is lost, and uses other ports."""
+"""Detect unreachable nodes quickly. Ray's own health check takes a minute to report one, and uses other ports."""
 
 from __future__ import annotations
 
@@ -13,16 +13,16 @@ from rayrdma.actors.ray_support.nodes import answers, this_machine
 PERIOD = 0.2
 PATIENCE = 0.3
 MISSES = 2
-"""So often in a row a machine does not answer before it counts as away."""
+"""The number of consecutive failed probes after which a node counts as unreachable."""
 
 
 class MachineWatch:
-    """Knocks at the port of Ray on every other machine.
+    """A monitor that periodically probes Ray's port on each of the other nodes.
 
     Args:
-        nodes: Ray's names of the machines.
+        nodes: the Ray node ids to monitor. The local node is skipped.
     Attributes:
-        others: whether there is any other machine.
+        others: whether there is any node to monitor besides the local one.
     """
 
     def __init__(self, nodes: Collection[str]) -> None:
@@ -35,18 +35,18 @@ class MachineWatch:
         self.others = bool(self._nodes)
 
     def watch(self) -> None:
-        """Begin."""
+        """Start one probing thread per node."""
         for node in self._nodes:
-            threading.Thread(target=self._knock, args=(node,), name="knocks", daemon=True).start()
+            threading.Thread(target=self._knock, args=(node,), name="node-probe", daemon=True).start()
 
     def _knock(self, node: str) -> None:
         while not self._closed.wait(PERIOD):
             self._missed[node] = 0 if answers(self._nodes[node], PATIENCE) else self._missed[node] + 1
 
     def away(self, node: str, misses: int = MISSES) -> bool:
-        """Whether it can not be reached now: it did not answer so often in a row."""
+        """Return whether the last ``misses`` probes of the node all failed."""
         return self._missed[node] >= misses
 
     def close(self) -> None:
-        """Knock no more."""
+        """Stop probing."""
         self._closed.set()

@@ -1,4 +1,4 @@
-"""What the actors of processes and those of memories have in common."""
+"""The base class of an experiment's process actors and memory actors."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from rayrdma.actors.laboratory.devices import why_no_device
 
 
 def host_identity() -> str:
-    """The same for two processes exactly if they can share memory: one kernel, one /dev/shm."""
+    """Return a string that is equal in two processes exactly if they can share memory (same kernel and /dev/shm)."""
     boot = Path("/proc/sys/kernel/random/boot_id").read_text().strip()
     return f"{boot}/{Path('/dev/shm').stat().st_dev}"
 
 
 class PartyHost:
-    """An actor that has parties of a run."""
+    """The base class of the actors that host a run's processes or memories."""
 
     def whereabouts(self) -> dict[str, Any]:
-        """Where this actor runs."""
+        """Return this actor's PID, Ray node id and host identity, and why it lacks an RDMA device, if it does."""
         node = ray.get_runtime_context().get_node_id()
         return {"pid": os.getpid(), "node": node, "host": host_identity(), "no_device": why_no_device()}
 
     def hold(self) -> None:
-        """Never return: the pending call is how the actor's death is noticed."""
+        """Block forever. The pending call fails when the actor dies, which is how the coordinator detects that."""
         threading.Event().wait()

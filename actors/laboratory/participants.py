@@ -1,4 +1,4 @@
-"""The actors of a run: made on their machines, connected with each other, and ended; and who of them has died."""
+"""Create, connect, crash and stop the process and memory actors of a run, and track which of them have died."""
 
 from __future__ import annotations
 
@@ -34,7 +34,15 @@ SETUP_SECONDS = 120.0
 
 @dataclass
 class Party:
-    """An actor, the processes or memories in it, and where it runs."""
+    """One Ray actor of a run, with the processes or memories that it hosts and its location.
+
+    Attributes:
+        members: the ids of the processes or memories in the actor.
+        hold: a call that never returns, and fails when the actor dies.
+        node: the id of the actor's Ray node.
+        host: the identity of the actor's host. Actors with the same value can share memory.
+        no_device: the reason why the host has no usable RDMA device, or an empty string if it has one.
+    """
 
     actor: Any
     members: Sequence[int]
@@ -47,14 +55,14 @@ class Party:
 
 
 class Parties:
-    """All actors of a run but the coordinator's.
+    """All process and memory actors of a run.
 
     Args:
-        wiring: of the run.
-        nodes: Ray's names of the machines.
+        wiring: the configuration of the run.
+        nodes: the Ray node ids of the run's nodes.
     Attributes:
-        processes, memories: their actors.
-        dead_processes, dead_memories: their numbers.
+        processes, memories: the actors that host the processes, and those that host the memories.
+        dead_processes, dead_memories: the ids of the processes and of the memories that have crashed.
     """
 
     def __init__(self, wiring: Wiring, nodes: Sequence[str]) -> None:
@@ -71,7 +79,7 @@ class Parties:
         self.dead_memories: set[int] = set()
 
     def pids(self) -> dict[str, int]:
-        """The operating system's process of every live party on this host: "p0" -> pid."""
+        """Return the PID of every live process and memory, keyed by names such as "p0" and "m0"."""
         return {
             f"{letter}{member}": party.pid
             for letter, parties, dead in (
@@ -84,22 +92,22 @@ class Parties:
         }
 
     def process(self, number: int) -> Party:
-        """The actor that has it."""
+        """Return the actor that hosts process ``number``."""
         return next(party for party in self.processes if number in party.members)
 
     def memory(self, number: int) -> Party:
-        """The actor that has it."""
+        """Return the actor that hosts memory ``number``."""
         return next(party for party in self.memories if number in party.members)
 
-    # Making them
+    # Setup
 
     def set_up(self) -> tuple[dict[str, int], int]:
-        """Make all parties and connect them.
+        """Create the process and memory actors and connect them to each other.
 
         Returns:
-            How many (process, memory) pairs use which transport, and how many queue pairs that takes.
+            The number of (process, memory) pairs that use each transport, and the total number of RDMA queue pairs.
         Raises:
-            EnvironmentProblem, UsageError: it can not be done here.
+            EnvironmentProblem, UsageError: the scenario cannot run on this cluster.
         """
         self.processes = self._make(ProcessActor, self._placement.processes)
         self.memories = self._make(MemoryActor, self._placement.memories)
@@ -129,15 +137,15 @@ class Parties:
         return dict(Counter(transport for transport, _ in chosen)), sum(queue_pairs for _, queue_pairs in chosen)
 
     def _make(self, actor: Any, actors: Sequence[Sequence[int]]) -> list[Party]:
-        made = []
+        parties = []
         for number, members in enumerate(actors):
             node = self._nodes[self._placement.machine(number)]
-            there = actor.options(scheduling_strategy=NodeAffinitySchedulingStrategy(node, soft=False))
-            made.append(Party(there.remote(self._wiring, list(members)), members))
-        return made
+            on_node = actor.options(scheduling_strategy=NodeAffinitySchedulingStrategy(node, soft=False))
+            parties.append(Party(on_node.remote(self._wiring, list(members)), members))
+        return parties
 
     def _open_memories(self) -> list[MemoryAddress]:
-        """Make all memories, each behind what suits it."""
+        """Choose a transport for each memory actor, open its memories, and return their addresses."""
         carriers = [self._carrier(party) for party in self.memories]
         self._check_room(carriers)
         opened = ask(
@@ -160,7 +168,10 @@ class Parties:
         return carrier_of(self._scenario.transport, party, self.processes, self._host, counts)
 
     def _check_room(self, carriers: list[str]) -> None:
-        """Ray itself would first allocate each channel's size in private memory, and then wait for room."""
+        """Raise `EnvironmentProblem` if the run's Ray channels would not fit into Ray's object store.
+
+        Without this check, Ray would allocate each channel's size in private memory and then wait for space.
+        """
         graph = self._scenario.graph
         without = sum(len(party.members) for party in self.processes if party.no_device)
         users = {"shm": 0, "verbs": without, "ray-channel": self._scenario.n}
@@ -171,17 +182,17 @@ class Parties:
         if graph is not None:
             pairs = min(pairs, sum(len(graph.closed(p)) for p in range(graph.n)))
         needed = 2 * pairs * channel_bytes(frame_bytes(self._scenario.regions()))
-        room = int(ray.cluster_resources().get("object_store_memory", 0))
-        if needed > room:
+        capacity = int(ray.cluster_resources().get("object_store_memory", 0))
+        if needed > capacity:
             raise EnvironmentProblem(
-                f"the channels to {memories} memories need {needed} bytes of Ray's object store, which has {room}; "
-                "lower register_bytes, use --transport shm, or a Ray with more (ray start --object-store-memory=...)"
+                f"the channels to {memories} memories need {needed} bytes of Ray's object store, which has {capacity}; "
+                "lower register_bytes, use --transport shm, or enlarge the store (ray start --object-store-memory=...)"
             )
 
-    # Their ends
+    # Crashes and shutdown
 
     def crash_process(self, number: int) -> None:
-        """Kill it; where others share its actor, only it takes no step any more."""
+        """Crash a process: kill its actor, or stop only that process if the actor hosts others."""
         party = self.process(number)
         self.dead_processes.add(number)
         if len(party.members) == 1:
@@ -190,7 +201,7 @@ class Parties:
             ray.get(party.actor.stop.remote(number))
 
     def crash_memory(self, number: int) -> None:
-        """It never answers again."""
+        """Crash a memory, so that it never responds again. Its actor is killed unless it hosts other memories."""
         party = self.memory(number)
         self._mark_crashed(number)
         if len(party.members) == 1:
@@ -199,7 +210,7 @@ class Parties:
             ray.get(party.actor.crash.remote(number))
 
     def _mark_crashed(self, number: int) -> None:
-        """A memory's segments can outlive its actor; a memory that has crashed never answers."""
+        """Record a memory's crash, and mark its segments as crashed because they stay usable after its actor dies."""
         self.dead_memories.add(number)
         for segment in self._segments.get(number, ()):
             segment.crash(FOREVER)
@@ -210,17 +221,17 @@ class Parties:
         ray.kill(party.actor)
 
     def signal(self, party: Party, number: signal.Signals) -> None:
-        """Send it one of the operating system's signals, wherever it is."""
+        """Send an OS signal to an actor's process, on this or another host. Do nothing if the actor is dead."""
         if not party.alive:
             return
         if party.host == self._host:
             _signal(party.pid, number)
-        elif number != signal.SIGKILL:  # that is what Ray sends
-            there = NodeAffinitySchedulingStrategy(party.node, soft=False)
-            ray.get(ray.remote(num_cpus=0)(_signal).options(scheduling_strategy=there).remote(party.pid, number))
+        elif number != signal.SIGKILL:  # SIGKILL needs no remote task, because `_kill` also calls ray.kill
+            on_node = NodeAffinitySchedulingStrategy(party.node, soft=False)
+            ray.get(ray.remote(num_cpus=0)(_signal).options(scheduling_strategy=on_node).remote(party.pid, number))
 
     def lost(self, party: Party) -> None:
-        """An actor does not answer any more. If it is not dead, it is from now on: unknown becomes a crash."""
+        """Kill an unresponsive actor and mark its members as crashed, which turns an unknown state into a crash."""
         with self._lock:
             if self._closed:
                 return
@@ -232,7 +243,7 @@ class Parties:
                 self.dead_processes.update(party.members)
 
     def watch(self) -> None:
-        """Notice the death of actors, whoever killed them, until all are dead or closed."""
+        """Record each actor's death, whatever caused it. Return when all actors are dead or `close` is called."""
         holds = {party.hold: party for party in self.processes + self.memories}
         waiting = list(holds)
         while waiting and not self._closed:
@@ -245,7 +256,11 @@ class Parties:
                         self.lost(holds[hold])
 
     def close(self, away: Callable[[str], bool]) -> None:
-        """End all of them; who is on a machine that is ``away`` can not be told."""
+        """Stop all actors, and wait briefly for those on this host to exit.
+
+        Args:
+            away: returns whether a node is unreachable. Actors on such nodes are killed without a graceful shutdown.
+        """
         with self._lock:
             if self._closed:
                 return
@@ -269,22 +284,22 @@ class Parties:
 
 
 def ask(calls: list[Any]) -> list[Any]:
-    """The answers of actors that are being set up.
+    """Return the results of setup calls to actors. A `RayrdmaError` from an actor is re-raised unwrapped.
 
     Raises:
-        EnvironmentProblem: one does not answer.
+        EnvironmentProblem: an actor did not respond within the setup timeout.
     """
     try:
-        answers: list[Any] = ray.get(calls, timeout=SETUP_SECONDS)
+        results: list[Any] = ray.get(calls, timeout=SETUP_SECONDS)
     except RayTaskError as error:
         if isinstance(error.cause, RayrdmaError):
             raise error.cause from None
         raise
     except GetTimeoutError as error:
         raise EnvironmentProblem(
-            f"an actor did not start within {SETUP_SECONDS:g} s; does the cluster have memory left?"
+            f"an actor did not start within {SETUP_SECONDS:g} s; check that the cluster has free RAM"
         ) from error
-    return answers
+    return results
 
 
 def _signal(pid: int, number: signal.Signals) -> None:

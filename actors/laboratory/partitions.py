@@ -1,6 +1,7 @@
-"""The links of live processes under partitions: whatever crosses one is held back by the one who receives or asks.
+"""Emulate network partitions in a run on Ray by delaying the traffic that crosses them.
 
-So it is the same on every transport and every cluster, and nobody has to be root.
+The receiver delays a message, and the issuing process delays a memory operation and its response. Partitions therefore
+behave the same on every transport and cluster, and need no root privileges.
 """
 
 from __future__ import annotations
@@ -18,68 +19,70 @@ from rayrdma.transports.links import Envelope, Inbox
 
 
 class LiveNetwork(Network):
-    """Partitions by the clock of this machine; they count from the first round."""
+    """The planned partitions, timed by this host's clock from the start of the first round."""
 
     def __init__(self, faults: Iterable[Fault]) -> None:
         super().__init__(faults)
         self._began: float | None = None
 
     def begin(self) -> None:
-        """The first round begins, if none has."""
+        """Start the clock at the first round. Later calls do nothing."""
         if self._began is None:
             self._began = time.monotonic()
 
     @property
     def passed(self) -> float:
-        """Seconds since the first round began."""
+        """The seconds since the first round started, or 0 before that."""
         return 0.0 if self._began is None else time.monotonic() - self._began
 
     def due(self, one: str, other: str) -> float:
-        """When it arrives, by the monotonic clock, what leaves now; 0: at once."""
+        """Return the monotonic time at which traffic sent now from ``one`` reaches ``other``, or 0 if it is not
+        delayed.
+        """
         late = 0.0 if self._began is None else self.late(one, other, self.passed)
         return time.monotonic() + late if late else 0.0
 
 
 class CutConnection:
-    """A connection that partitions cut; an operation then waits for their end, and so does an answer."""
+    """A connection to a memory that holds back operations and responses until a partition between the two ends."""
 
     def __init__(self, connection: Connection, network: LiveNetwork, process: int, memory: int) -> None:
         self._connection, self._network = connection, network
         self._process, self._memory = f"p{process}", f"m{memory}"
-        self._operation: Call | None = None  # that has not left
-        self._answer: Any | Pending = PENDING  # that has not come
+        self._operation: Call | None = None  # an operation that a partition is holding back
+        self._answer: Any | Pending = PENDING  # a response that a partition is holding back
         self._due = 0.0
         self.transport = connection.transport
 
     @property
     def lost(self) -> str | None:
-        """Why nothing will ever be answered any more, if that is known."""
+        """The reason why the connection is permanently lost, or None if it is not known to be lost."""
         return self._connection.lost
 
     @property
     def refused(self) -> int:
-        """How many operations a device refused so far."""
+        """The number of operations that an RDMA device has rejected so far."""
         return self._connection.refused
 
     @property
     def queue_pairs(self) -> int:
-        """How many it has on a device."""
+        """The number of RDMA queue pairs that the connection holds."""
         return self._connection.queue_pairs
 
     def start(self, instance: int) -> None:
-        """Operations belong to ``instance`` from now on."""
+        """Switch to ``instance``, and drop any operation or response that is being held back."""
         self._operation, self._answer = None, PENDING
         self._connection.start(instance)
 
     def post(self, operation: Call) -> Any | Pending:
-        """Issue an operation."""
+        """Issue an operation. Return its response, or `PENDING` if the response is not available yet."""
         if due := self._network.due(self._process, self._memory):
             self._operation, self._due = operation, due
             return PENDING
         return self._take(self._connection.post(operation))
 
     def poll(self) -> Any | Pending:
-        """The response, if it has come."""
+        """Return the response to the outstanding operation, or `PENDING` if it is not available yet."""
         if self._operation is None and self._answer is PENDING:
             return self._take(self._connection.poll())
         if time.monotonic() < self._due:
@@ -87,8 +90,8 @@ class CutConnection:
         if self._operation is not None:
             operation, self._operation = self._operation, None
             return self._take(self._connection.post(operation))
-        answer, self._answer = self._answer, PENDING
-        return answer
+        response, self._answer = self._answer, PENDING
+        return response
 
     def _take(self, answer: Any | Pending) -> Any | Pending:
         if answer is PENDING or not (due := self._network.due(self._memory, self._process)):
@@ -97,12 +100,12 @@ class CutConnection:
         return PENDING
 
     def close(self) -> None:
-        """Give back what the connection holds."""
+        """Close the underlying connection."""
         self._connection.close()
 
 
 class CutInbox(Inbox):
-    """An inbox to which some messages come later."""
+    """An inbox that holds back messages that cross a partition until the partition ends."""
 
     def __init__(self, endpoint: str, n: int, key: str, network: LiveNetwork, process: int) -> None:
         super().__init__(endpoint, n, key)
@@ -111,12 +114,12 @@ class CutInbox(Inbox):
         self._number = count()
 
     def start(self, instance: int) -> None:
-        """From now on receive the messages of ``instance``."""
+        """Switch to the messages of ``instance``, and drop those that are being held back."""
         super().start(instance)
         self._held.clear()
 
     def receive(self) -> Envelope | None:
-        """The next message of this instance that has come."""
+        """Return the next message of the current instance that is not held back, or None if there is none."""
         while (envelope := super().receive()) is not None:
             due = self._network.due(f"p{envelope.sender}", self._me)
             if not due:

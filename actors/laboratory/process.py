@@ -1,4 +1,4 @@
-"""The actor that stands for a process, or for several of them."""
+"""The Ray actor that hosts one or more protocol processes of an experiment."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from rayrdma.transports.ray_channel import forget_semaphores
 
 
 class ProcessHost(Loop, PartyHost):
-    """The processes of one actor. Made into an actor by `ProcessActor`."""
+    """The protocol processes that one actor hosts. `ProcessActor` wraps this class as a Ray actor."""
 
     def __init__(self, wiring: Wiring, ids: list[int]) -> None:
         super().__init__(wiring, ids, ray.util.get_node_ip_address())
@@ -30,28 +30,33 @@ class ProcessHost(Loop, PartyHost):
         secrets: Mapping[int, str],
         pids: Mapping[int, tuple[str, int]],
     ) -> list[tuple[str, int]]:
-        """Open connections to every memory and to every process.
+        """Connect each local process to every memory and to every other process.
 
         Args:
-            secrets: of the processes here, by which the agents of memories know them.
-            pids: the host of every process, and the operating system's number of it there.
+            memories: the address of each memory.
+            inboxes: the address at which each process receives protocol messages.
+            pulses: the address at which each process receives heartbeats, if heartbeats are messages.
+            keys: each process's public signing key.
+            secrets: the token that authenticates each local process to the memories.
+            pids: each process's host identity and its PID on that host.
         Returns:
-            The transport of every (process, memory) pair that may use one, and how many queue pairs that takes.
+            The transport name and the number of RDMA queue pairs for each local process and each memory that it may
+            reach.
         """
         node = ray.get_runtime_context().get_node_id()
-        for seat in self._seats.values():
-            seat.ports = ports = Ports(secrets[seat.id])
-            self.dialled(seat.id, [connect(node, seat.id, address, self._wiring, ports) for address in memories])
+        for hosted in self._seats.values():
+            hosted.ports = ports = Ports(secrets[hosted.id])
+            self.dialled(hosted.id, [connect(node, hosted.id, address, self._wiring, ports) for address in memories])
         here = host_identity()
         self.meet(inboxes, pulses, keys, {process: pid for process, (host, pid) in pids.items() if host == here})
         forget_semaphores()
         graph = self._scenario.graph
         return [
-            (seat.dialled[memory].protocol.transport, seat.dialled[memory].queue_pairs)
-            for seat in self._seats.values()
-            for memory in reach_of(graph, seat.id, len(memories))
+            (hosted.dialled[memory].protocol.transport, hosted.dialled[memory].queue_pairs)
+            for hosted in self._seats.values()
+            for memory in reach_of(graph, hosted.id, len(memories))
         ]
 
 
 ProcessActor = ray.remote(num_cpus=0, max_restarts=0, max_task_retries=0, max_concurrency=6)(ProcessHost)
-"""`ProcessHost` as a Ray actor."""
+"""The Ray actor class for `ProcessHost`."""

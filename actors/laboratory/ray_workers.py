@@ -1,4 +1,4 @@
-"""A search as tasks on Ray: each runs a stretch of schedules on whatever node of the cluster has a CPU to spare."""
+"""Run the schedule explorer on a Ray cluster. Each task runs a batch of schedules on any node with a free CPU."""
 
 from __future__ import annotations
 
@@ -19,10 +19,10 @@ from rayrdma.model.protocol import Protocol
 
 
 class RayWorkers:
-    """The CPUs of a cluster: what ``rayrdma.simulator.explore.workers`` calls workers.
+    """A worker pool backed by Ray tasks, with the interface of the pools in ``rayrdma.simulator.explore.workers``.
 
     Attributes:
-        count: how many tasks are under way at a time.
+        count: the number of tasks to keep in flight.
     """
 
     def __init__(self, count: int) -> None:
@@ -30,32 +30,32 @@ class RayWorkers:
         self._begun: dict[Future[Any], tuple[ray.ObjectRef, type[Protocol]]] = {}
 
     def begin(self, call: Callable[..., Any], protocol: type[Protocol], *arguments: Any) -> Future[Any]:
-        """Have one of them call ``call(protocol, *arguments)``. A class of the user's own travels by value."""
+        """Submit ``call(protocol, *arguments)`` as a Ray task. A user-defined protocol class is pickled by value."""
         reference = _task.remote(call, dump(protocol, [protocol]), arguments)
-        begun: Future[Any] = reference.future()
-        self._begun[begun] = reference, protocol
-        return begun
+        future: Future[Any] = reference.future()
+        self._begun[future] = reference, protocol
+        return future
 
     def result(self, begun: Future[Any]) -> Any:
-        """What that call returned; in it the protocol is the same class as here.
+        """Return the result of a task that `begin` submitted. In it, the protocol is the caller's own class object.
 
         Raises:
-            RayrdmaError: what the call raised.
-            EnvironmentProblem: Ray lost it, again and again.
+            RayrdmaError: the task raised this error.
+            EnvironmentProblem: Ray lost the task and all of its retries.
         """
         _, protocol = self._begun.pop(begun)
         try:
             data = begun.result()
         except RayTaskError as error:
-            if isinstance(error.cause, RayrdmaError):  # what the search has to say of the protocol, and not where
+            if isinstance(error.cause, RayrdmaError):  # an error meant for the user: show it without Ray's traceback
                 raise error.cause from None
-            raise  # a mistake in the search's own code
+            raise  # a bug in the explorer itself: keep the traceback
         except RayError as error:
             raise lost("a part of the search", error) from error
         return _CaseUnpickler(io.BytesIO(data), protocol).load()
 
     def close(self) -> None:
-        """End what is under way."""
+        """Cancel the tasks that are still in flight."""
         for reference, _ in self._begun.values():
             with contextlib.suppress(RayError):
                 ray.cancel(reference)
@@ -63,13 +63,13 @@ class RayWorkers:
 
 @contextlib.contextmanager
 def workers_on_ray(count: int | None, address: str | None) -> Iterator[RayWorkers]:
-    """Workers on the Ray that is there, or on one of our own for as long.
+    """Yield a worker pool on a running Ray cluster, or on a local one that lasts for the ``with`` block.
 
     Args:
-        count: how many tasks are under way at a time; None: as many as the cluster has CPUs.
-        address: of a Ray cluster.
+        count: the number of tasks to keep in flight. None means one per CPU of the cluster.
+        address: the address of the Ray cluster to connect to, if any.
     Raises:
-        EnvironmentProblem: there is no Ray.
+        EnvironmentProblem: Ray cannot be reached or started.
     """
     with ray_session(address):
         workers = RayWorkers(count or int(ray.cluster_resources().get("CPU", 0)) or 1)
@@ -80,7 +80,7 @@ def workers_on_ray(count: int | None, address: str | None) -> Iterator[RayWorker
 
 
 def _run(call: Callable[..., Any], sent: bytes, arguments: tuple[Any, ...]) -> bytes:
-    """In a worker."""
+    """Load the pickled protocol ``sent``, run ``call`` on it, and return the pickled result. Runs in a Ray worker."""
     protocol = load(sent)
     file = io.BytesIO()
     _CasePickler(file, protocol).dump(call(protocol, *arguments))
@@ -91,7 +91,10 @@ _task = ray.remote(num_cpus=1)(_run)
 
 
 class _CasePickler(pickle.Pickler):
-    """Leaves out the protocol, which the other end has: sent back by value, it would arrive as another class."""
+    """A pickler that replaces the protocol class by a placeholder, which the driver resolves to its own class.
+
+    If the class were sent back by value, it would be unpickled as a different class.
+    """
 
     def __init__(self, file: io.BytesIO, protocol: type[Protocol]) -> None:
         super().__init__(file)

@@ -1,4 +1,4 @@
-"""Round trips on Ray, timed one by one: channels, actor calls and messages."""
+"""Measure the latency of individual round trips on Ray: channels, actor calls and ZeroMQ messages."""
 
 from __future__ import annotations
 
@@ -39,7 +39,11 @@ class Ping(Record, frozen=True):
 
 
 class RoundTrips(NamedTuple):
-    """Times in nanoseconds, one a sample; what stands in one line was measured in turns."""
+    """Round-trip times in nanoseconds, one per sample.
+
+    The samples of `bare_channel` and `channel_write` were taken alternately, as were those of `message` and
+    `actor_call`, so that each pair is comparable.
+    """
 
     bare_channel: list[int]
     channel_write: list[int]
@@ -49,7 +53,7 @@ class RoundTrips(NamedTuple):
 
 
 class Answerer:
-    """The other end of everything that is timed."""
+    """The server actor, which responds to every kind of round trip that `TimedCaller` measures."""
 
     def __init__(self, folder: str) -> None:
         self._inbox = Inbox(f"ipc://{folder}/answerer", 2)
@@ -62,15 +66,15 @@ class Answerer:
         self._kept: list[Any] = []
 
     def where(self) -> str:
-        """This actor's node."""
+        """Return the id of this actor's Ray node."""
         return str(ray.get_runtime_context().get_node_id())
 
     def echo(self, data: bytes) -> bytes:
-        """An actor call that does nothing."""
+        """Return ``data`` unchanged, to measure the cost of an empty actor call."""
         return data
 
     def bare(self, requests: Any, reader: Any, node: str) -> Any:
-        """Answer every read of a channel by a write, and nothing else."""
+        """Start a thread that echoes everything from the channel ``requests``. Return the channel for the replies."""
         replies = make_channel(reader, node, 1024)
 
         def answer() -> None:
@@ -83,13 +87,13 @@ class Answerer:
         return replies
 
     def serve(self, requests: Any, reader: Any, node: str) -> Any:
-        """Answer as a memory does."""
+        """Serve memory operations from the channel ``requests``. Return the channel for the replies."""
         replies = make_channel(reader, node, 1024)
         self._kept.append(ChannelServer(self._service, 0, requests, replies))
         return replies
 
     def pong(self, count: int) -> None:
-        """Send every message back."""
+        """Reply to each of the next ``count`` messages with a `Ping`."""
         forget_semaphores()
         while count:
             envelope = self._inbox.receive()
@@ -101,7 +105,7 @@ class Answerer:
 
 
 class TimedCaller:
-    """The process that times."""
+    """The client actor, which starts the round trips and times them."""
 
     def __init__(self, folder: str) -> None:
         self._inbox = Inbox(f"ipc://{folder}/asker", 2)
@@ -110,12 +114,12 @@ class TimedCaller:
         self._region = Region("plain", 1, everyone(1), of=Plain)
 
     def channels(self, answerer: Any, samples: int) -> tuple[list[int], list[int]]:
-        """A bare round trip and a write over ray-channel, in turns, in nanoseconds."""
-        here, there = ray.get_runtime_context().get_node_id(), ray.get(answerer.where.remote())
-        requests = make_channel(answerer, there, 1024)
-        replies = ray.get(answerer.bare.remote(requests, this_actor(), here))
-        asked = make_channel(answerer, there, 1024)
-        end = ChannelEnd(asked, ray.get(answerer.serve.remote(asked, this_actor(), here)))
+        """Time raw channel round trips and memory writes over ray-channel alternately. Return both in nanoseconds."""
+        local_node, remote_node = ray.get_runtime_context().get_node_id(), ray.get(answerer.where.remote())
+        requests = make_channel(answerer, remote_node, 1024)
+        replies = ray.get(answerer.bare.remote(requests, this_actor(), local_node))
+        write_requests = make_channel(answerer, remote_node, 1024)
+        end = ChannelEnd(write_requests, ray.get(answerer.serve.remote(write_requests, this_actor(), local_node)))
         end.greet()
         requests.write(FRAME)
         replies.read(timeout=30)
@@ -138,7 +142,7 @@ class TimedCaller:
         return bare, writes
 
     def majorities(self, answerers: list[Any], samples: int) -> list[int]:
-        """Rounds of actor calls to all, until a majority has answered."""
+        """Call all ``answerers`` in each sample, and return the nanoseconds until a majority has responded."""
         times = []
         for _ in range(samples):
             start = time.perf_counter_ns()
@@ -149,7 +153,7 @@ class TimedCaller:
         return times
 
     def messages(self, answerer: Any, samples: int) -> tuple[list[int], list[int]]:
-        """A message there and back, and an actor call, in turns."""
+        """Time message round trips and actor calls alternately. Return both in nanoseconds."""
         done = answerer.pong.remote(samples)
         messages, calls = [], []
         for _ in range(samples):
@@ -166,7 +170,7 @@ class TimedCaller:
 
 
 def time_round_trips(samples: int) -> RoundTrips:
-    """Time so many of each, among actors of a Ray session of their own or the one that is there."""
+    """Measure ``samples`` round trips of each kind, on the running Ray cluster or on a temporary local one."""
     folder = tempfile.mkdtemp(prefix="rayrdma-")
     try:
         with ray_session():
@@ -174,11 +178,11 @@ def time_round_trips(samples: int) -> RoundTrips:
                 os.mkdir(f"{folder}/{i}", 0o700)
             make = ray.remote(num_cpus=0, max_restarts=0, max_concurrency=4)
             answerers = [make(Answerer).remote(f"{folder}/{i}") for i in range(3)]
-            asker = make(TimedCaller).remote(f"{folder}/0")
-            bare, writes = ray.get(asker.channels.remote(answerers[0], samples))
-            messages, calls = ray.get(asker.messages.remote(answerers[0], samples))
-            majorities = ray.get(asker.majorities.remote(answerers, samples))
-            for actor in (asker, *answerers):
+            caller = make(TimedCaller).remote(f"{folder}/0")
+            bare, writes = ray.get(caller.channels.remote(answerers[0], samples))
+            messages, calls = ray.get(caller.messages.remote(answerers[0], samples))
+            majorities = ray.get(caller.majorities.remote(answerers, samples))
+            for actor in (caller, *answerers):
                 ray.kill(actor)
     finally:
         shutil.rmtree(folder, ignore_errors=True)

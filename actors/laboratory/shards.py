@@ -1,7 +1,8 @@
-"""Shards of a batch run as actors: spread over the nodes of a cluster, and exchanging arrays through its object store.
+"""Run the shards of a batch simulation as Ray actors, which exchange arrays through Ray's object store.
 
-The driver passes references on, and looks at votes and summaries only. The graph is put into the store once; shards of
-a node read it there. When an actor dies, its processes crash and their memories are lost: see `Shards`.
+The driver only forwards object references, and reads only votes and summaries. The graph is put into the object store
+once, and all shards on a node read that node's copy. If an actor dies, its simulated processes crash and their memories
+are lost: see `Shards`.
 """
 
 from __future__ import annotations
@@ -28,13 +29,13 @@ from rayrdma.simulator.batch.shard import Setting, Shard, Summary
 
 SETUP_SECONDS = 120.0
 GLANCE = 1.0
-"""Seconds between two looks whether all machines can be reached."""
+"""Seconds between checks of whether all nodes are reachable, while the driver waits for the shards."""
 MISSES = 10
-"""So often in a row a machine does not answer, for 5 s at most, before it counts as lost, and that for good."""
+"""The number of consecutive failed probes (5 s at most) after which a node counts as permanently lost."""
 
 
 class ShardHost(Shard):
-    """A shard in an actor."""
+    """A shard that runs in its own actor, and adds that actor's CPU time and peak RAM use to its summaries."""
 
     def hear(self, phase: int, *said: Votes) -> tuple[Votes, Summary]:
         votes, summary = super().hear(phase, *said)
@@ -42,30 +43,34 @@ class ShardHost(Shard):
 
 
 ShardActor = ray.remote(num_cpus=0, max_restarts=0, max_task_retries=0, allow_out_of_order_execution=True)(ShardHost)
-"""`ShardHost` as a Ray actor. It asks for no CPU of its own: more shards than those are slower, and work. A call that
-waits for the arrays of a lost machine does not hold up later ones."""
+"""The Ray actor class for `ShardHost`.
+
+It reserves no CPU, so a run with more shards than CPUs is slower but still works. Calls may execute out of order, so a
+call that waits for arrays from a lost node does not block later calls.
+"""
 
 
 def spread(count: int, cpus: dict[str, float]) -> list[str]:
-    """A node for each of ``count`` shards, so that each CPU of the cluster gets as many as any other.
+    """Return a node for each of ``count`` shards, in proportion to the nodes' CPU counts.
 
-    We place them ourselves: Ray's own spreading forgets about the actors that ask for no CPU.
+    Ray's own spreading cannot be used, because it ignores actors that reserve no CPU.
 
     Args:
-        cpus: of each node; those without any get shards only if no node has one.
+        count: the number of shards.
+        cpus: the number of CPUs by node id. Nodes without CPUs get shards only if no node has any.
     """
-    able = {node: number for node, number in cpus.items() if number} or dict.fromkeys(cpus, 1.0)
+    eligible = {node: number for node, number in cpus.items() if number} or dict.fromkeys(cpus, 1.0)
     nodes: list[str] = []
     for _ in range(count):
-        nodes.append(min(able, key=lambda node: (nodes.count(node) + 1) / able[node]))
+        nodes.append(min(eligible, key=lambda node: (nodes.count(node) + 1) / eligible[node]))
     return nodes
 
 
 class ShardActors(Shards):
-    """The shards of a run, each in an actor.
+    """The shards of a batch simulation, each in its own Ray actor.
 
     Args:
-        nodes: Ray's name of the machine for each.
+        nodes: for each shard, the id of the Ray node to run it on.
     """
 
     def __init__(self, setting: Setting, population: Population, nodes: Sequence[str]) -> None:
@@ -83,44 +88,44 @@ class ShardActors(Shards):
         self._reachable = MachineWatch(nodes)
 
     def start(self) -> None:
-        """Wait until all are there.
+        """Wait until all shard actors have started, then begin to monitor their nodes.
 
         Raises:
-            EnvironmentProblem: one of them could not be started.
+            EnvironmentProblem: an actor did not start within the setup timeout.
         """
         try:
             self._votes = ray.get(self._votes, timeout=SETUP_SECONDS)
         except GetTimeoutError as error:
             raise EnvironmentProblem(
-                f"a shard's actor did not start within {SETUP_SECONDS:g} s; does the cluster have memory left?"
+                f"a shard's actor did not start within {SETUP_SECONDS:g} s; check that the cluster has free RAM"
             ) from error
         self._reachable.watch()
 
     def call(self, method: str, *arguments: Any) -> list[Any]:
-        # What is no reference yet is put into the store once, and not for every shard.
+        # Put each large argument into the object store once, instead of once per shard.
         shared = [each if isinstance(each, int | ray.ObjectRef) else ray.put(each) for each in arguments]
         return [getattr(actor, method).remote(*shared) for actor in self.shards]
 
     def get(self, answers: Sequence[Any]) -> list[Any]:
         while answers and ray.wait(list(answers), num_returns=len(answers), timeout=GLANCE)[1]:
-            # Ray itself takes a minute to say that a machine is lost.
+            # Use our own probes, because Ray takes a minute to report a lost node.
             away = [at for at, span in enumerate(self.spans) if self._reachable.away(self.places[span][0], MISSES)]
             if away:
                 raise ShardsLost(away)
-        got, dead = [], set()
+        results, dead = [], set()
         for answer in answers:
             try:
-                got.append(ray.get(answer))
-            except RayActorError as error:  # also of who had to wait for something of the dead one
+                results.append(ray.get(answer))
+            except RayActorError as error:  # also raised for a live shard whose input was to come from the dead actor
                 dead.add(error.actor_id)
             except ObjectLostError:
-                pass  # with a machine, whose actors will not answer the next time
-        if len(got) < len(answers):
+                pass  # the result was lost with its node; the next call will reveal that node's dead actors
+        if len(results) < len(answers):
             raise ShardsLost([at for at, actor in enumerate(self.shards) if actor._actor_id.hex() in dead])
-        return got
+        return results
 
     def close(self) -> None:
-        """End all actors."""
+        """Stop monitoring the nodes and kill all shard actors."""
         self._reachable.close()
         for actor in self.shards:
             ray.kill(actor)
@@ -133,14 +138,14 @@ def shards_on_ray(
     count: int | None,
     address: str | None,
 ) -> Iterator[ShardActors]:
-    """Shards on the Ray that is there, or on one of our own for as long.
+    """Yield shard actors on a running Ray cluster, or on a local one that lasts for the ``with`` block.
 
     Args:
-        count: how many shards; None: as many as the cluster has CPUs. Never more than live processes.
-        address: of a Ray cluster.
+        count: the number of shards. None means one per CPU of the cluster. Capped at the number of live processes.
+        address: the address of the Ray cluster to connect to, if any.
     Raises:
-        UsageError: it would not fit into this machine's memory.
-        EnvironmentProblem: there is no Ray, or a shard can not be started.
+        UsageError: the run would not fit into this host's RAM.
+        EnvironmentProblem: Ray cannot be reached or started, or a shard cannot be started.
     """
     with ray_session(address, stored_bytes(population)):
         cpus = {node["NodeID"]: node["Resources"].get("CPU", 0.0) for node in ray.nodes() if node["Alive"]}
@@ -156,7 +161,7 @@ def shards_on_ray(
             shards.start()
             yield shards
         except RayTaskError:
-            raise  # a mistake in a shard's own code
+            raise  # a bug in the shard's own code: keep the traceback
         except RayError as error:
             raise lost("a part of the run", error) from error
         finally:

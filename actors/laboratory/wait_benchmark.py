@@ -1,4 +1,7 @@
-"""Waits for something, beside the same on plain Ray actors: one process waits, and this one lets it go on."""
+"""Measure the wake-up latency of the replicated Queue, Lock and Barrier, and of equivalents on plain Ray actors.
+
+A waiter actor blocks on the primitive, and the driver unblocks it.
+"""
 
 from __future__ import annotations
 
@@ -17,16 +20,17 @@ from rayrdma.actors.objects.primitives.locks import Lock
 from rayrdma.actors.objects.primitives.queues import Queue
 
 BEGINS = 0.05
-"""Seconds after which a process that was told to wait surely does."""
+"""Seconds that the driver sleeps before it triggers an event, so that the waiter is certain to be blocked."""
 
 
 class AwaitedEvent(NamedTuple):
-    """Something that one process waits for and another one brings about.
+    """An event that one process waits for and another process triggers.
 
     Attributes:
-        wait: returns when it has happened.
-        happen: brings it about.
-        before, after: what who brings it about does first, and who has waited does in the end.
+        wait: blocks until the event has happened.
+        happen: triggers the event.
+        before: setup that the triggering process runs before the wait starts, such as acquiring the lock.
+        after: cleanup that the waiter runs after it wakes up, such as releasing the lock.
     """
 
     wait: Callable[[], object]
@@ -36,53 +40,56 @@ class AwaitedEvent(NamedTuple):
 
 
 class PlainLock:
-    """A lock in an asyncio actor."""
+    """The baseline for the replicated Lock: an asyncio lock in a plain Ray actor."""
 
     def __init__(self) -> None:
         self._lock = asyncio.Lock()
 
     async def acquire(self) -> None:
-        """Wait for it."""
+        """Wait until the lock is free, and acquire it."""
         await self._lock.acquire()
 
     async def release(self) -> None:
-        """Give it back."""
+        """Release the lock."""
         self._lock.release()
 
 
 class PlainBarrier:
-    """A barrier in an asyncio actor."""
+    """The baseline for the replicated Barrier: an asyncio barrier in a plain Ray actor."""
 
     def __init__(self, parties: int) -> None:
         self._barrier = asyncio.Barrier(parties)
 
     async def wait(self) -> None:
-        """Wait until all do."""
+        """Wait until all parties have reached the barrier."""
         await self._barrier.wait()
 
 
 class Waiter:
-    """A process that waits."""
+    """The actor that blocks on an event and records when it wakes up."""
 
     def wait(self, event: AwaitedEvent) -> int:
-        """The time at which an event was heard of, in nanoseconds of the clock that all processes here share."""
+        """Wait for the event and return the wake-up time in nanoseconds, on the host-wide monotonic clock."""
         event.wait()
-        heard = time.perf_counter_ns()
+        woke = time.perf_counter_ns()
         event.after()
-        return heard
+        return woke
 
 
 @contextmanager
 def awaited_events() -> Iterator[Mapping[str, tuple[AwaitedEvent, AwaitedEvent]]]:
-    """An item that is put into a queue, a lock that is released, a barrier that opens: of plain actors, and ours."""
+    """Yield the events to measure, by name: a queue put, a lock release, and the last arrival at a barrier.
+
+    Each value is a pair: the event on a plain Ray actor, then the event on the replicated primitive.
+    """
 
     def ask(actor: Any, method: str) -> Callable[[], object]:
         return partial(_ask, actor, method)
 
     with ExitStack() as stack:
         plain_queue, queue, lock, barrier = PlainQueue(), Queue(), Lock(), Barrier(2)
-        for ours in queue, lock, barrier:
-            stack.callback(ours.stop)
+        for primitive in queue, lock, barrier:
+            stack.callback(primitive.stop)
         stack.callback(plain_queue.shutdown, force=True)
         plain_lock = ray.remote(num_cpus=0)(PlainLock).remote()
         plain_barrier = ray.remote(num_cpus=0)(PlainBarrier).remote(2)
@@ -109,16 +116,16 @@ def _ask(actor: Any, method: str) -> object:
 
 
 def time_events(events: tuple[AwaitedEvent, ...], times: int) -> list[list[int]]:
-    """Nanoseconds from when somebody begins to bring each event about until another process hears of it."""
+    """Return, for each event, ``times`` samples of the nanoseconds from triggering it until the waiter wakes up."""
     waiter = ray.remote(num_cpus=0)(Waiter).remote()
-    taken: list[list[int]] = [[] for _ in events]
+    latencies: list[list[int]] = [[] for _ in events]
     for _ in range(times + 1):
-        for event, each in zip(events, taken, strict=True):
+        for event, each in zip(events, latencies, strict=True):
             event.before()
-            heard = waiter.wait.remote(event)
+            woke = waiter.wait.remote(event)
             time.sleep(BEGINS)
             start = time.perf_counter_ns()
             event.happen()
-            each.append(ray.get(heard) - start)
+            each.append(ray.get(woke) - start)
     ray.kill(waiter)
-    return [each[1:] for each in taken]  # that process had to start for the first one
+    return [each[1:] for each in latencies]  # drop the first sample, which includes the waiter's start-up

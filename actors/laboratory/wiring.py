@@ -1,4 +1,4 @@
-"""What the coordinator tells the actors, and what they report: plain data."""
+"""The plain data that the coordinator and its actors exchange: the run's configuration, addresses and reports."""
 
 from __future__ import annotations
 
@@ -17,12 +17,13 @@ from rayrdma.model.trace import Decided, Event
 
 @dataclass(frozen=True)
 class Wiring:
-    """A run, as every actor of it must know it.
+    """The configuration of a run, which every actor of the run receives.
 
     Attributes:
-        sent: the scenario, and by value the classes in it.
-        folder: private, for sockets and, for a moment, segments; on every host the same name.
-        tcp: messages go over TCP, for parties on several hosts.
+        sent: the pickled scenario. User-defined classes in it are pickled by value.
+        folder: the run's private directory for sockets and, during setup, segment files. The path is the same on every
+            host.
+        tcp: whether messages use TCP, because the actors are on several hosts.
     """
 
     sent: bytes
@@ -31,22 +32,29 @@ class Wiring:
 
     @classmethod
     def of(cls, scenario: Scenario, folder: str = "") -> Wiring:
-        """What the actors must know of a scenario."""
+        """Return the configuration for a run of ``scenario``."""
         return cls(dump(scenario, (scenario.protocol, *scenario.byzantine().values())), folder)
 
     @property
     def scenario(self) -> Scenario:
-        """What is run."""
+        """The scenario to run, unpickled from `sent`."""
         scenario: Scenario = load(self.sent)
         return scenario
 
     @property
     def beats_in_memory(self) -> bool:
-        """Whether heartbeats are shown in memories; on a graph a process does not reach them all."""
+        """Whether heartbeats are written to memories. If not, they are sent as messages.
+
+        On a shared-memory graph they are always messages, because a process cannot reach every memory.
+        """
         return self.scenario.memories > 0 and self.scenario.graph is None
 
     def parts_of(self, memory: int) -> dict[int, list[Region]]:
-        """The regions of one memory, with its permissions, and at ``-1 - memory`` the heartbeats, if they are there."""
+        """Return a memory's regions, with the permissions that apply on that memory, by part number.
+
+        Part ``memory`` holds the protocol's regions. Part ``-1 - memory`` holds the heartbeat region, and exists only
+        if heartbeats are written to memories.
+        """
         regions, graph = self.scenario.regions(), self.scenario.graph
         parts = {memory: regions if graph is None else graph.regions(memory, regions)}
         if self.beats_in_memory:
@@ -54,19 +62,27 @@ class Wiring:
         return parts
 
     def reaches(self, process: int, memory: int) -> bool:
-        """Whether a process may operate on a memory."""
+        """Return whether a process may access a memory. Without a graph, every process may access every memory."""
         graph = self.scenario.graph
         return graph is None or process in graph.closed(memory)
 
     def listen(self, process: int, what: str, address: str) -> str:
-        """Where a process receives ``what``, on the host of this ``address``."""
+        """Return the endpoint for a process's inbox ``what`` ("messages" or "beats"). ``address`` is its host's IP."""
         return f"tcp://{address}:*" if self.tcp else f"ipc://{self.folder}/{what}-{process}"
 
 
 @dataclass(frozen=True)
 class MemoryAddress:
-    """Where a memory is: its actor, and the files of its segments, if all can map them; else where processes of other
-    nodes reach it, and where the agents of its parts are asked, if it is operated on through a device."""
+    """The information that a process needs to connect to a memory.
+
+    Attributes:
+        number: the memory's id.
+        actor: the handle of the actor that hosts the memory.
+        node: the id of that actor's Ray node.
+        segments: the segment files of the memory's parts if the transport is shm, else None.
+        server: the TCP address at which processes on other nodes reach the memory. Empty for shm.
+        agents: the addresses of the agents of the memory's parts if the transport is verbs, else None.
+    """
 
     number: int
     actor: Any
@@ -78,20 +94,20 @@ class MemoryAddress:
 
 @dataclass(frozen=True)
 class InstanceReport:
-    """How one instance went at one process.
+    """The outcome of one protocol instance at one process.
 
     Attributes:
-        seconds: from its call of the protocol to its decision.
-        order: of its decision among the others: seconds since the round began, or its delays if several machines take
-            part, whose clocks have nothing in common.
-        signatures: how many it made and how many it checked.
-        refusals: how often it did not believe another process.
-        refused_by_devices: how many of its operations the memories' devices refused.
-        rounds_taken: of a randomised protocol.
-        settled: it has decided; or, where there are clients, it has nothing left to do.
-        absent: why nobody waits for it, if it has not.
-        restarted: the faults by which it started anew.
-        earlier: what it had decided before.
+        seconds: the time from the process's start of the protocol to its decision.
+        order: the key that sorts this decision among the others. On one host it is the seconds since the round started.
+            Several hosts share no clock, so there it is the number of delays before the decision.
+        signatures: the number of signatures that the process created, and the number that it verified.
+        refusals: the number of times that the process rejected another process's claim as invalid.
+        refused_by_devices: the number of its operations that the memories' RDMA devices rejected.
+        rounds_taken: the number of rounds that a randomized protocol needed.
+        settled: whether the process has decided or, in a protocol with clients, has no work left.
+        absent: the reason why the round did not wait for this unsettled process. Empty if it did wait.
+        restarted: the restart faults that hit the process during the instance.
+        earlier: the decisions that the process made before those restarts.
     """
 
     process: int
@@ -114,13 +130,16 @@ class InstanceReport:
 
     @classmethod
     def silent(cls, process: int, place: str | None, absent: str = "") -> InstanceReport:
-        """Of a process that did not report in time, as its code is at ``place``; None: its actor says nothing."""
+        """Return an "undecided" report for a process that did not report in time.
+
+        ``place`` is the source location at which its code is stuck, or None if its actor does not respond at all.
+        """
         what = "its actor to answer" if place is None else f"its own code to return ({place})"
         return cls(process, False, None, 0, 0.0, 0.0, False, what, None, absent=absent)
 
 
 def observe(scenario: Scenario, reports: Sequence[InstanceReport]) -> Observation:
-    """What the reports of all processes on one instance come to."""
+    """Combine the processes' reports on one instance into the `Observation` that the checks examine."""
     byzantine = scenario.byzantine()
     correct = [report for report in reports if report.process not in byzantine]
     decisions = [

@@ -1,1 +1,1 @@
-"""What things cost on this machine, each beside its bare cost."""
+"""Benchmarks. Results are reported relative to a baseline that is measured in the same run on the same host."""

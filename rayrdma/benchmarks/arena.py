@@ -1,4 +1,4 @@
-"""Memories in shared memory, and a process that decides on them alone, for what is timed."""
+"""Benchmark fixtures: memories in shared memory, and a protocol process that decides on them without peers."""
 
 from __future__ import annotations
 
@@ -29,22 +29,22 @@ DECISION = f"Protected Memory Paxos decision, {MEMORIES} shm memories"
 
 
 class Alone:
-    """Links and failure detector of a process that is alone."""
+    """A stub for the inbox, outbox and failure detector of a process that has no peers."""
 
     leader = 0
 
     def trusted(self) -> int:
-        """Itself."""
+        """Return the number of processes that are believed to be alive, which is only this one."""
         return 1
 
     def start(self, instance: int) -> None:
-        """Nothing comes."""
+        """Do nothing, because there are no messages to discard when an instance starts."""
 
     def send(self, to: int, instance: int, depth: int, message: Record) -> None:
-        """Nobody listens."""
+        """Discard the message, because there is no receiver."""
 
     def receive(self) -> None:
-        """Nothing is there."""
+        """Return None, because no message ever arrives."""
 
 
 def lone_process(
@@ -56,7 +56,7 @@ def lone_process(
     instance: int = 0,
     protocol: type[Protocol] = ProtectedMemoryPaxos,
 ) -> LiveProcess:
-    """Process 0 of ``n``, about to decide without the others."""
+    """Return process 0 of ``n``, with stubs in place of its peers, ready to run one protocol instance."""
     alone: Any = Alone()
     return LiveProcess(
         0, n, {region.name: region for region in regions}, connections, "bench", instance=instance, epoch_ns=0,
@@ -66,7 +66,11 @@ def lone_process(
 
 
 class Arena:
-    """Sets of three memories for a process that decides on one after the other, and three bare mappings."""
+    """The fixture of the shm benchmarks.
+
+    It holds `SETS` sets of three memories to decide on, one more memory for single reads and writes, and three raw
+    memory mappings as the baseline.
+    """
 
     def __init__(self, folder: str, protocol: type[Protocol] = ProtectedMemoryPaxos, written: str = SLOTS) -> None:
         from rayrdma.transports.shm import Segment, ShmConnection, ShmFan
@@ -92,7 +96,7 @@ class Arena:
         self.bare = [_mapping(Path(f"{folder}/bare-{i}")) for i in range(MEMORIES)]
 
     def processes(self, instance: int) -> list[LiveProcess]:
-        """On each set of memories, emptied for ``instance``, a process that is about to decide."""
+        """Reset every set of memories for ``instance``, and return one process per set, ready to propose."""
         processes = []
         for segments, connections, fan in self._sets:
             for segment in segments:
@@ -109,14 +113,14 @@ class Arena:
 
 @contextlib.contextmanager
 def in_arena(*what: Any) -> Iterator[Arena]:
-    """An arena in a folder of its own."""
+    """Yield an `Arena` in a temporary shared-memory directory. The arguments are passed on to `Arena`."""
     with shared_folder() as folder:
         yield Arena(folder, *what)
 
 
 @contextlib.contextmanager
 def shared_folder() -> Iterator[str]:
-    """A folder in shared memory. It goes with the context, and also if this process is killed."""
+    """Yield a temporary shared-memory directory, which is removed on exit and also if this process is killed."""
     from rayrdma.actors.process.sweeper import claim
     from rayrdma.actors.ray_support.cluster import Reaper
 

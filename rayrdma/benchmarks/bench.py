@@ -1,6 +1,7 @@
-"""What things cost here, each beside its bare cost in the same run: ratios travel, times do not.
+"""The main benchmark suite: the simulator, the transports, the log and the protocols.
 
-Everything that is compared is measured in turns, sample by sample, so that both see the same machine.
+Costs are reported with their ratio to a baseline from the same run, because ratios carry over to other hardware and
+absolute times do not. Samples of a measurement and of its baseline alternate, so both see the same load on the host.
 """
 
 from __future__ import annotations
@@ -23,17 +24,17 @@ from .explorer import explorer
 from .figures import Bench, Figure, against, figure
 
 Tell = Callable[[str, int, int], None]
-"""Called with (what is being measured, parts done, parts)."""
+"""A progress callback. Its arguments are the current part's name, the number of finished parts, and the total."""
 PARTS = 7
 
 
 def run_bench(tell: Tell = lambda what, done, parts: None) -> Bench:
-    """Measure everything.
+    """Run all benchmarks of the suite, and report progress through ``tell``.
 
     Raises:
-        EnvironmentProblem: no shared memory, or no Ray.
+        EnvironmentProblem: shared memory or Ray is unavailable.
     """
-    from .byzantine import backup, fast_path  # Ray is imported only where it is used
+    from .byzantine import backup, fast_path  # imported lazily, because these modules import Ray
     from .carriers import carriers, direct_call, take_over
     from .log import log
 
@@ -49,7 +50,7 @@ def run_bench(tell: Tell = lambda what, done, parts: None) -> Bench:
     figures += log()
     tell("channels, calls and messages", 4, PARTS)
     figures += carriers(decision) + direct_call()
-    tell("take-over", 5, PARTS)
+    tell("failover", 5, PARTS)
     figures.append(take_over())
     tell("Byzantine protocols", 6, PARTS)
     figures += fast_path() + backup()
@@ -57,7 +58,7 @@ def run_bench(tell: Tell = lambda what, done, parts: None) -> Bench:
 
 
 def simulator(seconds: float = 2.0) -> list[Figure]:
-    """Runs and events a second on one core: 3 processes, 3 memories, two contenders, tracing off."""
+    """Measure simulator runs and events per second on one core: 3 processes, 3 memories, 2 contenders, no trace."""
     rates, events = [], []
     end = time.perf_counter() + seconds
     seed = 0
@@ -79,12 +80,12 @@ def simulator(seconds: float = 2.0) -> list[Figure]:
 
 
 def shared_memory(bursts: int = BURSTS) -> list[Figure]:
-    """A decision, a write and a read over shm, beside copying 64 bytes into three mappings from Python.
+    """Measure a decision, a write and a read over shm. The baseline copies 64 bytes into three mappings in Python.
 
-    Each of them in turn, on one set of memories after the other.
+    The four measurements alternate, and successive decisions use different sets of memories.
     """
     if not SHARED_MEMORY.is_dir():
-        raise EnvironmentProblem("the shm transport needs /dev/shm, which is not there")
+        raise EnvironmentProblem("the shm transport needs /dev/shm, which does not exist on this host")
     decisions, copies, writes, reads = [], [], [], []
     clock = time.perf_counter_ns
     with in_arena() as arena:
@@ -93,7 +94,7 @@ def shared_memory(bursts: int = BURSTS) -> list[Figure]:
                 process.begin("a value of some bytes")
                 decisions.append(process.decided_ns - process.started_ns)
                 if process.decision_depth != 2:
-                    raise AssertionError("this was not the common case: its time means nothing")
+                    raise AssertionError("the decision did not take the two-delay fast path, so its timing is invalid")
                 start = clock()
                 for mapping in arena.bare:
                     mapping[64:128] = PAYLOAD
@@ -114,7 +115,10 @@ def shared_memory(bursts: int = BURSTS) -> list[Figure]:
 
 
 def signed_decision(bursts: int = BURSTS // 3) -> list[Figure]:
-    """A decision of Cheap Quorum's leader, beside one of Protected Memory Paxos and one signature, in turns."""
+    """Measure a decision of Cheap Quorum's leader over shm.
+
+    The baseline is two Protected Memory Paxos decisions plus one signature. The three measurements alternate.
+    """
     signed, crash, signatures = [], [], []
     value = "a value of some bytes"
     clock = time.perf_counter_ns
@@ -128,7 +132,7 @@ def signed_decision(bursts: int = BURSTS // 3) -> list[Figure]:
                 leader.begin(value)
                 signed.append(leader.decided_ns - leader.started_ns)
                 if (leader.decision_depth, process.decision_depth) != (2, 2):
-                    raise AssertionError("this was not the common case: its time means nothing")
+                    raise AssertionError("a decision did not take the two-delay fast path, so its timing is invalid")
                 start = clock()
                 plain.signer.sign(statement)
                 signatures.append(clock() - start)

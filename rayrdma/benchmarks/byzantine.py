@@ -1,4 +1,4 @@
-"""What it costs on Ray that processes may lie: the fast path beside the crash-tolerant one, and the backup."""
+"""Measure the cost of Byzantine fault tolerance on Ray: the fast path (Cheap Quorum) and the backup protocol."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ SECOND = 1e9
 
 
 class OneSignature(Protocol):
-    """Process 0 signs, and that is all: what one signature costs where protocols run."""
+    """A dummy protocol in which process 0 signs once, to measure the cost of a signature inside a process actor."""
 
     name = "one-signature"
     needs_memories = False
@@ -36,7 +36,10 @@ class OneSignature(Protocol):
 
 
 def fast_path(rounds: int = ROUNDS) -> list[Figure]:
-    """First decisions over shm: Protected Memory Paxos, Cheap Quorum, and what one signature takes there."""
+    """Measure the leader's time to decide over shm on Ray, for Protected Memory Paxos and for Cheap Quorum.
+
+    Cheap Quorum's baseline is two Paxos decisions plus one signature.
+    """
     with ray_session():
         paxos, cheap, signature = (
             figure(f"{what}, on Ray", [_leaders(observation) for observation in _rounds(protocol, 3, rounds)])
@@ -51,14 +54,18 @@ def fast_path(rounds: int = ROUNDS) -> list[Figure]:
 
 
 def backup(rounds: int = BACKUP_ROUNDS) -> list[Figure]:
-    """Robust Backup(Paxos) over shm: time to the first decision and signatures, and what the simulator counts."""
+    """Measure Robust Backup(Paxos) for each group size in `SIZES`.
+
+    The time to the first decision and the number of signatures are measured on Ray over shm. The number of messages and
+    the bytes written come from the simulator.
+    """
     figures = []
     with ray_session():
         for n in SIZES:
             observed = _rounds(RobustBackupPaxos, n, rounds)
             name = f"Robust Backup(Paxos), n = {n}:"
             times = [min(decided.time for decided in observation.decisions) * SECOND for observation in observed]
-            signatures = [sum(made for made, _ in observation.signatures.values()) for observation in observed]
+            signatures = [sum(created for created, _ in observation.signatures.values()) for observation in observed]
             messages, written = _simulated(n)
             figures += [
                 figure(f"{name} first decision on Ray", times, "ms", 1e-6),
@@ -75,12 +82,12 @@ def _rounds(protocol: type[Protocol], n: int, rounds: int) -> list[Observation]:
 
 
 def _leaders(observation: Observation) -> float:
-    """When process 0 decided, in nanoseconds."""
+    """Return the time that process 0, the leader, took to decide, in nanoseconds."""
     return next(decided.time for decided in observation.decisions if decided.process == 0) * SECOND
 
 
 def _simulated(n: int) -> tuple[int, int]:
-    """Messages, and bytes written to each memory, of an instance in the common case."""
+    """Simulate one fault-free instance, and return the number of broadcasts and the bytes written to each memory."""
     (simulated,) = simulate(Scenario(RobustBackupPaxos, _inputs(n), 3))
     trace = simulated.observation.trace or ()
     writes = (event for event in trace if isinstance(event, Issued) and event.operation is WRITE and event.memory == 0)

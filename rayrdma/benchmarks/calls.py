@@ -1,4 +1,4 @@
-"""Calls of some callers at once, timed; and what is left of them after a ``kill -9``."""
+"""Measure call latency and throughput with concurrent callers, and count acknowledged calls lost to ``kill -9``."""
 
 from __future__ import annotations
 
@@ -16,26 +16,30 @@ from rayrdma.actors.laboratory.call_benchmark import MANY, Contender
 from .figures import Figure, against, figure
 
 CALLERS = 1, 8, 100
-SECONDS, TURNS = 0.3, 4
-"""For so long all callers of one contender call, and then the next one has its turn, for machines are not steady."""
-BEFORE, AFTER = 0.5, 1.0
-"""Seconds that a caller counts before a kill, and at least after it."""
+SECONDS = 0.3
+"""The length of one burst of calls to one contender, in seconds."""
+TURNS = 4
+"""The number of bursts per contender. The contenders alternate, because the host's speed varies over time."""
+BEFORE = 0.5
+"""Seconds for which `lose` increments the counter before it kills the leader."""
+AFTER = 1.0
+"""The minimum number of seconds for which `lose` keeps incrementing the counter after the kill."""
 PATIENCE = 30.0
-"""Seconds after which nobody waits for an answer any more."""
+"""The timeout for a call to a contender, in seconds."""
 
 
 def time_calls(
     contenders: Sequence[Contender], runner: asyncio.Runner, callers: Sequence[int] = CALLERS, seconds: float = SECONDS
 ) -> list[Figure]:
-    """Calls that change the counter, and that read it, of some callers at once, beside those of the first contender."""
-    for each in contenders:  # the first call of each caller connects it
+    """Measure each contender's writes and reads for each number of ``callers``. The first contender is the baseline."""
+    for each in contenders:  # warm up, because each caller connects on its first call
         burst(each.add, max(callers), seconds, runner)
     figures = []
-    for together in callers:
-        who = f"{together} caller{'s' * (together > 1)}"
+    for count in callers:
+        label = f"{count} caller{'s' * (count > 1)}"
         adds, gets = {each.name: each.add for each in contenders}, {each.name: each.get for each in contenders}
-        figures += by_turns(f"a call, {who}", adds, runner, together, seconds)
-        figures += by_turns(f"a read, {who}", gets, runner, together, seconds)
+        figures += by_turns(f"a call, {label}", adds, runner, count, seconds)
+        figures += by_turns(f"a read, {label}", gets, runner, count, seconds)
     if many := {each.name: each.add_many for each in contenders if each.add_many is not None}:
         figures += by_turns(f"{MANY} calls at once", many, runner, 1, seconds, MANY)
     return figures
@@ -49,13 +53,22 @@ def by_turns(
     seconds: float,
     calls: int = 1,
 ) -> list[Figure]:
-    """How long each of these takes, which makes so many calls at once, beside the first of them."""
+    """Measure several functions in alternating bursts, and return one figure each. The first is the baseline.
+
+    Args:
+        what: the prefix of the figures' names.
+        asks: the function to call for each contender, by contender name.
+        runner: the event loop for coroutine functions.
+        callers: the number of concurrent callers.
+        seconds: the length of one burst.
+        calls: the number of calls that one invocation of a function makes.
+    """
     times: dict[str, list[int]] = {name: [] for name in asks}
     for _ in range(TURNS):
         for name, ask in asks.items():
             times[name] += burst(ask, callers, seconds, runner)
     unit, scale = ("us", 1e-3) if calls == 1 else ("ms", 1e-6)
-    # So many calls are under way at all times: that is their rate times their mean.
+    # By Little's law, throughput is the number of calls in flight (callers * calls) divided by the mean latency.
     first, *others = (
         figure(f"{what}: {name}", taken, unit, scale, callers * calls * 1e9 / statistics.fmean(taken))
         for name, taken in times.items()
@@ -64,20 +77,21 @@ def by_turns(
 
 
 def burst(ask: Callable[[], Any], callers: int, seconds: float, runner: asyncio.Runner) -> list[int]:
-    """Nanoseconds of each call of so many callers, who ask again as soon as they have an answer."""
+    """Call ``ask`` back to back from ``callers`` concurrent callers for ``seconds``. Return the latencies in ns."""
     clock = time.perf_counter_ns
-    until = clock() + seconds * 1e9
+    deadline = clock() + seconds * 1e9
 
     def call(_: int) -> list[int]:
         times: list[int] = []
-        while (start := clock()) < until or not times:  # on a busy machine a caller may begin after the end
+        # Make at least one call, because on a busy host a caller may start after the deadline.
+        while (start := clock()) < deadline or not times:
             ask()
             times.append(clock() - start)
         return times
 
     async def call_in_loop() -> list[int]:
         times: list[int] = []
-        while (start := clock()) < until or not times:
+        while (start := clock()) < deadline or not times:
             await ask()
             times.append(clock() - start)
         return times
@@ -92,7 +106,11 @@ def burst(ask: Callable[[], Any], callers: int, seconds: float, runner: asyncio.
 
 
 def lose(one: Contender, runner: asyncio.Runner) -> list[Figure]:
-    """Kill who leads while a caller counts: how many answered calls are gone, and the caller's longest wait."""
+    """Kill a contender's leader while one caller increments the counter.
+
+    Returns:
+        Two figures: the number of acknowledged increments that were lost, and the caller's longest wait.
+    """
 
     def wait_for(ask: Callable[[], Any]) -> Any:
         return runner.run(ask()) if iscoroutinefunction(ask) else ask()
@@ -100,38 +118,38 @@ def lose(one: Contender, runner: asyncio.Runner) -> list[Figure]:
     def kill() -> int:
         time.sleep(BEFORE)
         one.kill()
-        return answered
+        return acknowledged
 
-    answered: int = wait_for(one.get)
+    acknowledged: int = wait_for(one.get)
     lost, longest = 0, 0.0
     with ThreadPoolExecutor(1) as pool:
-        killing, until = pool.submit(kill), time.perf_counter() + BEFORE + AFTER
-        while (start := time.perf_counter()) < until or not killing.done():
+        killing, deadline = pool.submit(kill), time.perf_counter() + BEFORE + AFTER
+        while (start := time.perf_counter()) < deadline or not killing.done():
             try:
                 value = wait_for(one.add)
-                answered += 1
+                acknowledged += 1
             except OSError:
                 value = patiently(lambda: wait_for(one.get))
             longest = max(longest, time.perf_counter() - start)
-            lost = max(lost, answered - value)
-    gone = Figure(f"answered calls lost by kill -9: {one.name}", lost, None, "")
+            lost = max(lost, acknowledged - value)
+    lost_calls = Figure(f"answered calls lost by kill -9: {one.name}", lost, None, "")
     return [
-        against(gone, "those before it", Figure("", killing.result(), None, "")),
+        against(lost_calls, "those before it", Figure("", killing.result(), None, "")),
         Figure(f"longest wait at a kill -9: {one.name}", longest * 1e3, None, "ms"),
     ]
 
 
 def patiently(ask: Callable[[], Any]) -> Any:
-    """The answer, as soon as there is one.
+    """Call ``ask`` and return its result, retrying for as long as it raises OSError.
 
     Raises:
-        OSError: there was none for long.
+        OSError: the call still failed after `PATIENCE` seconds.
     """
-    until = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + PATIENCE
     while True:
         try:
             return ask()
         except OSError:
-            if time.monotonic() > until:
+            if time.monotonic() > deadline:
                 raise
             time.sleep(0.01)

@@ -1,4 +1,4 @@
-"""What it costs on Ray to reach others: channels, actor calls, messages, direct calls, and a take-over."""
+"""Measure communication costs on Ray: channels, actor calls, messages, direct calls, and failover."""
 
 from __future__ import annotations
 
@@ -21,7 +21,10 @@ TAKE_OVERS = 2
 
 
 def carriers(decision: Figure, samples: int = SAMPLES) -> list[Figure]:
-    """Channels, actor calls and messages; ``decision`` is what rounds of actor calls are compared with."""
+    """Measure round trips over Ray channels, actor calls and messages.
+
+    ``decision`` is the time of a consensus decision, which is compared with a majority round of actor calls.
+    """
     times = time_round_trips(samples)
     bare = figure("Ray channel, bare round trip", times.bare_channel)
     call = figure("Ray actor call", times.actor_call)
@@ -37,24 +40,24 @@ def carriers(decision: Figure, samples: int = SAMPLES) -> list[Figure]:
 
 
 def direct_call(calls: int = SAMPLES) -> list[Figure]:
-    """A direct call of a replicated actor, and where its time goes."""
+    """Measure a direct call to a replicated actor: its total latency and the share of each stage."""
     with ray_session():
         stages = time_stages(calls)
-    whole = figure("direct call of a replicated actor", [sum(each) for each in zip(*stages.values(), strict=True)])
-    return [whole, *(against(figure(f"direct call, {stage}", stages[stage]), "all of it", whole) for stage in stages)]
+    total = figure("direct call of a replicated actor", [sum(each) for each in zip(*stages.values(), strict=True)])
+    return [total, *(against(figure(f"direct call, {stage}", stages[stage]), "all of it", total) for stage in stages)]
 
 
 def take_over() -> Figure:
-    """How long the survivors of a killed leader take to decide."""
+    """Measure failover: the time from killing the leader to the next decision of a surviving process."""
     with ray_session():
         times = [nanoseconds for _ in range(TAKE_OVERS) for nanoseconds in take_over_times()]
     return figure("take-over, from kill -9 of the leader to the next decision", times, "ms", 1e-6)
 
 
 def take_over_times() -> list[int]:
-    """Kill one leader after the other; from each kill to the decision of a survivor, in nanoseconds.
+    """Kill successive leaders, and return the nanoseconds from each kill to a survivor's next decision.
 
-    Without the call of an actor by which the survivors are asked for it.
+    The times exclude the actor call that asks the coordinator to start the next round.
     """
     scenario = Scenario(ProtectedMemoryPaxos, tuple(f"v{id}" for id in range(LEADERS)), 3, transport="shm")
     times = []

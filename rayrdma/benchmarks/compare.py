@@ -1,4 +1,4 @@
-"""A replicated actor beside a plain one, PySyncObj, SQLite, Redis and etcd: the same counter on all, on one machine."""
+"""Compare a replicated actor with a plain actor, PySyncObj, SQLite, Redis and etcd, using one counter on one host."""
 
 from __future__ import annotations
 
@@ -24,27 +24,29 @@ from .terminal import show_tables
 from .waits import waits
 
 GUARANTEES = {
-    "a plain Ray actor": "is one process, on any machine; Ray starts it again, from its beginning",
-    "a replicated actor": "goes on with one process of three and two memories of three, which end with this machine; a "
-    "call that is repeated is carried out once",
-    "PySyncObj": "goes on with two processes of three, with its journal in memory here, and is called in the leader's "
-    "process; a call that is repeated is carried out again",
-    "SQLite": "is a file, which the caller's process opens itself; here with a write-ahead log",
-    "Redis of three": "keeps all in memory; who leads after a death is decided at once here, by Sentinel it takes "
+    "a plain Ray actor": "is one process on any node; Ray restarts it from its initial state",
+    "a replicated actor": "stays available with one of three replicas and two of three log copies, which are lost with "
+    "this node; a retried call is executed once",
+    "PySyncObj": "stays available with two of three processes; here its journal is in RAM and it is called from the "
+    "leader's process; a retried call is executed again",
+    "SQLite": "is a file that the caller's process opens itself; here it uses a write-ahead log",
+    "Redis of three": "keeps all data in RAM; this benchmark promotes a new leader immediately, while Sentinel takes "
     "seconds",
-    "etcd of three": "has three copies of each call on the one disk here",
+    "etcd of three": "writes three copies of each call, here all to the same disk",
 }
 IDLE = f"of a processor, idle: {PROCESSES} plain Ray actors", "of a processor, idle: a replicated actor"
 PARTS = 5
 DISK = "/var/tmp"
-"""What has to outlive the machine is there, for /tmp may be in memory."""
+"""The directory for durable data. /tmp is not used because it may be in RAM."""
 
 
 def compare(tell: Callable[[str, int, int], None]) -> Bench:
-    """Measure all of them.
+    """Measure calls, start time, idle CPU use, wake-up latency and the effect of ``kill -9``.
+
+    ``tell`` is the progress callback. It receives the current part's name, the number of finished parts, and the total.
 
     Raises:
-        EnvironmentProblem: no shared memory, no Ray, or a replica died.
+        EnvironmentProblem: shared memory or Ray is unavailable, or a replica died.
     """
     tell("calls", 0, PARTS)
     with (
@@ -73,23 +75,23 @@ def compare(tell: Callable[[str, int, int], None]) -> Bench:
 
 
 def starts() -> list[Figure]:
-    """How long it takes until all processes of an actor answer, and what they take of a processor from then on."""
+    """Measure the start time and idle CPU use of a replicated actor, against the same number of plain actors."""
     plain_times, times = time_starts()
     plain = figure(f"to start: {PROCESSES} plain Ray actors", plain_times, "ms", 1e-6)
-    made = figure(f"to start: a replicated actor of {PROCESSES} processes", times, "ms", 1e-6)
+    replicated = figure(f"to start: a replicated actor of {PROCESSES} processes", times, "ms", 1e-6)
     plain_idle, idle = (Figure(name, share, None, "%") for name, share in zip(IDLE, time_idle(), strict=True))
     return [
         plain,
-        against(made, "as many plain actors", plain),
+        against(replicated, "as many plain actors", plain),
         plain_idle,
         against(idle, "as many plain actors", plain_idle),
     ]
 
 
 def show(console: Console, bench: Bench) -> None:
-    """The figures, what each guarantees, and what was not there."""
+    """Print the results, each system's guarantees, and the servers that were skipped because they are not installed."""
     show_tables(console, bench)
-    for name, what in GUARANTEES.items():
-        console.print(f"{name} {what}", soft_wrap=True)
+    for name, guarantee in GUARANTEES.items():
+        console.print(f"{name} {guarantee}", soft_wrap=True)
     if missing := [program for program in SERVERS if shutil.which(program) is None]:
-        console.print(f"not measured, for they are not installed: {', '.join(missing)}", soft_wrap=True)
+        console.print(f"skipped because they are not installed: {', '.join(missing)}", soft_wrap=True)

@@ -1,4 +1,4 @@
-"""How many schedules the explorer runs a second: of each protocol on one core, and on two cores beside one."""
+"""Measure the explorer's throughput in schedules per second: for each protocol, and on two cores against one."""
 
 from __future__ import annotations
 
@@ -18,12 +18,14 @@ from rayrdma.simulator.watchdog import Watchdog
 from .figures import Figure, against
 
 STRATEGY = "random"
-TURNS, STRETCH = 9, 0.3
-"""How often one core and two are measured, and for how many seconds each."""
+TURNS = 9
+"""The number of samples for one core and for two cores."""
+STRETCH = 0.3
+"""The length of one such sample, in seconds."""
 
 
 def explorer(seconds: float = 0.4, turns: int = TURNS) -> list[Figure]:
-    """Schedules a second of each protocol, for so many seconds, and what a second core gives."""
+    """Measure schedules per second for each protocol, for ``seconds`` each, and the speed-up from a second core."""
     each = [
         Figure(f"explorer, {protocol.name}, schedules a second", _rate(protocol, seconds), None, "1/s")
         for protocol in PROTOCOLS.values()
@@ -32,7 +34,7 @@ def explorer(seconds: float = 0.4, turns: int = TURNS) -> list[Figure]:
 
 
 def _rate(protocol: type[Protocol], seconds: float) -> float:
-    """Of random walks on one core, tracing off: the checks of the outcome alone."""
+    """Return the random schedules per second on one core. Tracing is off, so only the outcome is checked."""
     seed, start = 0, time.perf_counter()
     end = start + seconds
     with Watchdog():
@@ -44,12 +46,12 @@ def _rate(protocol: type[Protocol], seconds: float) -> float:
 
 
 def _cores(turns: int) -> list[Figure]:
-    """What workers of a search get done, one alone and two together in turns; nothing where there is one core."""
+    """Measure the throughput of one explorer worker and of two, alternately. Return nothing on a one-core host."""
     if processors() < 2:
         return []
     alone, together = [], []
     with ProcessPoolExecutor(2, get_context("forkserver")) as workers:
-        for turn in range(-1, turns):  # the first one starts them, and is not counted
+        for turn in range(-1, turns):  # turn -1 starts the workers and is not counted
             one = workers.submit(_stretch, STRETCH).result()
             two = sum(future.result() for future in [workers.submit(_stretch, STRETCH) for _ in range(2)])
             if turn >= 0:
@@ -61,7 +63,7 @@ def _cores(turns: int) -> list[Figure]:
 
 
 def _stretch(seconds: float) -> float:
-    """In a worker: schedules a second of a hunt."""
+    """Explore Protected Memory Paxos for ``seconds`` and return the schedules per second. Runs in a worker."""
     start = time.monotonic()
     schedules = hunt(ProtectedMemoryPaxos, range(10**6), STRATEGY, until=start + seconds).schedules
     return schedules / (time.monotonic() - start)

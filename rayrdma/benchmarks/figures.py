@@ -1,4 +1,4 @@
-"""What was timed, beside what it is compared with."""
+"""Benchmark results, and their ratios to a baseline."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ import msgspec
 
 
 class Figure(msgspec.Struct, frozen=True):
-    """One measured thing.
+    """One measurement: a row of a benchmark's table.
 
     Attributes:
-        p50, p99: in ``unit``; for rates p99 is None.
-        bare: what it is compared with, and that one's median in this run.
-        ratio: of the medians: this over the bare one, or if ``faster``, the bare one over this.
-        a_second: how many of them there were, where several were under way at a time.
+        p50, p99: the median and the 99th percentile, in ``unit``. p99 is None for rates and other single values.
+        bare, bare_p50: the name of the baseline and its median in the same run. None if there is no baseline.
+        ratio: this median divided by the baseline's median, or the inverse if ``faster`` is set.
+        a_second: the throughput in calls per second, for measurements with concurrent callers. None otherwise.
     """
 
     name: str
@@ -30,7 +30,7 @@ class Figure(msgspec.Struct, frozen=True):
 
 
 class Bench(msgspec.Struct, frozen=True):
-    """All figures of one run."""
+    """All measurements of one benchmark run, and the versions of the software that it used."""
 
     figures: list[Figure]
     versions: dict[str, str]
@@ -39,7 +39,10 @@ class Bench(msgspec.Struct, frozen=True):
 def figure(
     name: str, samples: Sequence[float], unit: str = "us", scale: float = 1e-3, a_second: float | None = None
 ) -> Figure:
-    """Median and 99th percentile of samples; ``scale`` turns their unit (nanoseconds) into ``unit``."""
+    """Return a `Figure` with the median and 99th percentile of ``samples``.
+
+    ``scale`` converts a sample to ``unit``. The default converts nanoseconds to microseconds.
+    """
     ordered = sorted(samples)
     return Figure(
         name,
@@ -51,6 +54,9 @@ def figure(
 
 
 def against(measured: Figure, what: str, bare: Figure, faster: bool = False) -> Figure:
-    """``measured`` with the ratio to ``bare``; with ``faster``, how many times faster it is."""
+    """Return a copy of ``measured`` with its ratio to the baseline ``bare``, which is labelled ``what``.
+
+    With ``faster``, the ratio is inverted, so it says how many times faster ``measured`` is.
+    """
     ratio = bare.p50 / measured.p50 if faster else measured.p50 / bare.p50
     return msgspec.structs.replace(measured, bare=what, bare_p50=bare.p50, ratio=ratio, faster=faster)

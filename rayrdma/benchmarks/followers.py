@@ -1,4 +1,4 @@
-"""The processes of two followers, beside the leader that is timed."""
+"""Run a benchmark's two other replicas in child processes, next to replica 0 in the measuring process."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ REPLICAS = 3
 
 @contextmanager
 def followers(follow: Callable[..., None], *arguments: Any) -> Iterator[Sequence[BaseProcess]]:
-    """Run ``follow(id, *arguments)`` as replicas 1 and 2. Whatever they still do ends with the context."""
-    context = get_context("forkserver")  # whatever threads this process has, they start clean
+    """Run ``follow(id, *arguments)`` in a child process for ids 1 and 2. Yield the processes, and kill them on exit."""
+    context = get_context("forkserver")  # a plain fork is unsafe, because this process may have threads
     started: list[BaseProcess] = []
     try:
         for id in range(1, REPLICAS):
@@ -32,14 +32,14 @@ def followers(follow: Callable[..., None], *arguments: Any) -> Iterator[Sequence
 
 
 def ended(processes: Sequence[BaseProcess]) -> bool:
-    """Whether all have done what they had to.
+    """Return whether all of the processes have exited successfully.
 
     Raises:
-        EnvironmentProblem: one of them failed.
+        EnvironmentProblem: one of the processes exited with an error.
     """
     codes = [process.exitcode for process in processes]
     if any(codes):
-        raise EnvironmentProblem("a follower died, so nothing was measured; what it printed says why")
+        raise EnvironmentProblem("a follower died, so nothing was measured; see its output for the cause")
     return None not in codes
 
 

@@ -1,4 +1,4 @@
-"""What the log costs over shared memory: a command, a read at the leader, and many commands with two followers."""
+"""Measure the replicated log over shared memory: command latency, read latency, and throughput with two followers."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ ADD, GET = pack((1,)), ReadCall("get", pack(()))
 
 
 class SteppedReplica:
-    """A replica of a counter, as every object has them, but stepped by who times it; and the session of a client."""
+    """A production replica of a counter that the benchmark steps by hand, together with one client session."""
 
     def __init__(self, folder: LogDirectory, id: int) -> None:
         first, code = cloudpickle.dumps(TimedCounter()), code_of(TimedCounter, {})
@@ -47,56 +47,62 @@ class SteppedReplica:
 
     @property
     def count(self) -> int:
-        """How many commands were applied here."""
+        """The number of commands that this replica has applied, which is the counter's value."""
         applied: int = unpack(self._incarnation.call(GET))
         return applied
 
     def open(self) -> None:
-        """Open a session."""
+        """Open the client session that the commands use."""
         opened: list[Any] = []
         self.replica.ask(Open("bench"), opened.append)
         self.session = opened[0].session
 
     def answer(self, answer: Any) -> None:
-        """Take the answer to a command. If it was refused, the next one has its number."""
+        """Record the response to a command. If the command was rejected, the next one reuses its sequence number."""
         self.answered_ns = time.perf_counter_ns()
-        if isinstance(answer, AskAgain):  # another replica took this one for dead, and led for a moment
+        if isinstance(answer, AskAgain):  # another replica suspected this one and was briefly the leader
             self.number -= 1
         else:
             self.answered += 1
 
     def ask(self, commands: int) -> None:
-        """If all before are answered, ask for a batch, which is decided together, until there are so many commands."""
+        """Submit the next batch of commands, if all earlier ones are acknowledged.
+
+        The log commits a batch as a unit. ``commands`` is the total number of commands to submit over all calls.
+        """
         if self.answered == self.number:
             for left in reversed(range(min(BATCH, commands - self.number))):
                 self.replica.ask(self.command(), self.answer, more=left > 0)
 
     def command(self) -> Command:
-        """The next command."""
+        """Return an increment command with the session's next sequence number."""
         self.number += 1
         return Command(self.session, self.number, self.number, "add", ADD)
 
     def step(self) -> None:
-        """Look at what others have written, as a `LocalReplica` does after each rest, and react."""
+        """Poll the memories for other replicas' writes and take one step, as a `LocalReplica` does when it wakes up."""
         self._process.look_now()
         self._process.step()
 
     def make_room(self) -> None:
-        """If there is little room left in the log, step until there is more: for a while it leaves that to others."""
+        """If the log is nearly full, step the leader until a snapshot has freed space.
+
+        That can take several steps, because the leader first gives the followers time to take the snapshot.
+        """
         leader = self.replica.leader
         while leader is not None and leader.looks:
             self.step()
             leader.has_room()
 
     def follow(self) -> None:
-        """Take a step, and rest as a `LocalReplica` does."""
+        """Take one step, then sleep until the next poll is due, as a `LocalReplica` does."""
         self.step()
         self._incarnation.socket.wait(min(self._process.rests, NAP))
 
 
 @contextmanager
 def log_folder() -> Iterator[LogDirectory]:
-    """The memories of a log on this machine."""
+    """Yield the shared-memory directory of a new single-node log, and remove it on exit."""
     folder, every = LogDirectory(f"rayrdma-{secrets.token_hex(8)}"), tuple(range(MEMORIES))
     folder.create(SHAPE, REPLICAS, owner_pid=os.getpid())
     try:
@@ -109,7 +115,10 @@ def log_folder() -> Iterator[LogDirectory]:
 
 
 def log(bursts: int = BURSTS, batches: int = BATCHES) -> list[Figure]:
-    """A command and a read, beside decisions of Protected Memory Paxos, in turns; and commands a second."""
+    """Measure the latency of a command and of a read at the leader, and the throughput with two followers.
+
+    The baseline for the latencies is a Protected Memory Paxos decision. The samples alternate.
+    """
     decisions, commands, reads = [], [], []
     clock = time.perf_counter_ns
     with log_folder() as folder, in_arena() as single, closing(SteppedReplica(folder, 0)) as leader:
@@ -134,7 +143,7 @@ def log(bursts: int = BURSTS, batches: int = BATCHES) -> list[Figure]:
             leader.step()
             leader.make_room()
             if not len(commands) == len(reads) == leader.answered == leader.count:
-                raise AssertionError("this was not the common case: its time means nothing")
+                raise AssertionError("a command or a read did not complete immediately, so its timing is invalid")
     decision = figure(DECISION, decisions)
     decided = figure("log: a command decided and applied at the leader", commands)
     return [
@@ -146,7 +155,7 @@ def log(bursts: int = BURSTS, batches: int = BATCHES) -> list[Figure]:
 
 @contextmanager
 def followed(commands: int) -> Iterator[tuple[SteppedReplica, Sequence[BaseProcess]]]:
-    """The leader of a log; and its two followers, which end once they have applied so many commands."""
+    """Yield the leader of a new log and its two follower processes, which exit after applying ``commands`` commands."""
     with log_folder() as folder, closing(SteppedReplica(folder, 0)) as leader:
         leader.open()
         with followers(_follow, folder.path.name, commands) as processes:
@@ -157,7 +166,7 @@ def followed(commands: int) -> Iterator[tuple[SteppedReplica, Sequence[BaseProce
 
 
 def throughput(batches: int = BATCHES) -> float:
-    """Commands a second, from the first one until all three replicas have applied the last."""
+    """Return commands per second, from the first submission until all three replicas have applied the last command."""
     commands = batches * BATCH
     with followed(commands) as (leader, processes):
         start = time.perf_counter()
@@ -168,7 +177,7 @@ def throughput(batches: int = BATCHES) -> float:
 
 
 def _follow(id: int, name: str, commands: int) -> None:
-    """In a process of its own: apply what is decided, until that many commands are."""
+    """Run follower ``id`` of the log ``name`` until it has applied ``commands`` commands. Runs in a child process."""
     replica = SteppedReplica(LogDirectory(name), id)
     while replica.count < commands:
         replica.follow()

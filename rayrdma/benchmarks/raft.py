@@ -1,4 +1,4 @@
-"""PySyncObj, which is Raft over TCP: the counter on three replicas, each in a process of its own."""
+"""The PySyncObj contender (Raft over TCP): the counter on three replicas, each in its own process."""
 
 from __future__ import annotations
 
@@ -18,22 +18,25 @@ from .servers import HOST, free_ports
 
 
 class Replicated(SyncObj):  # type: ignore[misc]
-    """A replica of the counter.
+    """One PySyncObj replica of the counter.
 
     Args:
-        led_here: whether replica 0 leads, else one of the others does: who is not to lead has much patience.
+        id: this replica's index in ``addresses``.
+        addresses: the "host:port" addresses of all replicas.
+        led_here: whether replica 0 should lead. If False, one of the others leads. Replicas that should not lead get
+            election timeouts that are 100 times longer.
     """
 
     def __init__(self, id: int, addresses: Sequence[str], led_here: bool) -> None:
-        patience = 1 if led_here == (id == 0) else 100
+        timeout_factor = 1 if led_here == (id == 0) else 100
         conf = SyncObjConf(
-            appendEntriesUseBatch=False,  # else each command waits for others, for up to 50 ms
-            raftMinTimeout=0.4 * patience,  # as usual, and so the next one
-            raftMaxTimeout=1.4 * patience,
-            connectionTimeout=3.5 * patience,
+            appendEntriesUseBatch=False,  # batching would delay each command by up to 50 ms
+            raftMinTimeout=0.4 * timeout_factor,  # 0.4 and 1.4 are PySyncObj's defaults
+            raftMaxTimeout=1.4 * timeout_factor,
+            connectionTimeout=3.5 * timeout_factor,
             connectionRetryTime=0.05,
         )
-        # It warns of entries that come twice, as they do whenever many are under way.
+        # PySyncObj warns about duplicate entries, which are normal when many calls are in flight.
         logging.getLogger("pysyncobj").disabled = True
         logging.getLogger("pysyncobj.syncobj").disabled = True
         super().__init__(addresses[id], [each for each in addresses if each != addresses[id]], conf)
@@ -41,15 +44,15 @@ class Replicated(SyncObj):  # type: ignore[misc]
 
     @replicated  # type: ignore[untyped-decorator]
     def add(self, amount: int) -> int:
-        """0 for a read: that of the value itself may be stale."""
+        """Add ``amount`` and return the new value. A read adds 0, because reading ``value`` directly may be stale."""
         self.value += amount
         return self.value
 
     def ask(self, amount: int) -> Any:
-        """`add`, and wait for the answer.
+        """Call `add` and wait for its result.
 
         Raises:
-            OSError: nobody knows whether it was carried out.
+            OSError: the call failed, and it is unknown whether it was applied.
         """
         try:
             return self.add(amount, sync=True, timeout=PATIENCE)
@@ -59,7 +62,7 @@ class Replicated(SyncObj):  # type: ignore[misc]
 
 @contextmanager
 def raft(led_here: bool) -> Iterator[Contender]:
-    """The counter, as replica 0 has it, which is in this process."""
+    """Start the three replicas, and yield a contender that calls replica 0, which runs in this process."""
     addresses = [f"{HOST}:{port}" for port in free_ports(REPLICAS)]
     with followers(follow, addresses, led_here) as processes:
         replica = Replicated(0, addresses, led_here)
@@ -78,7 +81,7 @@ def raft(led_here: bool) -> Iterator[Contender]:
 
 
 def follow(id: int, addresses: Sequence[str], led_here: bool) -> None:
-    """In a process of its own."""
+    """Run replica ``id`` until it is killed. Runs in a child process."""
     Replicated(id, addresses, led_here)
     while True:
         time.sleep(PATIENCE)

@@ -1,4 +1,4 @@
-"""Redis and etcd, as Debian installs them, on this machine."""
+"""The Redis and etcd contenders. They run on this host, from the programs that Debian's packages install."""
 
 from __future__ import annotations
 
@@ -25,20 +25,20 @@ HOST = "127.0.0.1"
 
 
 def free_ports(number: int) -> list[int]:
-    """Of this host."""
+    """Return ``number`` TCP ports that are currently free on this host."""
     with contextlib.ExitStack() as stack:
         sockets = [stack.enter_context(socket.create_server((HOST, 0))) for _ in range(number)]
         return [each.getsockname()[1] for each in sockets]
 
 
 class Servers(ABC):
-    """Processes that keep a counter, and connections to who leads, which callers share.
+    """The server processes that hold a counter, and a pool of connections to their leader that all callers share.
 
     Args:
-        commands: of each process.
-        ports: at which each of them takes calls.
+        commands: the command line of each server.
+        ports: the port on which each server accepts clients.
     Attributes:
-        leader: which of them leads, as far as is known here.
+        leader: the index of the last known leader.
     """
 
     def __init__(self, commands: Sequence[Sequence[str]], ports: Sequence[int]) -> None:
@@ -47,49 +47,49 @@ class Servers(ABC):
         self._free: list[Any] = []
 
     def start(self, command: Sequence[str]) -> subprocess.Popen[bytes]:
-        """Start a process. It ends with this one, and Ctrl-C is not for it."""
+        """Start a server that dies with this process. It gets its own process group, so Ctrl-C does not reach it."""
         command = ["setpriv", "--pdeathsig", "KILL", *command]
         return subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, process_group=0)
 
     def ask(self, *request: Any) -> Any:
-        """The answer to a request.
+        """Send a request to the leader over a pooled connection and return the response.
 
         Raises:
-            OSError: there is none.
+            OSError: the request failed. The pooled connections are closed, so the next request reconnects.
         """
         try:
             connection = self._free.pop()
         except IndexError:
             connection = self.connect()
         try:
-            answer = self.talk(connection, *request)
+            response = self.talk(connection, *request)
         except (OSError, ValueError, grpc.RpcError) as error:
             self.disconnect(connection)
             raise ConnectionError(str(error)) from error
         self._free.append(connection)
-        return answer
+        return response
 
     def disconnect(self, *connections: Any) -> None:
-        """Close these connections, and those that nobody uses."""
+        """Close the given connections and all idle connections in the pool."""
         for each in (*connections, *self._free):
             each.close()
         self._free.clear()
 
     @abstractmethod
     def connect(self) -> Any:
-        """Connect to who leads, whoever that is now."""
+        """Return a new connection to the current leader."""
 
     @abstractmethod
     def talk(self, connection: Any, *request: Any) -> Any:
-        """The answer to a request."""
+        """Send a request over ``connection`` and return the response."""
 
     def kill(self) -> None:
-        """``kill -9`` of who leads."""
+        """Kill the leader with SIGKILL and wait for it to exit."""
         self.processes[self.leader].kill()
         self.processes[self.leader].wait()
 
     def close(self) -> None:
-        """End all of them."""
+        """Close the connections and kill all servers."""
         self.disconnect()
         for process in self.processes:
             process.kill()
@@ -97,13 +97,13 @@ class Servers(ABC):
 
 
 class Redis(Servers):
-    """What both kinds of Redis have in common."""
+    """The base class of the single-server and the replicated Redis contenders."""
 
     after_change = ""
-    """Is asked for after each change, before the caller goes on."""
+    """A Redis command that is sent after each write, and that the caller also waits for. Empty for none."""
 
     def command(self, folder: Path, port: int, *more: str) -> list[str]:
-        """Of a server, with a folder of its own."""
+        """Create a data directory under ``folder`` and return the command line of a server that uses it."""
         (own := folder / str(port)).mkdir()
         return ["redis-server", "--bind", HOST, "--port", str(port), "--dir", str(own), "--save", "", *more]
 
@@ -114,15 +114,15 @@ class Redis(Servers):
 
     @abstractmethod
     def replace(self) -> None:
-        """After the death of who leads: have somebody lead."""
+        """Restart or replace the leader after it has died."""
 
     def talk(self, connection: Any, *request: Any) -> int:
-        """It speaks text, and gives a number for each line. The answer is that for the first."""
+        """Send the non-empty strings in ``request`` as pipelined inline commands, and return the first one's reply."""
         lines = [line for line in request if line]
         connection.write("".join(f"{line}\r\n" for line in lines).encode())
         connection.flush()
-        answer, *_ = [read_number(connection) for _ in lines]
-        return answer
+        response, *_ = [read_number(connection) for _ in lines]
+        return response
 
     def add(self) -> int:
         return self.ask("INCR counter", self.after_change)  # type: ignore[no-any-return]
@@ -132,25 +132,25 @@ class Redis(Servers):
 
 
 def open_lines(port: int) -> Any:
-    """A connection, as a file."""
+    """Connect to a local port and return the socket as a binary file."""
     with socket.create_connection((HOST, port), PATIENCE) as connection:
         return connection.makefile("rwb")
 
 
 def read_number(lines: Any) -> int:
-    """The next answer of Redis: a number, or a text that is one; "OK" and nothing are 0."""
-    kind, said = (line := lines.readline())[:1], line[1:].strip()
-    if kind == b"$" and said != b"-1":
+    """Read the next Redis reply as an integer. A status such as "OK" and a nil reply count as 0."""
+    kind, payload = (line := lines.readline())[:1], line[1:].strip()
+    if kind == b"$" and payload != b"-1":
         return int(lines.readline())
     if kind in (b"+", b"$"):
         return 0
     if kind != b":":
         raise ValueError(line)
-    return int(said)
+    return int(payload)
 
 
 class DurableRedis(Redis):
-    """One server, which has each change on the disk before it answers, and is started again when it has died."""
+    """One Redis server that fsyncs every write before it responds. It is restarted if it dies."""
 
     def __init__(self, folder: Path) -> None:
         (port,) = free_ports(1)
@@ -161,9 +161,10 @@ class DurableRedis(Redis):
 
 
 class ReplicatedRedis(Redis):
-    """Three servers, with their data in memory. A call waits until a second one has it.
+    """Three Redis servers with their data in RAM. A write waits until one follower has received it.
 
-    When the first one dies, we at once have the one lead that has most. Redis leaves that to others.
+    Redis has no failover of its own. When the first server dies, this class immediately promotes the follower with the
+    highest counter.
     """
 
     after_change = "WAIT 1 0"
@@ -184,10 +185,11 @@ class ReplicatedRedis(Redis):
 
 
 class Etcd(Servers):
-    """Servers that have each change on the disk, which they share here. They speak protobuf over gRPC.
+    """An etcd cluster that writes every change to disk. All members share one disk. Calls use protobuf over gRPC.
 
     Args:
-        number: of them. One alone is started again when it has died.
+        folder: the parent of the members' data directories.
+        number: the number of members. The member of a one-member cluster is restarted if it dies.
     """
 
     def __init__(self, folder: Path, number: int) -> None:
@@ -209,7 +211,7 @@ class Etcd(Servers):
         if len(self.processes) == 1 and self.processes[0].poll() is not None:
             self.processes[0] = self.start(self.commands[0])
         for number, port in enumerate(self.ports):
-            # With a pool of its own, no earlier failure has it wait.
+            # A private subchannel pool keeps gRPC's back-off from earlier failures from delaying this channel.
             channel = grpc.insecure_channel(f"{HOST}:{port}", [("grpc.use_local_subchannel_pool", 1)])
             with contextlib.suppress(grpc.RpcError):
                 status = self.talk(channel, "Maintenance/Status")
@@ -217,14 +219,14 @@ class Etcd(Servers):
                     self.leader = number
                     return channel
             channel.close()
-        raise ConnectionError("nobody leads")
+        raise ConnectionError("the etcd cluster has no leader")
 
     def talk(self, connection: Any, *request: Any) -> dict[int, Any]:
         what, *texts = request
         return fields(connection.unary_unary(f"/etcdserverpb.{what}")(message(*texts), timeout=PATIENCE))
 
     def add(self) -> int:
-        """It has no counter: who calls writes the number."""
+        """Increment the counter. etcd has no increment operation, so the client counts and writes the new value."""
         self._value += 1
         self.ask("KV/Put", "counter", str(self._value))
         return self._value
@@ -236,16 +238,16 @@ class Etcd(Servers):
 
 
 HEADER, MEMBER, LEADER, FOUND, VALUE = 1, 2, 4, 2, 5
-"""Numbers of fields in what etcd answers."""
+"""The protobuf field numbers in etcd's Status and Range responses."""
 
 
 def message(*texts: str) -> bytes:
-    """A message of protobuf whose first fields are short texts."""
+    """Encode a protobuf message whose fields 1, 2, ... are the given ASCII strings, each under 128 bytes."""
     return b"".join(bytes([number << 3 | 2, len(text)]) + text.encode() for number, text in enumerate(texts, 1))
 
 
 def fields(message: bytes) -> dict[int, Any]:
-    """The fields of one, by their numbers."""
+    """Decode a protobuf message without a schema, and return its fields by field number."""
     return {field.field_number: field.data for field in UnknownFieldSet(Empty.FromString(message))}
 
 
@@ -253,24 +255,24 @@ SERVERS: dict[str, dict[str, Callable[[Path], Redis | Etcd]]] = {
     "redis-server": {"Redis, appendfsync always": DurableRedis, "Redis of three, WAIT 1": ReplicatedRedis},
     "etcd": {"etcd": partial(Etcd, number=1), "etcd of three": partial(Etcd, number=3)},
 }
-"""What each program is measured as."""
+"""For each server program, the configurations to measure: a row name and a function that starts the servers."""
 
 
 @contextlib.contextmanager
 def servers(folder: Path) -> Iterator[list[Contender]]:
-    """Those that are installed.
+    """Start every configuration whose program is installed, and yield the contenders. Kill the servers on exit.
 
     Raises:
-        EnvironmentProblem: one does not start.
+        EnvironmentProblem: a server did not start.
     """
     with contextlib.ExitStack() as stack:
         found = []
-        for program, kinds in SERVERS.items():
-            for name, kind in kinds.items() if shutil.which(program) else ():
-                server = stack.enter_context(contextlib.closing(kind(folder)))
+        for program, configurations in SERVERS.items():
+            for name, start in configurations.items() if shutil.which(program) else ():
+                server = stack.enter_context(contextlib.closing(start(folder)))
                 try:
                     patiently(server.add)
                 except OSError as error:
-                    raise EnvironmentProblem(f"{program} does not start: {error}") from error
+                    raise EnvironmentProblem(f"{program} did not start: {error}") from error
                 found.append(Contender(name, server.add, server.get, server.kill))
         yield found

@@ -1,4 +1,4 @@
-"""SQLite, as who wants to lose nothing uses it: the counter in a file, which the caller's own process opens."""
+"""The SQLite contender: the counter in a file that the caller's own process opens, with full durability."""
 
 from __future__ import annotations
 
@@ -13,10 +13,10 @@ from rayrdma.actors.laboratory.call_benchmark import Contender
 
 @contextmanager
 def sqlite(folder: Path) -> Iterator[Contender]:
-    """The counter in a file there.
+    """Yield a contender whose counter is in a SQLite database in ``folder``.
 
-    With a write-ahead log a call waits for the disk once, without one several times. All threads share a connection:
-    those that have one each sleep whenever another one writes.
+    The database uses a write-ahead log, so a write syncs the disk once instead of several times. All threads share one
+    connection, because with separate connections SQLite makes a thread sleep whenever another one is writing.
     """
     with closing(sqlite3.connect(folder / "counter", isolation_level=None, check_same_thread=False)) as connection:
         for statement in (
@@ -25,11 +25,11 @@ def sqlite(folder: Path) -> Iterator[Contender]:
             "CREATE TABLE counter AS SELECT 0 AS value",
         ):
             connection.execute(statement)
-        turn = threading.Lock()
+        lock = threading.Lock()
 
         def ask(statement: str) -> int:
-            with turn:
-                ((value,),) = connection.execute(statement)  # it is committed when its last row was taken
+            with lock:
+                ((value,),) = connection.execute(statement)  # fetching the last row commits the statement
                 return int(value)
 
         yield Contender(

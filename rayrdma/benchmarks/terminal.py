@@ -1,4 +1,4 @@
-"""What things cost, for people at a terminal."""
+"""Print benchmark results as tables in a terminal."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from .figures import Bench, Figure
 
 
 def show_bench(console: Console, bench: Bench) -> None:
-    """What things cost, each beside its bare cost."""
+    """Print all measurements in one table, each with its ratio to its baseline, followed by the software versions."""
     show_figures(console, "measured", bench.figures)
     show_versions(console, bench)
 
 
 def show_tables(console: Console, bench: Bench) -> None:
-    """The same, where names begin with what is measured: a table for each of that."""
+    """Print measurements named "<group>: <row>" as one table per group, followed by the software versions."""
     tables: dict[str, list[Figure]] = {}
     for each in bench.figures:
         what, _, name = each.name.partition(": ")
@@ -30,14 +30,14 @@ def show_tables(console: Console, bench: Bench) -> None:
 
 
 def show_versions(console: Console, bench: Bench) -> None:
-    """What was measured with."""
+    """Print the versions of the software that the benchmark ran with."""
     console.print(", ".join(f"{name} {version}" for name, version in bench.versions.items()), soft_wrap=True)
 
 
 def show_figures(console: Console, what: str, figures: Sequence[Figure]) -> None:
-    """A table of them, with ``what`` above their names."""
+    """Print ``figures`` as a table. ``what`` is the heading of the column of names."""
     rates = any(each.a_second is not None for each in figures)
-    table = grid(what, ">p50", ">p99", "", *([">a second"] if rates else []), "against")
+    table = grid(what, ">p50", ">p99", "", *([">per second"] if rates else []), "against")
     for each in figures:
         against = ""
         if each.bare is not None and each.ratio is not None and each.bare_p50 is not None:

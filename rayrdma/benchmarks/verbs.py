@@ -1,7 +1,8 @@
-"""What operations over verbs cost on this host's device, each beside bare pyverbs in the same run.
+"""Measure the verbs transport on this host's RDMA device, against raw pyverbs in the same run.
 
-Bare is one work request that was made before, posted and polled, of as many bytes. The memories and their agents are in
-a process of their own, as everywhere else. A clock can be slow in a virtual machine, so bursts are timed.
+The baseline ("bare") posts a prebuilt work request of the same size and polls for its completion. As in real runs, the
+memories and their agents are in a separate process. Reading the clock can be slow in a virtual machine, so operations
+are timed in bursts.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ BURSTS = 60
 HOST = "127.0.0.1"
 PARTS = 4
 TEXT = "x" * 46
-"""With what stands before it in a register, 64 bytes."""
+"""The value to write. Together with the register's header and encoding it takes 64 bytes."""
 BYTES = 64
 PLAIN = Region("plain", 1, exclusive_writer(0, N), legal_change=exclusive_write_to_caller, register_bytes=48)
 SHARED = Region("shared", 1, everyone(N))
@@ -48,10 +49,10 @@ SECRETS = {"first": 0, "second": 1}
 
 
 def run_verbs_bench(tell: Tell = lambda what, done, parts: None) -> Bench:
-    """Measure everything.
+    """Run all verbs benchmarks, and report progress through ``tell``.
 
     Raises:
-        EnvironmentProblem: there is no device that can be used.
+        EnvironmentProblem: this host has no usable RDMA device.
     """
     tell("set-up", 0, PARTS)
     with _arena() as arena:
@@ -65,7 +66,7 @@ def run_verbs_bench(tell: Tell = lambda what, done, parts: None) -> Bench:
 
 
 class Arena:
-    """Memories behind the device, and connections of two processes to them."""
+    """The fixture of the verbs benchmarks: the connections of two processes to memories on the RDMA device."""
 
     def __init__(self, endpoints: Sequence[str], hosts: Pipe) -> None:
         from rayrdma.transports.verbs.connection import VerbsConnection
@@ -90,7 +91,7 @@ class Arena:
         self.next()
 
     def next(self) -> None:
-        """Everything is empty again."""
+        """Reset all memories for the next instance, and wait until every connection is ready for it."""
         self.instance += 1
         self._hosts.send(self.instance)
         self._hosts.recv()
@@ -102,7 +103,7 @@ class Arena:
                 pass
 
     def close(self) -> None:
-        """Give everything back."""
+        """Close the connections, the ports and the device."""
         for connection in (self.first, self.second, *(one for three in self.sets for one in three)):
             connection.close()
         self.port.close()
@@ -111,15 +112,15 @@ class Arena:
 
 
 def do(connection: VerbsConnection, operation: Direct) -> Any:
-    """An operation from beginning to end."""
-    answer = connection.post(operation)
-    while answer is PENDING:
-        answer = connection.poll()
-    return answer
+    """Post an operation, poll until it completes, and return its response."""
+    response = connection.post(operation)
+    while response is PENDING:
+        response = connection.poll()
+    return response
 
 
 def _bare(port: Port, posts: Sequence[tuple[Line, Any]]) -> Callable[[], None]:
-    """Post one work request on each of these queue pairs, and poll until all have completed."""
+    """Return a function that posts one work request on each given queue pair and polls until all have completed."""
     from rayrdma.transports.verbs.device import SUCCESS
 
     posting = [(line.pair.post, request) for line, request in posts if line.pair is not None]
@@ -134,27 +135,27 @@ def _bare(port: Port, posts: Sequence[tuple[Line, Any]]) -> Callable[[], None]:
             found, completed = poll(count)
             for completion in completed if found else ():
                 if completion.status != SUCCESS:
-                    raise AssertionError("the device refused what it was to be timed with")
+                    raise AssertionError("the RDMA device rejected a work request of the baseline measurement")
             left -= found
 
     return once
 
 
 def _in_turns(one: Callable[[], object], other: Callable[[], object]) -> tuple[list[float], list[float]]:
-    """Nanoseconds that each of them takes, burst by burst."""
+    """Time two functions in alternating bursts. Return each one's mean nanoseconds per call for every burst."""
     times: tuple[list[float], list[float]] = ([], [])
     clock = time.perf_counter_ns
     for _ in range(BURSTS):
-        for act, kept in zip((one, other), times, strict=True):
+        for act, samples in zip((one, other), times, strict=True):
             start = clock()
             for _ in range(BURST):
                 act()
-            kept.append((clock() - start) / BURST)
+            samples.append((clock() - start) / BURST)
     return times
 
 
 def operations(arena: Arena) -> list[Figure]:
-    """A WRITE, a READ and a compare-and-swap by a connection, each beside the same by bare pyverbs."""
+    """Measure a WRITE, a READ and a compare-and-swap over a connection, each against the raw pyverbs operation."""
     connection = arena.first
     region = "plain"
     write, read = Direct(WRITE, TEXT, region), Direct(READ, None, region)
@@ -182,7 +183,7 @@ def operations(arena: Arena) -> list[Figure]:
 
 
 def decisions(arena: Arena) -> list[Figure]:
-    """Decisions of Protected Memory Paxos over three memories, beside one bare WRITE to each of three."""
+    """Measure Protected Memory Paxos decisions on three memories, against one raw WRITE to each of three memories."""
     from rayrdma.transports.verbs.fan import VerbsFan
 
     taken: list[float] = []
@@ -190,7 +191,7 @@ def decisions(arena: Arena) -> list[Figure]:
     clock = time.perf_counter_ns
     for _ in range(BURSTS):
         arena.next()
-        # On one set of memories a decision, on the next one the bare writes: neither finds its caches warmed.
+        # The decision and the raw writes use different sets of memories, so neither warms the other's caches.
         for deciding, written in zip(arena.sets[::2], arena.sets[1::2], strict=True):
             fans = {SLOTS: VerbsFan(deciding, SLOTS)}
             process = lone_process(N, arena.regions, deciding, fans, arena.identity, arena.instance)
@@ -201,7 +202,7 @@ def decisions(arena: Arena) -> list[Figure]:
                 process.step()
             taken.append(process.decided_ns - process.started_ns)
             if process.decision_depth != 2:
-                raise AssertionError("this was not the common case: its time means nothing")
+                raise AssertionError("the decision did not take the two-delay fast path, so its timing is invalid")
             sides = [(connection, connection.side(SLOTS)) for connection in written]
             bare = _bare(
                 arena.port,
@@ -216,7 +217,7 @@ def decisions(arena: Arena) -> list[Figure]:
 
 
 def changes(arena: Arena, write: Figure) -> list[Figure]:
-    """Taking the permission to write, and connecting a queue pair anew, beside one bare WRITE."""
+    """Measure taking over write permission and reconnecting a queue pair, against the raw WRITE in ``write``."""
     taken, reconnected = [], []
     clock = time.perf_counter_ns
     take = [Direct(CHANGE_PERMISSION, exclusive_writer(process, N), "plain") for process in range(N)]
@@ -227,9 +228,9 @@ def changes(arena: Arena, write: Figure) -> list[Figure]:
             taken.append(clock() - start)
         line = arena.first.side("plain").line
         start = clock()
-        answer = arena.first.begin(arena.first.connect(line))
-        while answer is PENDING:
-            answer = arena.first.poll()
+        response = arena.first.begin(arena.first.connect(line))
+        while response is PENDING:
+            response = arena.first.poll()
         reconnected.append(clock() - start)
     return [
         against(figure("permission switch, by the memory's agent", taken), write.name, write),
@@ -238,13 +239,16 @@ def changes(arena: Arena, write: Figure) -> list[Figure]:
 
 
 def _host(pipe: Pipe) -> None:
-    """The memories of a bench, in a process of their own, until nobody holds the other end of the pipe."""
+    """Host the benchmark's memories in a child process until the other end of ``pipe`` is closed.
+
+    Send the memories' addresses first, then reset the memories for each instance number that arrives.
+    """
     try:
         device = open_device()
         from rayrdma.transports.verbs.agent import VerbsMemory
 
-        kinds = [[PLAIN, SHARED], *[ProtectedMemoryPaxos.regions(N)] * (SETS * MEMORIES)]
-        memories = [VerbsMemory(device, HOST, regions, SECRETS) for regions in kinds]
+        layouts = [[PLAIN, SHARED], *[ProtectedMemoryPaxos.regions(N)] * (SETS * MEMORIES)]
+        memories = [VerbsMemory(device, HOST, regions, SECRETS) for regions in layouts]
         pipe.send([memory.address for memory in memories])
         while True:
             instance = pipe.recv()
@@ -259,7 +263,7 @@ def _host(pipe: Pipe) -> None:
 
 @contextlib.contextmanager
 def _arena() -> Iterator[Arena]:
-    context = multiprocessing.get_context("fork")  # before anything here opens a device or starts a thread
+    context = multiprocessing.get_context("fork")  # fork now, before this process opens a device or starts a thread
     ours, theirs = context.Pipe()
     host = context.Process(target=_host, args=(theirs,), daemon=True)
     host.start()

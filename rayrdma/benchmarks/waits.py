@@ -1,4 +1,4 @@
-"""Processes that wait for something in an object, beside the same on plain Ray actors."""
+"""Measure how fast a process that is blocked on a replicated primitive wakes up, against plain Ray actors."""
 
 from __future__ import annotations
 
@@ -7,11 +7,11 @@ from rayrdma.actors.laboratory.wait_benchmark import awaited_events, time_events
 from .figures import Figure, against, figure
 
 EVENTS = 50
-"""That somebody waits for, of each kind."""
+"""The number of samples for each kind of event."""
 
 
 def waits() -> list[Figure]:
-    """How long it takes from an event until a process that waits for it goes on."""
+    """Measure the time from an event (a put, a release, a barrier's last arrival) until its waiter wakes up."""
     figures = []
     with awaited_events() as events:
         for what, pair in events.items():
