@@ -83,7 +83,7 @@ def test_values_of_every_kind_come_back_and_replay(tmp_path: Path) -> None:
 @pytest.mark.parametrize("fault", [LostCompletion(0, 1, After("write", 1)), ClockSkew(0, 2, 60)], ids=str)
 def test_what_only_the_simulator_can_do_is_refused_before_ray_starts(fault: LostCompletion | ClockSkew) -> None:
     experiment = Experiment("disk-paxos", run=RunConfig(engine="ray"), faults=[fault])
-    with pytest.raises(UsageError, match=f"fault {re.escape(str(fault))} can only be had in the simulator"):
+    with pytest.raises(UsageError, match=f"fault {re.escape(str(fault))} is only supported in the simulator"):
         experiment.run()
 
 

@@ -54,18 +54,18 @@ def test_what_is_asked_for_is_had(wanted: str, place: Place) -> None:
 def test_verbs_need_a_device_at_every_party(memory: Place, processes: list[Place]) -> None:
     with pytest.raises(EnvironmentProblem) as caught:
         choose("verbs", memory, *processes)
-    assert str(caught.value) == "the transport verbs needs a device at every party: no RDMA device"
+    assert str(caught.value) == "the verbs transport needs an RDMA device on every node: no RDMA device"
     assert choose("verbs", DEVICE, DEVICE, FAR_DEVICE) == "verbs"
 
 
 @pytest.mark.parametrize(("memory", "processes"), [(FAR, [NONE]), (NONE, [NONE, FAR])])
 def test_shared_memory_is_that_of_one_host(memory: Place, processes: list[Place]) -> None:
-    with pytest.raises(UsageError, match=r"^the transport shm needs all parties on one host; use --transport auto or"):
+    with pytest.raises(UsageError, match=r"^the shm transport needs all actors on one host; use --transport auto or"):
         choose("shm", memory, *processes)
 
 
 @pytest.mark.parametrize(("wanted", "place"), [("auto", DEVICE), ("auto", NONE), ("verbs", DEVICE), ("shm", NONE)])
 def test_only_a_memory_that_answers_by_itself_counts_its_operations(wanted: str, place: Place) -> None:
-    with pytest.raises(UsageError, match=r"nobody sees a memory's operations, .* use --transport ray-channel$"):
+    with pytest.raises(UsageError, match=r"a memory cannot count its operations, .* use --transport ray-channel$"):
         choose(wanted, place, place, counts=True)
     assert choose("ray-channel", place, place, counts=True) == "ray-channel"
