@@ -3,6 +3,9 @@
 A call goes directly to the leader if this process can reach it, and otherwise through Ray. When a call fails because
 the actor is elsewhere, `relocate` finds the new location. The call is then repeated, unless it is a command that may
 already have been executed.
+
+Any number of threads may share a router, which has no thread lock. Calls from an event loop run their probes and
+recoveries on a temporary thread, under one ``asyncio.Lock`` per loop that keeps the calls in order.
 """
 
 from __future__ import annotations
@@ -47,7 +50,7 @@ VERSION_READ_TIMEOUT_S = 2.0
 PROBE_AFTER_IDLE_S = 2.0
 """A router that has been idle for longer than this probes its stored actor before it sends a command."""
 ASYNC_PROBE_ATTEMPT_S = 2.0
-"""The timeout of each attempt to probe for an event loop. It is short because the process's exit waits for it."""
+"""The timeout of each probe on behalf of an event loop. It is short because the process cannot exit during a probe."""
 
 
 class AsyncCallOrder:
@@ -77,9 +80,9 @@ class CallRouter:
         info: the actor's last known location.
     """
 
-    def __init__(self, info: ObjectInfo) -> None:
-        self.info = info
-        self._last_used = -math.inf  # the monotonic time of the last probe of a stored actor, or command to it
+    def __init__(self, ref: ObjectInfo) -> None:
+        self.info = ref
+        self._last_used = -math.inf  # the monotonic time of the last probe of, or command to, a stored actor
 
     @cached_property
     def remote_calls(self) -> RemoteCalls | MemberCalls:
@@ -107,17 +110,17 @@ class CallRouter:
             stale: whether any replica may serve the read, without checking that it is up to date.
             repeatable: whether the method is safe to execute twice even though it is a command.
         """
-        info = self.info
+        ref = self.info
         if is_inside():
-            return unpack(call_inside(info.name, info.address[1:], method, pack(args, kwargs)))
-        if info.spec.storage is not None and not (repeatable or info.spec.only_reads(method)):
+            return unpack(call_inside(ref.name, ref.address[1:], method, pack(args, kwargs)))
+        if ref.spec.storage is not None and not (repeatable or ref.spec.only_reads(method)):
             self.probe_if_idle(timeout)
-            info = self.info
+            ref = self.info
         try:
             return self.call_once(method, args, kwargs, timeout, stale)
         except RECOVERABLE as error:
-            repeatable = repeatable or info.spec.only_reads(method)
-            router = self.recover(info, error, repeatable, timeout)
+            repeatable = repeatable or ref.spec.only_reads(method)
+            router = self.recover(ref, error, repeatable, timeout)
 
         def retry(current: CallRouter) -> Any:
             return current.call_once(method, args, kwargs, timeout, stale, isinstance(current.info, MemberInfo))
@@ -141,8 +144,8 @@ class CallRouter:
         Args:
             logged: whether to send even a read as a command, so that a pool's leader does a dry run of it.
         """
-        info = self.info
-        callers, spec = info.callers, info.spec
+        ref = self.info
+        callers, spec = ref.callers, ref.spec
         if ray_calls.pending and not stale:
             timeout = ray_calls.wait(spec.origin, timeout, self)
         if callers is None or references(args, kwargs) or self.remote_calls.any_under_way:
@@ -155,16 +158,16 @@ class CallRouter:
                 self._abandon(method, submitted)
                 raise
         reads = (stale or spec.skips_log(method)) and not logged
-        return result(callers.call(method + info.address, spec.pack(args, kwargs), reads, timeout, stale))
+        return result(callers.call(method + ref.address, spec.pack(args, kwargs), reads, timeout, stale))
 
     async def call_async(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], stale: bool) -> Any:
         """Call a method wherever the actor is and return its result, without blocking the event loop."""
 
         async def attempt(router: CallRouter, logged: bool) -> Any:
-            info = router.info
+            ref = router.info
             if ray_calls.pending and not stale:
-                await ray_calls.wait_in_loop(info.spec.origin, router)
-            if info.callers is None or references(args, kwargs) or router.remote_calls.any_under_way:
+                await ray_calls.wait_in_loop(ref.spec.origin, router)
+            if ref.callers is None or references(args, kwargs) or router.remote_calls.any_under_way:
                 submitted = router.remote_calls.call(method, args, kwargs)
                 try:
                     return await submitted
@@ -173,9 +176,9 @@ class CallRouter:
                 except BaseException:
                     router._abandon(method, submitted)
                     raise
-            reads = (stale or info.spec.skips_log(method)) and not logged
-            caller = info.callers.in_loop()
-            response = caller.call(method + info.address, info.spec.pack(args, kwargs), reads, stale)
+            reads = (stale or ref.spec.skips_log(method)) and not logged
+            caller = ref.callers.in_loop()
+            response = caller.call(method + ref.address, ref.spec.pack(args, kwargs), reads, stale)
             try:
                 await response
             except asyncio.CancelledError:
@@ -193,14 +196,16 @@ class CallRouter:
 
         def attempt(router: CallRouter) -> ray.ObjectRef:
             if isinstance(calls := router.remote_calls, MemberCalls) and calls.has_moved():
-                # If the router keeps the old location, the pool forwards the call.
+                # Switch to the new location if possible. If the router has to keep the old one, the pool forwards the
+                # call.
                 router.recover(router.info, NotHere(), repeatable=True)
             if can_restore(router.info):
                 router.probe_if_idle()
                 router.info.gateways.expect()
             return router.remote_calls.call(method, args, kwargs)
 
-        return self.with_recovery(attempt, repeatable=True)  # an attempt that raises has sent nothing
+        # Safe to repeat, because an attempt that raises has sent nothing.
+        return self.with_recovery(attempt, repeatable=True)
 
     def wait_for_ray_calls(self) -> None:
         """Wait for this thread's abandoned call through Ray and, if the actor is pooled, for all calls through Ray."""
@@ -210,7 +215,7 @@ class CallRouter:
             calls.settle()
 
     def _abandon(self, method: str, call: ray.ObjectRef) -> None:
-        """Keep this thread's later calls, by any handle, behind a call through Ray that may still be in flight."""
+        """Make this thread's later calls, through any handle, wait for an abandoned Ray call that may be in flight."""
         if not self.info.spec.only_reads(method) and self.remote_calls.any_under_way:
             ray_calls.add(self.info.spec.origin, call, self)
 
@@ -243,76 +248,84 @@ class CallRouter:
         while True:
             if not repeatable:
                 router.probe_if_idle(timeout)
-            info = router.info
+            ref = router.info
             try:
                 return attempt(router)
             except RECOVERABLE as error:
-                router = router.recover(info, error, repeatable, timeout)
+                router = router.recover(ref, error, repeatable, timeout)
 
     async def with_recovery_async(
-        self, attempt: Callable[[CallRouter, bool], Awaitable[T]], repeatable: bool = False, again: bool = False
+        self,
+        attempt: Callable[[CallRouter, bool], Awaitable[T]],
+        repeatable: bool = False,
+        retried_in_pool: bool = False,
     ) -> T:
-        """Do what `with_recovery` does without blocking the event loop. Calls keep their order through a recovery.
+        """Await ``attempt``, and repeat it at the new location whenever the actor has moved.
+
+        Recovery does not block the event loop, and calls keep their order through it.
 
         Args:
-            attempt: takes the router that reaches the actor now, and ``again``.
-            again: whether an earlier attempt has failed although the actor is still in a pool.
+            attempt: takes the router that reaches the actor now, and ``retried_in_pool``.
+            repeatable: whether ``attempt`` may run again if the actor was lost while it ran.
+            retried_in_pool: whether an earlier attempt has failed although the actor is still in a pool.
         """
         if self.info.spec.storage is not None:
             await self._probe_if_idle_async(repeatable)
-        info = self.info
-        info.awaited += 1
+        ref = self.info
+        ref.awaited += 1
         try:
-            return await attempt(self, again)
+            return await attempt(self, retried_in_pool)
         except RECOVERABLE as error:
-            if isinstance(error, LACKING) and not hasattr(error, POOL_LACKS):  # the actor's own method raised it
+            # The actor's own method raised this error, so there is nothing to recover from.
+            if isinstance(error, LACKING) and not hasattr(error, POOL_LACKS):
                 raise
             async with self._order.lock():
-                router = await in_new_thread(self.recover, info, error, repeatable)
+                router = await in_new_thread(self.recover, ref, error, repeatable)
         finally:
-            info.awaited -= 1
-        if router is not self and not (info.awaited or self.remote_calls.any_under_way):
+            ref.awaited -= 1
+        if router is not self and not (ref.awaited or self.remote_calls.any_under_way):
             self.switch_to(router.info)
         return await router.with_recovery_async(attempt, repeatable, isinstance(router.info, MemberInfo))
 
-    def recover(self, info: ObjectInfo, error: Exception, repeatable: bool, timeout: float | None = None) -> CallRouter:
-        """Return the router with which to repeat a call to ``info`` that has raised one of `RECOVERABLE`.
+    def recover(self, ref: ObjectInfo, error: Exception, repeatable: bool, timeout: float | None = None) -> CallRouter:
+        """Return the router with which to repeat a call through ``ref`` that has raised one of `RECOVERABLE`.
 
         Raises:
             ObjectStopped: the actor was lost during a call that is not ``repeatable``, so its outcome is unknown.
         """
         router = self
-        if self.info is info:
-            found = relocate(info, error, timeout)
-            if found is not info and isinstance(error, ELSEWHERE) and self._has_calls_in_flight():
+        if self.info is ref:
+            found = relocate(ref, error, timeout)
+            if found is not ref and isinstance(error, ELSEWHERE) and self._has_calls_in_flight():
                 # This router keeps the old location, because otherwise its next calls would overtake those in flight.
                 router = CallRouter(found)
                 router._order = self._order
-                router = vars(self).setdefault("_successor", router)  # atomic, so all threads get the same one
-            elif self.info is info:
+                # Setdefault is atomic, so all threads get the same successor.
+                router = vars(self).setdefault("_successor", router)
+            elif self.info is ref:
                 self.switch_to(found)
         elif not isinstance(error, (NotHere, *GONE)) and not vars(error).pop(POOL_LACKS, False):
-            raise error  # the actor's own method raised it, while another thread recovered
+            raise error  # another thread has switched the location, but this error came from the actor's own method
         if isinstance(error, GONE) and not repeatable:
-            raise unknown(info.name) from None
+            raise unknown(ref.name) from None
         return router
 
     def _has_calls_in_flight(self) -> bool:
         return bool(self.info.awaited) or self.remote_calls.any_under_way
 
-    def switch_to(self, info: ObjectInfo) -> None:
+    def switch_to(self, ref: ObjectInfo) -> None:
         """Send all later calls to a new location."""
-        if info is not self.info:
-            self.remote_calls, self.info = remote_calls_of(info), info
+        if ref is not self.info:
+            self.remote_calls, self.info = remote_calls_of(ref), ref
             self._last_used = -math.inf  # forces a probe: a pool may report a location that has been lost since
 
     def locate(self, timeout: float | None = None) -> CallRouter:
         """Return the router that reaches the actor now, even if this one has not noticed a move or a loss."""
 
         def check(router: CallRouter) -> CallRouter:
-            if not isinstance(info := router.info, MemberInfo):
-                info.expect_alive()
-            elif info.follow(timeout) is not info:
+            if not isinstance(ref := router.info, MemberInfo):
+                ref.expect_alive()
+            elif ref.follow(timeout) is not ref:
                 raise NotHere
             return router
 

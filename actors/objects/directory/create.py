@@ -1,4 +1,9 @@
-"""Objects are made: by a command of a pool, or in processes of their own, and never twice under one name."""
+"""Creates pooled and stand-alone actors, and ensures that no two actors have the same name.
+
+A pooled actor is created by a command in its pool's log, and a stand-alone actor by starting Ray actors. A name could
+be taken in either way, so the lookup and the creation run under the name's cluster-wide `NameLock`. Everything runs on
+the calling thread.
+"""
 
 from __future__ import annotations
 
@@ -29,18 +34,19 @@ from rayrdma.replication.pools.pool_machine import EXPORT, MAKE, PoolFull
 from rayrdma.replication.serde.calls import LACKING
 
 DEFAULT = "default"
-"""What ready-made objects share, unless they say otherwise."""
+"""The name of the pool that primitives use unless the user passes ``pool=``."""
 TICK = 0.05
-"""Seconds between two tries to make an object in a pool that is full."""
+"""The pause before retrying to create a pooled actor, for example because its pool was full."""
 
 
 class NewMember(NamedTuple):
-    """An object that is to be made in a pool.
+    """A request to create an actor in a pool.
 
     Attributes:
         pool: the pool's name, as the user passed it in ``pool=``.
-        pooled: its `PooledClass`, encoded.
-        storage: of the object, as it would be alone.
+        record: the actor's entry in the pool's state.
+        pooled: the actor's encoded `PooledClass`.
+        storage: the storage that the actor would have as a stand-alone actor; None if it is not stored.
     """
 
     pool: str
@@ -50,19 +56,22 @@ class NewMember(NamedTuple):
 
 
 def check_pool_name(pool: str | None) -> None:
-    """Raise UsageError if no pool can have this name."""
+    """Raise UsageError unless ``pool`` is None or a valid pool name."""
     if pool is not None and not (isinstance(pool, str) and re.fullmatch(POOL_NAME_PATTERN, pool)):
         raise UsageError(f"pool must be a name of up to 60 letters, digits and hyphens, like 'shop', not {pool!r:.80}")
 
 
 def expect_free(name: str) -> None:
-    """Raise UsageError if this is a name that pools have, or the actors of objects."""
+    """Raise UsageError if the name is reserved for pools, or for the Ray actors that host replicas and memories."""
     if name.startswith(PREFIX) or re.search(r"/(replica|memory)-\d+$", name):
-        raise UsageError(f"names as {name!r} are those of rayrdma's own actors; take another one")
+        raise UsageError(f"the name {name!r} is reserved for rayrdma's own actors; use another name")
 
 
 def known_member(pool: str, name: str, storage: Storage | None) -> MemberInfo | None:
-    """The member of this full name, if it is in the pool in which this process would make it. That takes one read."""
+    """Return the actor of this full name if it is in the given pool and this process already knows that pool.
+
+    This shortcut costs one read and takes no name lock. None means that a full lookup is needed.
+    """
     if (running := known_pool(pool_name(pool, storage))) is not None:
         with contextlib.suppress(GetTimeoutError, *ENDED):  # the caller falls back to `make_member`
             return _touched(running.find(name, timeout=FIRST_TIMEOUT_S))
@@ -70,7 +79,10 @@ def known_member(pool: str, name: str, storage: Storage | None) -> MemberInfo | 
 
 
 def _touched(found: ObjectInfo | bool | None) -> MemberInfo | None:
-    """A member that was found, if it is still there. To get it counts as a call, so its ttl is not about to be over."""
+    """Return a lookup's result if it is a pooled actor that still exists, or else None.
+
+    If the actor has a ttl, this counts as a call to it, so that it does not expire right after it was returned.
+    """
     if not isinstance(found, MemberInfo):
         return None
     with contextlib.suppress(*ENDED):
@@ -78,96 +90,111 @@ def _touched(found: ObjectInfo | bool | None) -> MemberInfo | None:
     return None
 
 
-def make_member(name: str, new: NewMember, get_if_exists: bool, meant_to_end: bool) -> ObjectInfo | None:
-    """Make an object in its pool, or get the member that has its name. None: it is one for processes of its own.
+def make_member(name: str, request: NewMember, get_if_exists: bool, meant_to_end: bool) -> ObjectInfo | None:
+    """Create an actor in its pool, or return the pooled actor that already has its name.
 
     Args:
-        name: without its namespace.
+        name: the actor's name without its namespace.
+        get_if_exists: whether to return an existing actor of this name instead of raising ValueError.
+        meant_to_end: whether to omit the notice that an actor without storage ends with its Ray cluster.
+    Returns:
+        The actor's reference, or None if the caller must use `make_alone` instead. That happens if a stand-alone actor
+        has the name, or if the pool's processes cannot import the actor's modules.
     Raises:
-        As `make` does.
+        EnvironmentProblem: the pool cannot be created or restored.
+        UsageError: an actor of another class has the name, or the pool is full.
+        ValueError: the name is taken.
     """
-    record, until = new.record, time.monotonic() + ENDS
+    record, deadline = request.record, time.monotonic() + ENDS
     while True:
         with contextlib.nullcontext() if record.namespace is None else NameLock(record.name) as lock:
-            found = False if record.namespace is None else pooled(record.name, name, new.storage, new.pool)
+            found = False if record.namespace is None else pooled(record.name, name, request.storage, request.pool)
             if found is True:
                 return None
             try:
-                info = _touched(found) if found else _make_in(open_pool(new.pool, new.storage), new, lock)
-            except LACKING:  # this job's processes may have what those of the pool lack
+                ref = _touched(found) if found else _make_in(open_pool(request.pool, request.storage), request, lock)
+            except LACKING:  # the pool's processes lack a module, but stand-alone processes of this job may have it
                 return None
             except NameLockLost:
-                info = None
+                ref = None
             except PoolFull as full:
-                if time.monotonic() + full.seconds > until:
+                if time.monotonic() + full.seconds > deadline:
                     raise
-                info = None
-            except (NotHere, *ENDED) as error:  # the pool has just ended
-                give_up(pool_name(new.pool, new.storage), error, until)
-                info = None
-        if info is not None:
+                ref = None
+            except (NotHere, *ENDED) as error:  # the pool has just ended, so retry with a new one
+                give_up(pool_name(request.pool, request.storage), error, deadline)
+                ref = None
+        if ref is not None:
             break
         time.sleep(TICK)
-    if info.facts.origin != record.origin:
-        return as_found(info, record.kind, new.storage, get_if_exists)
-    if new.storage is not None:
-        tell_where(info.pool.info.name, info.spec.storage, new.storage)
+    if ref.facts.origin != record.origin:
+        return as_found(ref, record.kind, request.storage, get_if_exists)
+    if request.storage is not None:
+        tell_where(ref.pool.info.name, ref.spec.storage, request.storage)
     elif record.namespace is not None and not meant_to_end:
         tell_that_it_ends(record.name)
-    return info
+    return ref
 
 
-def _make_in(pool: PoolInfo, new: NewMember, lock: NameLock | None) -> MemberInfo:
+def _make_in(pool: PoolInfo, request: NewMember, lock: NameLock | None) -> MemberInfo:
     def create(pooled_class: bytes) -> bytes:
         if lock is not None:
             lock.check()
-        return pool.ask(MAKE, ENCODE(new.record), pooled_class)  # type: ignore[no-any-return]
+        return pool.ask(MAKE, ENCODE(request.record), pooled_class)  # type: ignore[no-any-return]
 
-    return pool.member(create(b"") or create(new.pooled))  # the class is sent only if the pool lacks it
+    return pool.member(create(b"") or create(request.pooled))  # send the class only if the pool does not have it yet
 
 
-def as_found(info: MemberInfo, kind: str, storage: Storage | None, get_if_exists: bool) -> MemberInfo:
-    """The member that has the name of an object which was to be made. Raises as `make` does."""
+def as_found(ref: MemberInfo, kind: str, storage: Storage | None, get_if_exists: bool) -> MemberInfo:
+    """Return the existing pooled actor that was found under the name of an actor being created.
+
+    Raises:
+        ValueError: ``get_if_exists`` is False.
+        UsageError: the existing actor has another class.
+    """
     if not get_if_exists:
-        raise taken(info.name)
-    expect_kind(info, kind)
+        raise taken(ref.name)
+    expect_kind(ref, kind)
     if storage is not None:
-        tell_where(info.name, info.spec.storage, storage)
-    return info
+        tell_where(ref.name, ref.spec.storage, storage)
+    return ref
 
 
 def make_alone(name: str, spec: ObjectSpec, get_if_exists: bool, meant_to_end: bool) -> ObjectInfo:
-    """As `make`, unless a pool has the name."""
-    full = full_name(spec.namespace or "", name)
+    """Create a stand-alone actor with `make`, unless a pooled actor has the name. Then apply `as_found` to that one."""
+    qualified_name = full_name(spec.namespace or "", name)
     if spec.namespace is None:
         return make(name, spec, DIRECTORY, get_if_exists, meant_to_end)
     deadline = time.monotonic() + ENDS
-    while full in named():
+    while qualified_name in named():
         try:
             return make(name, spec, DIRECTORY, get_if_exists, meant_to_end)
-        except RayActorError as error:  # the actor that has the name is ending
-            give_up(full, error, deadline)
+        except RayActorError as error:  # the actor that has the name is shutting down, so wait for the name to be free
+            give_up(qualified_name, error, deadline)
     while True:
-        with contextlib.suppress(NameLockLost), NameLock(full) as lock:
-            if (found := _touched(pooled(full, name, spec.storage))) is not None:
+        with contextlib.suppress(NameLockLost), NameLock(qualified_name) as lock:
+            if (found := _touched(pooled(qualified_name, name, spec.storage))) is not None:
                 return as_found(found, spec.kind, spec.storage, get_if_exists)
             lock.check()
             return make(name, spec, DIRECTORY, get_if_exists, meant_to_end)
 
 
-def leave_pool(info: MemberInfo, why: str) -> ObjectInfo:
-    """Give a member processes of its own."""
-    move_out(DIRECTORY, info.pool, info.facts.origin, why)
-    return info.follow()
+def leave_pool(ref: MemberInfo, reason: str) -> ObjectInfo:
+    """Move a pooled actor out of its pool, and return the reference to the stand-alone actor that it becomes."""
+    move_out(DIRECTORY, ref.pool, ref.facts.origin, reason)
+    return ref.follow()
 
 
-def leave_for_modules(info: MemberInfo) -> ObjectInfo | None:
-    """The same for a member whose pool lacks a module; None: this job's processes would lack one, too."""
-    if not ray.is_initialized() or info.pool.info.spec.job == this_job():
+def leave_for_modules(ref: MemberInfo) -> ObjectInfo | None:
+    """Move an actor out of a pool whose processes lack a module that it needs, and return its new reference.
+
+    Return None, without moving the actor, if processes of the current job could not load it either.
+    """
+    if not ray.is_initialized() or ref.pool.info.spec.job == this_job():
         return None
     try:
-        if (export := info.pool.ask(EXPORT, info.facts.origin)) is not None:
-            as_alone(info.pool, export)
+        if (export := ref.pool.ask(EXPORT, ref.facts.origin)) is not None:
+            as_alone(ref.pool, export)
     except EnvironmentProblem:
         return None
-    return leave_pool(info, LACKS)
+    return leave_pool(ref, LACKS)

@@ -1,4 +1,11 @@
-"""Objects by their names, alive or stored: for programs, and for the couriers of messages."""
+"""Looks up actors by name, and restores them from storage if they are not running.
+
+`rayrdma.get_actor` and the outbox dispatcher both use these lookups. The order is: the running pools, the running
+stand-alone actors, the stored stand-alone actors, and the stored pools.
+
+Everything runs on the calling thread, without locks. Concurrent restores of one actor are safe, because Ray gives its
+name to only one manager.
+"""
 
 from __future__ import annotations
 
@@ -58,119 +65,132 @@ from rayrdma.storage.paths import place_of, storage_path_of, without_keys
 def find_or_restore(
     name: str, namespace: str | None, storage_path: str | Path | None, take_over: bool = False
 ) -> ObjectInfo:
-    """The object that `rayrdma.get_actor` gives a handle of.
+    """Return the actor of this name, and restore it if it is stored but not running. This backs `rayrdma.get_actor`.
 
     Raises:
-        UsageError: no object can have that name.
-        ValueError: there is none, as `ray.get_actor` says it.
+        UsageError: the name is invalid.
+        ValueError: no such actor exists. `ray.get_actor` raises the same type.
         EnvironmentProblem: the result depends on a pool whose storage fails.
     """
-    space, short = split(name, namespace)
-    name = full_name(space, short)
-    if (info := _alive(name, short)) is not None:
-        return info
+    actor_namespace, short_name = split(name, namespace)
+    name = full_name(actor_namespace, short_name)
+    if (ref := _alive(name, short_name)) is not None:
+        return ref
     storage = storage_of(name, storage_path)
-    if storage is not None and (info := inside(_restore, short, space, storage_path, storage, take_over)) is not None:
-        return info
+    if (
+        storage is not None
+        and (ref := inside(_restore, short_name, actor_namespace, storage_path, storage, take_over)) is not None
+    ):
+        return ref
     similar = [] if storage is None else [each for each in similar_names(storage.place) if not each.startswith(PREFIX)]
-    stored = f"; similar ones that are stored: {', '.join(similar)}" if similar else ""
+    stored = f"; similar stored names: {', '.join(similar)}" if similar else ""
     raise ValueError(f"there is no replicated actor {name!r}; there are {some_names()}{stored}")
 
 
-def _alive(name: str, short: str) -> ObjectInfo | None:
-    """The object of this Ray that has a full name, or its ``short`` form in all namespaces."""
+def _alive(name: str, short_name: str) -> ObjectInfo | None:
+    """Return the running actor of this full name, pooled or stand-alone, or None if there is none.
+
+    An actor that is visible from every namespace also matches by ``short_name``, the name without a namespace.
+    """
     deadline = time.monotonic() + ENDS
     while True:
-        there = named()
-        if (member := find_member(name, short, there)) is not None:  # N2: it is in its pool until it has arrived
+        running_names = named()
+        # Search the pools first: an actor that is moving out belongs to its pool until the move is complete (rule N2).
+        if (member := find_member(name, short_name, running_names)) is not None:
             return member
         try:
-            return find(name) if name in there else of_all(short, there)
-        except ValueError:  # it has just been stopped
+            return find(name) if name in running_names else of_all(short_name, running_names)
+        except ValueError:  # the actor has just been stopped
             return None
-        except RayActorError as error:  # it is ending, and still has its name
+        except RayActorError as error:  # the actor is shutting down, but still holds its name
             give_up(name, error, deadline)
 
 
 def _restore(
-    name: str, space: str, storage_path: str | Path | None, storage: Storage, take_over: bool
+    name: str, actor_namespace: str, storage_path: str | Path | None, storage: Storage, take_over: bool
 ) -> ObjectInfo | None:
-    """The object that is stored under a name, and does not run here; None: there is none."""
+    """Restore the actor that is stored under this name and return its reference, or None if none is stored."""
     storage = replace(storage, take_over=take_over)
     if (stored := read_description(storage.place)) is None:
         return _restore_member(storage.name, name, storage)
     if stored.name != storage.name:
         raise EnvironmentProblem(
-            f"{storage.where} has the files of {stored.name!r}; to copy an object use rayrdma backup and restore"
+            f"{storage.where} has the files of {stored.name!r}; to copy an actor, use rayrdma backup and restore"
         )
     if stored.settings is None:
-        raise ValueError(f"{name!r} is stored, but not alive; to go on make the {stored.kind} again")
-    said_here = msgspec.structs.replace(stored.settings, keep=None)  # if `init` says nothing, that stays as it was
-    said = storage_of(stored.name, storage_path, said_here)
-    assert said is not None
-    storage = replace(said, take_over=take_over)
+        raise ValueError(f"{name!r} is stored but not running; to restore it, create the {stored.kind} again")
+    # Clear ``keep``, so that the stored retention stays in force unless `rayrdma.init` has set a new one.
+    stored_settings = msgspec.structs.replace(stored.settings, keep=None)
+    configured = storage_of(stored.name, storage_path, stored_settings)
+    assert configured is not None
+    storage = replace(configured, take_over=take_over)
     if stored.kind == POOL:
         forget(pool_name(stored.name.removeprefix(PREFIX), storage))
         return open_pool(stored.name.removeprefix(PREFIX), storage).info
-    return make(name, spec_of(stored.kind, b"", NO_CODE, stored.settings, storage, space), DIRECTORY, True)
+    return make(name, spec_of(stored.kind, b"", NO_CODE, stored.settings, storage, actor_namespace), DIRECTORY, True)
 
 
 def _restore_member(
-    name: str, short: str, storage: Storage, pool: str = "", asked: Collection[str] = ()
+    name: str, short_name: str, storage: Storage, pool: str = "", already_searched: Collection[str] = ()
 ) -> MemberInfo | None:
-    """The member of a stored pool. Unless that runs here, or is named ``pool``, it is only read at first.
+    """Find an actor in the stored pools, restore its pool and return its reference. Return None if no pool has it.
+
+    A pool that is not running is restored only if its files list the name, or if it is the one named ``pool``.
 
     Args:
-        asked: pools of this Ray that have said that they have none.
+        already_searched: the running pools that have already reported that they do not have the actor.
     """
-    until = time.monotonic() + ENDS
+    deadline = time.monotonic() + ENDS
     while True:
         try:
-            for stored, place in stored_pools(storage_path_of(storage.place), ended=True).items():
-                its = stored.removeprefix(PREFIX)
-                if (running := pool_name(its, storage)) in asked or not is_stored(place):
+            for stored, location in stored_pools(storage_path_of(storage.place), ended=True).items():
+                stored_pool = stored.removeprefix(PREFIX)
+                if (running := pool_name(stored_pool, storage)) in already_searched or not is_stored(location):
                     continue
-                if its == pool or running in named() or name in stored_names(place):
-                    found = find_in_pool(open_pool(its, storage), name, short)
+                if stored_pool == pool or running in named() or name in stored_names(location):
+                    found = find_in_pool(open_pool(stored_pool, storage), name, short_name)
                     if isinstance(found, MemberInfo):
                         return found
             return None
         except ENDED as error:
-            give_up(running, error, until)
+            give_up(running, error, deadline)
 
 
-def pooled(name: str, short: str, storage: Storage | None, pool: str = "") -> MemberInfo | bool:
-    """The member that has a full name, alive or stored; else whether an object with processes of its own has it.
+def pooled(name: str, short_name: str, storage: Storage | None, pool: str = "") -> MemberInfo | bool:
+    """Return the pooled actor of this full name, running or stored. Otherwise return whether a stand-alone one has it.
 
     Args:
-        short: the name without its namespace.
-        storage: where an object of this name would be stored.
+        short_name: the name without its namespace.
+        storage: where an actor of this name would be stored; None to search only running actors.
         pool: the name of the pool that the actor would be created in, or empty.
     """
-    there = named()
-    if (member := find_member(name, short, there)) is not None:
+    running_names = named()
+    if (member := find_member(name, short_name, running_names)) is not None:
         return member
-    asked = [running for running in pools_among(there) if known_pool(running)]
-    if name in there or of_all(short, there) is not None:
+    already_searched = [running for running in pools_among(running_names) if known_pool(running)]
+    if name in running_names or of_all(short_name, running_names) is not None:
         return True
     return storage is not None and (
-        is_stored(storage.place) or _restore_member(name, short, storage, pool, asked) or False
+        is_stored(storage.place) or _restore_member(name, short_name, storage, pool, already_searched) or False
     )
 
 
 def open_pool(pool: str, beside: Storage | None) -> PoolInfo:
-    """The pool of a name, which is made or restored if it does not run.
+    """Return the pool of this name, and create or restore it if it is not running.
 
     Args:
-        beside: the storage of an object that is to be in it.
+        pool: the pool's name, as the user passed it in ``pool=``.
+        beside: the storage of an actor that belongs in the pool. The pool is stored under the same storage path.
     """
     name = pool_name(pool, beside)
     if (known := known_pool(name)) is not None:
         return known
     storage, settings = None, USUAL
     if beside is not None:
-        said = beside.settings or USUAL
-        settings = msgspec.structs.replace(USUAL, flush_seconds=said.flush_seconds, keep=said.keep)
+        member_settings = beside.settings or USUAL
+        settings = msgspec.structs.replace(
+            USUAL, flush_seconds=member_settings.flush_seconds, keep=member_settings.keep
+        )
         storage = replace(beside.of(PREFIX + pool, settings), take_over=beside.take_over)
     spec = spec_of(POOL, EMPTY, NO_CODE, settings, storage, None)
     return remember(pool_of(make(name, spec, DIRECTORY, True)))
@@ -179,7 +199,7 @@ def open_pool(pool: str, beside: Storage | None) -> PoolInfo:
 def spec_of(
     kind: str, first: bytes, code: ClassCode, settings: Settings, storage: Storage | None, namespace: str | None
 ) -> ObjectSpec:
-    """An object of these settings."""
+    """Choose nodes for a new actor, and return its spec."""
     needs = Needs(settings.resources, settings.labels)
     return ObjectSpec(
         kind,
@@ -202,10 +222,12 @@ def spec_of(
 
 @dataclass(frozen=True)
 class NamedObject:
-    """What `rayrdma.get_actor` gives inside a replicated method: whichever object has a name, now or later.
+    """The result of `rayrdma.get_actor` inside a replicated method: a name that is resolved when a message is sent.
+
+    The name refers to whichever actor has it when the message is delivered.
 
     Attributes:
-        _name: with its namespace, which may be empty; or without one, for that of the sender.
+        _name: the actor's name with its namespace, which may be empty. A name without one is in the sender's namespace.
     """
 
     _name: str
@@ -218,21 +240,21 @@ class NamedObject:
 
 @dataclass(frozen=True)
 class NamedMethod:
-    """A method of a `NamedObject`. It takes messages, and no calls."""
+    """A method of a `NamedObject`. It can be the target of `rayrdma.send`, but cannot be called."""
 
     object: str
     name: str
 
     def __call__(self, *args: Any, **kwargs: Any) -> None:
         expect_outside()
-        raise UsageError(f"this is only the name {self.object!r}; rayrdma.get_actor gives a handle that can be called")
+        raise UsageError(f"this is only the name {self.object!r}, not a handle; get a handle with rayrdma.get_actor")
 
     remote = options = call_async = __call__
 
 
-def receiver_of(info: ObjectInfo) -> Receiver:
-    """An object as messages name it, in this cluster and in later ones."""
-    return Receiver(info.name, info.spec.origin, _storage_path(info.spec))
+def receiver_of(ref: ObjectInfo) -> Receiver:
+    """Return the `Receiver` that identifies an actor in messages. It stays valid after a restore in another cluster."""
+    return Receiver(ref.name, ref.spec.origin, _storage_path(ref.spec))
 
 
 def _storage_path(spec: ObjectSpec) -> str:
@@ -240,42 +262,53 @@ def _storage_path(spec: ObjectSpec) -> str:
 
 
 def find_receiver(receiver: Receiver, sender: ObjectSpec) -> ObjectInfo | None:
-    """The object that gets a message, which is restored if need be; None: it was stopped, or has ended with its Ray.
+    """Return the actor that a message is addressed to, and restore it if necessary.
+
+    Return None if the actor is gone for good: it was stopped, or it had no storage and ended with its Ray cluster.
 
     Raises:
-        ValueError, EnvironmentProblem: it is not there now, and may be later.
+        ValueError, EnvironmentProblem: the actor cannot be found now, but a later attempt may succeed.
     """
-    space, said, name = receiver.name.rpartition(SEPARATOR)
+    actor_namespace, has_namespace, name = receiver.name.rpartition(SEPARATOR)
     if not receiver.origin:
-        return find_or_restore(name, space if said else _namespace(sender), _storage_path(sender) or None)
-    info = known_origin(receiver.name, receiver.origin) or _alive(receiver.name, receiver.name)
-    if info is None and receiver.storage_path:
-        # Both may have been copied to another folder since.
+        return find_or_restore(
+            name, actor_namespace if has_namespace else _namespace(sender), _storage_path(sender) or None
+        )
+    ref = known_origin(receiver.name, receiver.origin) or _alive(receiver.name, receiver.name)
+    if ref is None and receiver.storage_path:
+        # Try the sender's storage path first, because both actors may have been copied to another path since.
         paths = [path for path in dict.fromkeys((_storage_path(sender), receiver.storage_path)) if path]
         for path in paths:
-            if info is None and (storage := storage_of(receiver.name, path)) is not None:
-                info = _restore(name, space, path, storage, False)
-        if info is None and not _was_stored(receiver, paths):
-            raise EnvironmentProblem(f"it is neither alive nor in {without_keys(receiver.storage_path)}")
-    return info if info is not None and info.spec.origin == receiver.origin else None  # M2
+            if ref is None and (storage := storage_of(receiver.name, path)) is not None:
+                ref = _restore(name, actor_namespace, path, storage, False)
+        if ref is None and not _was_stored(receiver, paths):
+            raise EnvironmentProblem(
+                f"the receiver is neither running nor stored in {without_keys(receiver.storage_path)}"
+            )
+    # A newer actor with the same name but another actor id is a different receiver (rule M2 of message delivery).
+    return ref if ref is not None and ref.spec.origin == receiver.origin else None
 
 
 def _was_stored(receiver: Receiver, paths: list[str]) -> bool:
-    """Whether a receiver that is not stored was stopped. Else its storage may only be away."""
-    if len(receiver.origin) == ORIGIN and stored_pools(receiver.storage_path, ended=True):  # it was made in a pool
+    """Return whether the storage has traces of a receiver that cannot be restored, which shows that it was stopped.
+
+    Without traces, the storage may merely be unavailable, for example unmounted.
+    """
+    # An id of this length belongs to an actor created in a pool, which has no files of its own.
+    if len(receiver.origin) == ORIGIN and stored_pools(receiver.storage_path, ended=True):
         return True
     return any(files_in(place_of(path, receiver.name)).carry_out(Epochs()) for path in paths)
 
 
 def _namespace(spec: ObjectSpec) -> str | None:
-    """That of an object, also if it was restored by its full name; None: that of the job which made it."""
+    """Return an actor's namespace, even if it was restored by its full name. None means that of the current job."""
     return spec.namespace if spec.storage is None else spec.storage.name.rpartition(SEPARATOR)[0]
 
 
 class ClusterDirectory:
-    """The implementation of `Directory`: the one place that connects the background services to this module's lookups.
+    """The implementation of `Directory`, which connects the background services to this module's lookups.
 
-    It is defined here because the dependency is mutual: a lookup may restore an actor, which needs a directory.
+    It is defined here because the dependency is mutual: a lookup may restore an actor, which needs a `Directory`.
     """
 
     build_spec = staticmethod(spec_of)
@@ -287,11 +320,16 @@ class ClusterDirectory:
         return Courier(find_receiver, outboxes, calls, folder, spec)
 
     def start_pool_controller(
-        self, name: str, spec: ObjectSpec, home: str, stop_pool: Callable[[], None], is_active: Callable[[], bool]
+        self,
+        name: str,
+        spec: ObjectSpec,
+        directory_name: str,
+        stop_pool: Callable[[], None],
+        is_active: Callable[[], bool],
     ) -> None:
         """Start the controller of a pool."""
-        PoolKeeper(self, name, spec, home, stop_pool, is_active)
+        PoolKeeper(self, name, spec, directory_name, stop_pool, is_active)
 
 
 DIRECTORY: Directory = ClusterDirectory()
-"""The directory to pass to every new actor and joined replica."""
+"""The `Directory` to pass to every new manager, replica actor and joined replica."""

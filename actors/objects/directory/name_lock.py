@@ -1,8 +1,8 @@
 """A cluster-wide lock per actor name, because a name may be taken in any pool or by a stand-alone actor.
 
-The lock is a lease in Ray's key-value store. Its holder renews it for as long as it needs, which includes the restore
-of a pool. A waiter takes it over once the renewals have stopped. The holder may only have been paused, so it calls
-`NameLock.check` immediately before it takes the name.
+The lock is a lease in Ray's key-value store. A background thread of the holder renews it for as long as needed, which
+may include the restore of a pool. A waiter takes the lock over once the renewals have stopped. The holder may only have
+been paused, so it calls `NameLock.check` immediately before it takes the name.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from rayrdma.actors.ray_support.nodes import NAMESPACE
 from rayrdma.model.errors import EnvironmentProblem
 
 LEASE_S = 5.0
-"""How long a holder may be silent before it counts as dead."""
+"""How long a holder may go without renewing its lease before a waiter takes the lock over."""
 RENEWALS_PER_LEASE = 10
 POLL_INTERVAL_S = 0.005
 
@@ -37,7 +37,8 @@ class NameLock:
         self._key = b"name " + blake2b(name.encode(), digest_size=16).digest()
         self._token = uuid.uuid4().bytes
         self._released = threading.Event()
-        self._requested_at = 0.0  # no later than the acquisition
+        # The monotonic time just before the lock was acquired; the lease cannot have begun earlier.
+        self._requested_at = 0.0
 
     def __enter__(self) -> NameLock:
         head().expect()
@@ -59,7 +60,7 @@ class NameLock:
         return time.monotonic() < self._requested_at + LEASE_S / 2 or _get(self._key) == self._token
 
     def _acquire(self) -> None:
-        seen: tuple[bytes, bytes | None] | None = None  # the holder, and its latest renewal
+        seen: tuple[bytes, bytes | None] | None = None  # the holder's token and latest renewal, as last observed
         silent_s, takeovers = 0.0, 0
         while True:
             self._requested_at = began = time.monotonic()
@@ -74,14 +75,15 @@ class NameLock:
                     return
                 silent_s, takeovers = 0.0, takeovers + 1
             time.sleep(POLL_INTERVAL_S)
-            # While Ray's head or this process stands still, no renewal can be seen.
+            # Cap each step: while Ray's head or this process is paused, no renewal can be observed, so that time must
+            # not count.
             silent_s += min(time.monotonic() - began, LEASE_S / RENEWALS_PER_LEASE)
 
     def _take_over(self, holder: bytes, attempt: int) -> bool:
-        """Replace a silent holder, unless another waiter does.
+        """Try to replace a holder whose lease has expired. Return False if another waiter wins.
 
-        The store has no compare-and-swap, so waiters compete for a marker. It stays, because a slow waiter could
-        otherwise win it again. If the winner dies, the next attempt uses another marker.
+        The store has no compare-and-swap, so waiters compete to create a marker key. The marker is never deleted,
+        because a slow waiter could otherwise win it again. If the winner dies, the next attempt uses another marker.
         """
         if not _put_if_absent(b"name takeover %d " % attempt + holder, b"") or _get(self._key) != holder:
             return False
@@ -101,7 +103,7 @@ class NameLock:
 
 
 def _renewal_key(token: bytes) -> bytes:
-    """Return the key of a holder's renewals. On the lock's own key, a late renewal would overwrite a successor."""
+    """Return the key for a holder's renewals. It is not the lock's key, so a late renewal cannot evict a successor."""
     return b"name renewal " + token
 
 

@@ -26,8 +26,8 @@ def split(name: str, namespace: str | None = None) -> tuple[str, str]:
     A full name (``vision::settings``) is returned unchanged, with an empty namespace.
 
     Args:
-        namespace: the namespace that the user specified. None means that of the current job; empty means the one that
-            all jobs without a namespace share.
+        namespace: the namespace that the user specified. None means the current job's namespace; an empty string means
+            the one shared by all jobs that have not set a namespace.
     """
     expect_name(name, namespace)
     forks.expect_ray()

@@ -1,8 +1,11 @@
-"""The pools of a Ray cluster, and the lookup of a name among their members.
+"""Tracks the pools of a Ray cluster, and looks up a name among their members.
 
 A pool responds only once its state is stored. Lookups are no exception: if one revealed an unstored stop, the name
-could be taken again, and the next cluster would restore both actors. So a lookup does not wait for one pool at a time.
-It asks them in rounds, and ends as soon as the name is found anywhere. Only "not found" needs every pool's response.
+could be taken again, and the next cluster would restore both actors. A pool with slow storage can therefore block, so a
+lookup does not wait for one pool at a time. It queries them in rounds, and ends as soon as the name is found anywhere.
+Only "not found" needs every pool's response.
+
+Everything runs on the calling thread. The cache of known pools is a plain dict without a lock.
 """
 
 from __future__ import annotations
@@ -32,55 +35,58 @@ from rayrdma.storage.journal import Moved
 from rayrdma.storage.paths import storage_path_of
 
 ENDED = ObjectStopped, RayActorError, ActorUnschedulableError, MajorityLost, Moved, NotRestored
-"""What a pool raises that has no members in this Ray any more."""
+"""The errors that mean that a pool is no longer running in this Ray cluster."""
 ENDS = 30.0
-"""The most seconds that anybody waits for a pool to end, or to have room."""
+"""How long a lookup or a creation keeps retrying while an actor or pool is shutting down, or a pool is full."""
 RETRY_DELAY_S = 0.05
-"""The pause before the next lookup of an actor that is ending."""
+"""The pause before the next lookup of an actor that is shutting down."""
 FIRST_TIMEOUT_S = 0.5
-"""How long a lookup waits for one pool before it tries the others. Each round doubles it, so a slow pool responds."""
+"""How long a lookup first waits for each pool. The timeout doubles every round, so a slow pool gets to respond."""
 SLOW_LOOKUP_S = 7.0
 """After this time a lookup raises if it waits only for pools whose storage fails. Otherwise it logs a warning."""
 
 logger = logging.getLogger(__name__)
 
 _known: dict[str, tuple[tuple[str, str] | None, PoolInfo]] = {}
-"""The pools that this process has found, each with the connection to Ray that it had then."""
+"""The pools that this process has found, by name, each with the connection to Ray through which it was found."""
 
 
 def pool_name(pool: str, storage: Storage | None) -> str:
-    """What a pool is called in its Ray. Each storage has pools of its own."""
+    """Return a pool's Ray actor name. It includes a hash of the storage path, because each path has its own pools."""
     path = "" if storage is None else storage_path_of(storage.place)
-    where = path and f".{blake2b(path.encode(), digest_size=4).hexdigest()}"
-    return f"{PREFIX}{pool}{where}"
+    suffix = path and f".{blake2b(path.encode(), digest_size=4).hexdigest()}"
+    return f"{PREFIX}{pool}{suffix}"
 
 
 def known_pool(name: str) -> PoolInfo | None:
-    """The pool of this name, if this process has found one. It may have ended since."""
-    found, pool = _known.get(name, (None, None))
-    return pool if found == connection() else None
+    """Return the cached pool of this Ray actor name, or None. The pool may have stopped since it was cached."""
+    cached_connection, pool = _known.get(name, (None, None))
+    return pool if cached_connection == connection() else None
 
 
 def remember(pool: PoolInfo) -> PoolInfo:
-    """Have `known_pool` give a pool."""
+    """Cache a pool for `known_pool`, and return it."""
     _known[pool.info.name] = connection(), pool
     return pool
 
 
 def forget(name: str) -> None:
-    """The pool of this name has ended."""
+    """Remove the pool of this Ray actor name from the cache, because it has stopped."""
     _known.pop(name, None)
 
 
-def give_up(name: str, error: Exception, until: float) -> None:
-    """Make way for the next pool of a name, after this one has raised an error of `ENDED`; or raise that.
+def give_up(name: str, error: Exception, deadline: float) -> None:
+    """Prepare a retry after an actor or pool has raised one of `ENDED`: clear away its remains, and pause briefly.
 
     Args:
-        until: it is raised after this time.
+        name: the Ray actor name of the actor or pool.
+        error: the error that it raised. It is raised again if it is NotRestored, which a retry cannot fix.
+        deadline: the monotonic time after which any ``error`` is raised again.
     """
-    if isinstance(error, NotRestored) or time.monotonic() > until:
+    if isinstance(error, NotRestored) or time.monotonic() > deadline:
         raise error
-    if isinstance(error, MajorityLost):  # not by stop(), which would end what is stored, too
+    # Kill the Ray actors directly, because stop() would also delete the stored state.
+    if isinstance(error, MajorityLost):
         end(name)
         with contextlib.suppress(ValueError):
             ray.kill(ray.get_actor(name, namespace=NAMESPACE))
@@ -88,61 +94,66 @@ def give_up(name: str, error: Exception, until: float) -> None:
     time.sleep(RETRY_DELAY_S)
 
 
-def _find_in(pool: str, name: str, short: str, timeout: float) -> MemberInfo | bool:
+def _find_in(pool: str, name: str, short_name: str, timeout: float) -> MemberInfo | bool:
     if (known := known_pool(pool)) is not None:
         with contextlib.suppress(*ENDED):
-            return known.find(name, short, timeout=timeout)
+            return known.find(name, short_name, timeout=timeout)
         forget(pool)
     with contextlib.suppress(ValueError, *ENDED):
-        return remember(pool_of(find(pool))).find(name, short, timeout=timeout)
+        return remember(pool_of(find(pool))).find(name, short_name, timeout=timeout)
     return False
 
 
-def find_member(name: str, short: str, there: set[str], wait: bool = True) -> MemberInfo | None:
-    """Return the member of this full name in any pool, or of the ``short`` name if all namespaces have it.
+def find_member(name: str, short_name: str, running: set[str], wait: bool = True) -> MemberInfo | None:
+    """Return the actor of this full name from any running pool, or None if no pool has it.
 
     Args:
-        there: the names of all our actors. They are brought up to date if the member has just got some.
+        short_name: the name without its namespace, which matches a member that is visible from every namespace.
+        running: the names of rayrdma's running Ray actors. The set is updated in place if the actor has just moved out.
         wait: if False, raise GetTimeoutError instead of starting a second round.
     Raises:
         EnvironmentProblem: the result depends on a pool whose storage fails.
     """
-    pending, moved = pools_among(there), False
+    pending, moved = pools_among(running), False
     timeouts = _round_timeouts(name, pending)
     while True:
         timeout = next(timeouts)
         for pool in pending.copy():
             with contextlib.suppress(GetTimeoutError):
-                if isinstance(found := _find_in(pool, name, short, timeout), MemberInfo):
+                if isinstance(found := _find_in(pool, name, short_name, timeout), MemberInfo):
                     return found
                 pending.remove(pool)
                 if found:
                     moved = True
-                    there |= named()
-        if not pending or _is_stand_alone(name, short, there, moved):
+                    running |= named()
+        if not pending or _is_stand_alone(name, short_name, running, moved):
             return None
         if not wait:
             raise GetTimeoutError(f"the pool {pending[0]!r} has not responded")
 
 
-def find_in_pool(pool: PoolInfo, name: str, short: str) -> MemberInfo | bool:
-    """Return what `PoolInfo.find` does. Wait for a busy pool, but raise EnvironmentProblem if its storage fails."""
+def find_in_pool(pool: PoolInfo, name: str, short_name: str) -> MemberInfo | bool:
+    """Return the pool's member of this name or, if there is none, whether an actor of this name has moved out.
+
+    Wait for a busy pool, but raise EnvironmentProblem if the pool's storage fails.
+    """
     timeouts = _round_timeouts(name, [pool.info.name])
     while True:
         timeout = next(timeouts)
         with contextlib.suppress(GetTimeoutError):
-            return pool.find(name, short, timeout=timeout)
+            return pool.find(name, short_name, timeout=timeout)
 
 
-def _is_stand_alone(name: str, short: str, there: Collection[str], moved: bool) -> bool:
+def _is_stand_alone(name: str, short_name: str, running: Collection[str], moved: bool) -> bool:
     """Return whether a stand-alone actor has the name, so that no pool can have it.
 
     Args:
-        moved: whether a pool has confirmed the move of this name. Until then a moving actor is in its pool (N2).
+        moved: whether a pool has confirmed that this actor has moved out. Until then, an actor that is moving still
+            belongs to its pool (rule N2).
     """
     with contextlib.suppress(ValueError, *ENDED):
-        info = find(name) if name in there else of_all(short, there)
-        return info is not None and (moved or not info.spec.moved)
+        ref = find(name) if name in running else of_all(short_name, running)
+        return ref is not None and (moved or not ref.spec.moved)
     return False
 
 
@@ -170,28 +181,29 @@ def _round_timeouts(name: str, pending: list[str]) -> Iterator[float]:
 
 
 def _storage_failure(pool: str) -> str:
-    """Return why a pool cannot store its calls, or an empty string."""
-    failures = failures_in(gateways_of(pool).values())  # not by `status`, whose callers queue behind each other
+    """Return why a pool cannot write to its storage, or an empty string if no such failure is reported."""
+    # Avoid `status` here, because a gateway serves status requests one at a time.
+    failures = failures_in(gateways_of(pool).values())
     return next((failure.cause for failure in failures if failure.job == STORAGE_JOB), "")
 
 
-def known_origin(name: str, origin: str) -> MemberInfo | None:
-    """The member of this name and origin, if it is in a pool that this process has found. That takes no call of Ray."""
+def known_origin(name: str, actor_id: str) -> MemberInfo | None:
+    """Return the pooled actor with this name and actor id from the cached pools, or None. No Ray lookup is needed."""
     for pool in filter(None, map(known_pool, list(_known))):
         with contextlib.suppress(GetTimeoutError, *ENDED):  # the caller falls back to `find_member`
             found = pool.find(name, timeout=FIRST_TIMEOUT_S)
-            if isinstance(found, MemberInfo) and found.facts.origin == origin:
+            if isinstance(found, MemberInfo) and found.facts.origin == actor_id:
                 return found
     return None
 
 
-def pools_among(there: Iterable[str]) -> list[str]:
-    """Those of these names of actors that pools have."""
-    return sorted(name for name in there if name.startswith(PREFIX) and "/" not in name)
+def pools_among(running: Iterable[str]) -> list[str]:
+    """Return, sorted, those Ray actor names that belong to the managers of pools."""
+    return sorted(name for name in running if name.startswith(PREFIX) and "/" not in name)
 
 
 def some_names() -> str:
-    """For an error: which objects there are."""
+    """Return a short list of the running actors' names, pooled ones included, for use in an error message."""
     found = {name for name in names() if not name.startswith(PREFIX)}
     for pool in pools_among(named()):
         with contextlib.suppress(ValueError, GetTimeoutError, *ENDED):

@@ -1,4 +1,4 @@
-"""For programs outside of the cluster, which reach it by Ray Client, as in ``ray.init("ray://...")``."""
+"""Supports programs outside the cluster that connect through Ray Client, as in ``ray.init("ray://...")``."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ T = TypeVar("T")
 
 
 def inside(function: Callable[..., T], *args: Any) -> T:
-    """What a function returns that has to run on a machine of the cluster: there, if this is none."""
+    """Run a function on a cluster node and return its result: as a Ray task under Ray Client, otherwise directly."""
     forks.expect_ray()
     if client.is_connected():
         return ray.get(ray.remote(num_cpus=0)(function).remote(*args))  # type: ignore[no-any-return]

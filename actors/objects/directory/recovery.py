@@ -1,7 +1,9 @@
-"""Finds an actor again after a call has failed: it may have left its pool, or it may be lost and have to be restored.
+"""Finds an actor again after a call has failed: it may have left its pool, or it may be lost and need a restore.
 
-`relocate` is the one recovery step behind every feature of a handle. Sessions do not survive a restore, so a command
-that was in flight at the loss raises an error: nobody knows whether it was executed.
+`relocate` is the single recovery step behind every feature of a handle. Sessions do not survive a restore, so a command
+that was in flight when the actor was lost raises an error: whether it was executed is unknown.
+
+The functions block the calling thread and take no locks.
 """
 
 from __future__ import annotations
@@ -38,120 +40,120 @@ from rayrdma.storage.journal import Moved
 from rayrdma.storage.paths import places_in, without_keys
 
 GONE = ActorDiedError, ActorUnschedulableError, MajorityLost
-"""What a call raises if its actor has no processes any more. The call may have been executed."""
+"""The errors that a call raises if its actor's processes are gone. The call may have been executed."""
 ELSEWHERE = NotHere, *LACKING
-"""What a call raises if it may have to be made outside the pool. The call was not executed."""
+"""The errors that a call raises if it may have to be repeated outside the actor's pool. The call was not executed."""
 RECOVERABLE = *GONE, *ELSEWHERE
 TEARDOWN_TIMEOUT_S = 30.0
-"""Time that the remaining processes of a lost actor have to end."""
+"""How long a restore waits for the remaining processes of a lost actor to exit."""
 TEARDOWN_POLL_S = 0.2
 PROBE_TIMEOUT_S = 2.0
 
 
 class ActorLost(ObjectStopped):
-    """A stored actor has lost its processes. As far as is known it was not stopped, so a later call may succeed."""
+    """A stored actor has lost its processes. It is not known to have been stopped, so a later call may succeed."""
 
 
-def can_restore(info: ObjectInfo) -> bool:
-    """Return whether an actor is stored and this process is connected to Ray. No Ray is started for a restore."""
-    return info.spec.storage is not None and ray.is_initialized() and not forks.ray_stayed
+def can_restore(ref: ObjectInfo) -> bool:
+    """Return whether the actor is stored and this process is connected to Ray. A restore never starts Ray itself."""
+    return ref.spec.storage is not None and ray.is_initialized() and not forks.ray_stayed
 
 
-def is_final(info: ObjectInfo, error: BaseException) -> bool:
-    """Return whether an error that recovery has not overcome means that the actor will never respond again.
+def is_final(ref: ObjectInfo, error: BaseException) -> bool:
+    """Return whether an error that remains after recovery means that the actor will never respond again.
 
-    A stored actor may come back as soon as this process has a Ray again, or its storage is reachable.
+    A stored actor may come back once this process is connected to Ray again, or once its storage is reachable.
     """
-    if info.spec.storage is None:
+    if ref.spec.storage is None:
         return isinstance(error, (*GONE, Moved))
-    stopped = isinstance(error, ActorDiedError) and not isinstance(error, ActorLost) and can_restore(info)
+    stopped = isinstance(error, ActorDiedError) and not isinstance(error, ActorLost) and can_restore(ref)
     return stopped or isinstance(error, Moved)
 
 
-def probe(info: ObjectInfo, timeout: float | None) -> None:
-    """Check by a read that the processes which this info leads to exist, and raise one of `GONE` if they are lost.
+def probe(ref: ObjectInfo, timeout: float | None) -> None:
+    """Check with a read that the processes behind this reference exist, and raise one of `GONE` if they are lost.
 
     Raises:
-        NotHere: the actor has left its pool, so its own processes have to be probed.
+        NotHere: the actor has left its pool, so its stand-alone processes have to be probed instead.
     """
-    method = CLASS_VERSION + info.address
+    method = CLASS_VERSION + ref.address
     try:
-        if (callers := info.callers) is None:
-            host = info.pool.info if isinstance(info, MemberInfo) else info
+        if (callers := ref.callers) is None:
+            host = ref.pool.info if isinstance(ref, MemberInfo) else ref
             answer_of(RemoteCalls(host).call(method, (), {}), timeout)
         else:
             require_here(callers.call(method, NOTHING, True, timeout))
     except NotHere:
-        with contextlib.suppress(MoveFailed):  # the call that follows raises it
-            if isinstance(info, MemberInfo) and info.follow(timeout) is not info:
+        with contextlib.suppress(MoveFailed):  # the call that follows the probe will raise MoveFailed itself
+            if isinstance(ref, MemberInfo) and ref.follow(timeout) is not ref:
                 raise
 
 
-def relocate(info: ObjectInfo, error: Exception, timeout: float | None = None) -> ObjectInfo:
-    """Return where an actor takes calls now, after a call by ``info`` has raised one of `RECOVERABLE`.
+def relocate(ref: ObjectInfo, error: Exception, timeout: float | None = None) -> ObjectInfo:
+    """Return the actor's current reference, after a call through ``ref`` has raised one of `RECOVERABLE`.
 
-    The result is ``info`` itself if the actor is still in its pool, whose leader has to load it first. The error is
+    The result is ``ref`` itself if the actor is still in its pool, whose leader has to load it first. The error is
     raised again if the actor's own method raised it, or if the actor is lost and cannot be restored.
 
     Raises:
         ObjectStopped: the actor was stopped.
-        Moved: another cluster has taken it over.
-        GetTimeoutError: it is still leaving its pool after the timeout.
+        Moved: another cluster has taken the actor over.
+        GetTimeoutError: the actor is still leaving its pool after the timeout.
     """
     if isinstance(error, GONE):
-        return _restore(info, error)
-    if not isinstance(info, MemberInfo):
+        return _restore(ref, error)
+    if not isinstance(ref, MemberInfo):
         raise error
     try:
         if isinstance(error, NotHere):
-            return info.follow(timeout)
-        found = leave_for_modules(info) if vars(error).pop(POOL_LACKS, False) else None
-    except GONE as gone:  # the pool is lost, or has forgotten a member that was lost after its move
-        return _restore(info, gone)
+            return ref.follow(timeout)
+        found = leave_for_modules(ref) if vars(error).pop(POOL_LACKS, False) else None
+    except GONE as gone:  # the pool is lost, or it has forgotten this actor because the actor was lost after moving out
+        return _restore(ref, gone)
     if found is None:
         raise error
     return found
 
 
-def _restore(info: ObjectInfo, error: Exception) -> ObjectInfo:
-    """Return the actor with new processes, which start from its storage unless another caller has started them."""
+def _restore(ref: ObjectInfo, error: Exception) -> ObjectInfo:
+    """Restore a lost actor from storage, unless another caller already has, and return its new reference."""
     close_callers_of_stopped_actors()
-    if info.spec.storage is None:
+    if ref.spec.storage is None:
         raise error
-    _require_ray(info, error)
+    _require_ray(ref, error)
     head().expect()
-    if was_taken(info.spec.birth):
+    if was_taken(ref.spec.birth):
         raise Moved from None
-    receiver = receiver_of(info)
-    if info.spec.is_pool:  # its name in Ray has a suffix that the stored one lacks
-        receiver = msgspec.structs.replace(receiver, name=info.spec.storage.name)
+    receiver = receiver_of(ref)
+    if ref.spec.is_pool:  # a pool's Ray actor name has a suffix that its stored name lacks
+        receiver = msgspec.structs.replace(receiver, name=ref.spec.storage.name)
     deadline = time.monotonic() + TEARDOWN_TIMEOUT_S
     while time.monotonic() < deadline:
-        _require_ray(info, error)
-        with contextlib.suppress(RayActorError):  # its manager has just ended
-            found = find_receiver(receiver, info.spec)
-            if found is not None and found.spec.birth != info.spec.birth:
+        _require_ray(ref, error)
+        with contextlib.suppress(RayActorError):  # the old manager has just exited, so retry
+            found = find_receiver(receiver, ref.spec)
+            if found is not None and found.spec.birth != ref.spec.birth:
                 return found
             if found is None or not (isinstance(error, MajorityLost) or _is_being_torn_down(found)):
                 break
         time.sleep(TEARDOWN_POLL_S)
     else:
         if not isinstance(error, MajorityLost):
-            raise _lost(f"{info.name!r} is lost, and its processes are still ending; call it again")
+            raise _lost(f"{ref.name!r} is lost, and its processes are still ending; call it again")
     raise error
 
 
-def _require_ray(info: ObjectInfo, error: Exception) -> None:
-    if not can_restore(info):
+def _require_ray(ref: ObjectInfo, error: Exception) -> None:
+    if not can_restore(ref):
         if isinstance(error, MajorityLost):
             raise error
-        raise _lost(f"{info.name!r} was stopped, or its Ray has ended; only a process connected to Ray can restore it")
+        raise _lost(f"{ref.name!r} was stopped, or its Ray has ended; only a process connected to Ray can restore it")
 
 
-def _is_being_torn_down(info: ObjectInfo) -> bool:
-    """Return whether an actor that Ray still lists has lost its log. Then it is too early to tell if it was stopped."""
+def _is_being_torn_down(ref: ObjectInfo) -> bool:
+    """Return whether an actor that Ray still lists has lost its log. It may then be lost or stopped."""
     try:
-        probe(info, PROBE_TIMEOUT_S)
+        probe(ref, PROBE_TIMEOUT_S)
     except (*GONE, GetTimeoutError, NotHere):
         return True
     return False
@@ -160,7 +162,7 @@ def _is_being_torn_down(info: ObjectInfo) -> bool:
 def unknown(name: str) -> ObjectStopped:
     """Return the error for a command that was in flight when its actor was lost."""
     return _lost(
-        f"{name!r} was lost during this call, and is back from its storage; look whether the call was carried out"
+        f"{name!r} was lost during this call and has been restored from storage; check whether the call was executed"
     )
 
 
@@ -171,20 +173,26 @@ def _lost(message: str) -> ActorLost:
 
 
 def resume(storage_path: str, take_over: bool = False) -> Iterator[tuple[bool, str]]:
-    """Have all objects run that are stored in a folder or bucket. For each whether it does, and a line to say so."""
-    for place in places_in(storage_path):
-        name = without_keys(place).rpartition("/")[2]
+    """Restore every actor under a storage path. For each, yield whether it is running and a line for the user.
+
+    Args:
+        take_over: whether to take over actors that another cluster is still running.
+    """
+    for location in places_in(storage_path):
+        name = without_keys(location).rpartition("/")[2]
         try:
-            if (about := read_description(place)) is None:  # it was stopped
+            if (
+                description := read_description(location)
+            ) is None:  # this actor was stopped, so there is nothing to restore
                 continue
-            name = about.name
-            if about.settings is None:
-                raise EnvironmentProblem(f"only who makes the {about.kind} again can go on with it")
-            info = find_or_restore(name, None if SEPARATOR in name else "", storage_path, take_over)
+            name = description.name
+            if description.settings is None:
+                raise EnvironmentProblem(f"it can only be restored by creating the {description.kind} again")
+            ref = find_or_restore(name, None if SEPARATOR in name else "", storage_path, take_over)
             members = ""
-            if info.spec.is_pool:
-                members = f", with {listed(facts.name for facts in read_list(pool_of(info).ask(LIST, NAMED + 1)))}"
+            if ref.spec.is_pool:
+                members = f", with {listed(facts.name for facts in read_list(pool_of(ref).ask(LIST, NAMED + 1)))}"
         except (RayrdmaError, RayActorError, ValueError) as error:
-            yield False, f"{name!r} does not run: {error}"
+            yield False, f"{name!r} is not running: {error}"
         else:
             yield True, f"{name!r} runs{members}"

@@ -1,4 +1,8 @@
-"""Whether anything has happened to an object. Who looks after one asks only then, for each question wakes it."""
+"""Detects recent activity in a replicated actor, so that maintenance jobs can leave an idle actor alone.
+
+Every request wakes the actor's processes, so the manager's jobs poll often only while something is happening. A monitor
+has no lock: each polling thread creates its own.
+"""
 
 from __future__ import annotations
 
@@ -6,24 +10,25 @@ import time
 from collections.abc import Callable
 
 AFTERWARDS = 6.0
-"""Seconds for which something stays new. What follows from it, as a snapshot or a strike, has happened by then."""
+"""How long an actor counts as active after a change. The change's effects, such as a snapshot, are visible by then."""
 
 
 class News:
-    """What is new for one who looks again and again.
+    """Tracks, for one polling thread, whether an actor has changed recently.
 
     Args:
-        look: gives something that changes with the object; None: it can not tell, so there may always be news.
+        read_counter: returns a value that changes whenever the actor does. If it returns None, the value is unknown and
+            the actor counts as active.
     """
 
-    def __init__(self, look: Callable[[], object]) -> None:
-        self._look = look
+    def __init__(self, read_counter: Callable[[], object]) -> None:
+        self._look = read_counter
         self._seen: object = None
         self._since = time.monotonic()
 
     def any(self) -> bool:
-        """Whether anything has happened lately."""
-        seen, self._seen = self._seen, self._look()
-        if seen is None or seen != self._seen:
+        """Poll the change counter, and return whether it has changed within the last `AFTERWARDS` seconds."""
+        previous, self._seen = self._seen, self._look()
+        if previous is None or previous != self._seen:
             self._since = time.monotonic()
         return time.monotonic() < self._since + AFTERWARDS

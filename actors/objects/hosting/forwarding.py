@@ -1,7 +1,11 @@
-"""Calls through Ray whose object has left its pool: the pool's actor makes them at the object's new place (N2).
+"""Forwards ``.remote()`` calls to an actor that has left its pool and become a stand-alone actor.
 
-The pool's log has given each a ticket, which counts those of its session. That is its number in a session of the other
-log. So it is carried out once, and in its order, however often Ray makes the call again.
+The pool rejects a command for such an actor without executing it (rule N2 in ``pool_machine.py``) and attaches a
+*ticket*: the count of that session's rejected commands for that actor. The pool's gateway uses the ticket as the
+command's sequence number in a session of the actor's new log. The command is therefore executed once and in order,
+however often Ray retries the call.
+
+Forwarding runs on the gateway's Ray threads. It has no threads of its own, and no lock but the reorder buffer's.
 """
 
 from __future__ import annotations
@@ -25,36 +29,42 @@ from rayrdma.replication.pools.pool_machine import WHERE
 from rayrdma.replication.serde.calls import pack
 
 WAITING, TURN = 16, 0.05
-"""So many calls may wait for as long as it takes; others only for so many seconds, for neighbours need threads, too."""
+"""How many forwarded calls may block a thread indefinitely, and how long any further call may block before Ray has to
+retry it. The limit leaves threads for the pool's other actors.
+"""
 PATIENCE = 1.0
-"""Seconds after which a call is made again."""
+"""The timeout of each request to the actor's new log. After it, the request is retried."""
 
 
 class Forwarder:
-    """That of one actor.
+    """Forwards the commands that one of a pool's gateways receives for actors that have left the pool.
 
     Args:
-        pool: calls the pool.
-        birth: of the pool. Two logs name their sessions alike.
+        pool: the sessions through which to ask the pool where an actor is now.
+        instance_id: the pool's instance id. It qualifies session ids, which are unique only within one log.
     """
 
-    def __init__(self, pool: Callers, birth: str) -> None:
-        self._pool, self._birth = pool, birth
+    def __init__(self, pool: Callers, instance_id: str) -> None:
+        self._pool, self._birth = pool, instance_id
         self._turns = Turns(self._ask, WAITING, TURN)
         self._session = lru_cache(maxsize=1024)(self._open)
 
     def answer(self, command: Command, ticket: int) -> Any:
-        """What comes of a command that the pool has answered with a ticket; 0: its object is nowhere.
+        """Execute a command at its actor's new location, and return the response.
 
+        Args:
+            command: the command as the pool received it. Its method has the form ``method@actor_id``.
+            ticket: the number with which the pool rejected the command; 0 if the actor no longer exists.
         Raises:
-            AskAgain: that takes long, and others need the thread.
+            ObjectStopped: the actor no longer exists.
+            AskAgain: the command has waited too long while threads are scarce, so Ray must retry the call.
         """
         if not ticket:
             raise ObjectStopped
-        method, _, origin = command.method.rpartition("@")
+        method, _, actor_id = command.method.rpartition("@")
         done_below = max(1, ticket - (command.number - command.done_below))
-        both = command.session << 64 | int(origin, 16)
-        return self._turns.answer(Command(both, ticket, done_below, method, command.arguments))
+        session_key = command.session << 64 | int(actor_id, 16)
+        return self._turns.answer(Command(session_key, ticket, done_below, method, command.arguments))
 
     def _ask(self, command: Command) -> Any:
         with suppress(GetTimeoutError):
@@ -64,15 +74,21 @@ class Forwarder:
                 return caller.client.ask(forwarded, PATIENCE)
         raise AskAgain(early=True)
 
-    def _open(self, both: int) -> tuple[Callers, int]:
-        """Who calls the object's new place, and the session there."""
-        where: bool | str | bytes = ""
+    def _open(self, session_key: int) -> tuple[Callers, int]:
+        """Return the session pool for an actor's new location, and the id of the forwarding session there.
+
+        Args:
+            session_key: the caller's session id in the pool, followed by the 64 bits of the actor id.
+        Raises:
+            GetTimeoutError: the actor is still being moved.
+        """
+        location: bool | str | bytes = ""
         with suppress(NotHere):
-            where = result(self._pool.call(WHERE, pack((f"{both % (1 << 64):016x}",)), False))
-        if where is False:
+            location = result(self._pool.call(WHERE, pack((f"{session_key % (1 << 64):016x}",)), False))
+        if location is False:
             raise ObjectStopped
-        if not isinstance(where, bytes):
-            raise EnvironmentProblem(f"the object takes no calls: {where}") if where else GetTimeoutError
-        callers: Callers = pickle.loads(where).callers
+        if not isinstance(location, bytes):
+            raise EnvironmentProblem(f"the actor cannot accept calls: {location}") if location else GetTimeoutError
+        callers: Callers = pickle.loads(location).callers
         with callers.one() as caller:
-            return callers, caller.client.open(f"{self._birth} {both}", PATIENCE)
+            return callers, caller.client.open(f"{self._birth} {session_key}", PATIENCE)

@@ -1,7 +1,12 @@
-"""How an actor takes the calls that come through Ray; `remote_calls` tells what happens in one.
+"""The gateway: the part of a manager or replica Ray actor that serves the calls which arrive through Ray.
 
-It keeps nothing that can not be lost: when it dies, Ray starts it again and repeats the calls, and the log knows
-which of them were carried out. So an ObjectRef outlives every leader.
+``refs/ray_calls.py`` describes the caller's side. A gateway holds no state that must survive it. If it dies, Ray
+restarts it and retries its calls, and the log knows which of them were already executed. An ObjectRef therefore
+survives any failover.
+
+Ray runs the methods in four groups of threads, so that blocked calls cannot starve the others: the default group for
+`Gateway.call`, then `CALLS`, `WAITS` and `OVERVIEW`. The gateway has no lock of its own. Each thread has its own
+`LogClient`, and methods copy ``self._replica`` into a local variable because another thread may clear it.
 """
 
 from __future__ import annotations
@@ -63,142 +68,157 @@ from rayrdma.transports.tcp import TcpServer
 from rayrdma.version import FORMAT, VERSION
 
 CALLS, THREADS = "calls", 32
-"""Ray's concurrency group for calls that may have to wait for others, and how many of them can do so at a time."""
+"""Ray's concurrency group for calls that may wait for other calls, and the number of threads in each blocking group."""
 WAITS = "waits"
-"""The same for those that wait for a change."""
+"""Ray's concurrency group for long polls that wait for the actor's state to change."""
 OVERVIEW = "overview"
-"""Ray's concurrency group for `status`, which asks the other actors, while they may ask this one."""
+"""Ray's concurrency group for `status`. It is separate because gateways query each other and could deadlock."""
 WAITING, TURN = 24, 0.2
-"""So many calls may wait for those before them; others only for so many seconds. Then Ray makes them again."""
+"""How many calls may wait indefinitely for earlier calls of their session, and how long any further call waits before
+Ray has to retry it.
+"""
 ANSWERS = 1.0
-"""Seconds that the other actors have to answer `status`."""
+"""How long each of the other Ray actors, and each node's TCP port, has to respond while a status is collected."""
 SHORT_LIFE = 2.0
-"""Seconds after which it was not the log that has ended a process: that would do so at once."""
+"""A process that restarts within this time of its previous start may have been killed by a call in the log."""
 ENOUGH, LARGE = 2, 1 << 26
-"""So many replicas on one machine hold a state of so many bytes. Ray starts one again that is lost."""
+"""On a single node, only `ENOUGH` replicas hold a state larger than `LARGE`, to save RAM. Ray restarts a lost one."""
 
 BOUNDS = [0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 1.0]
-"""Upper bounds, in seconds, of the buckets in which the metric counts calls."""
+"""The upper bounds of the buckets of the call latency histogram."""
 
 Names: TypeAlias = tuple[str, ...]
-"""Names of a call's keyword arguments, if these come one by one, so that Ray resolves ObjectRefs among them."""
+"""The names of a call's keyword arguments, if the arguments are passed separately so that Ray resolves ObjectRefs."""
 _decode_call = msgspec.msgpack.Decoder(tuple[Command | ReadCall, Names]).decode
 _decode_filled = msgspec.msgpack.Decoder(Command).decode
 _decode_wait = msgspec.msgpack.Decoder(WaitCall).decode
 
 
 method = inspect.unwrap(ray.method)
-"""Programs that use Ray Client get another one there, which refuses some options."""
+"""The original ``ray.method``. Under Ray Client, the wrapped decorator rejects some of the options used here."""
 
 
 class Gateway:
-    """Takes those calls: what the actors `ObjectManager` and `ReplicaHost` have in common.
+    """The base class of `ObjectManager` and `ReplicaHost`: it serves calls through Ray, and may host a replica.
 
     Args:
-        name: of the object.
-        spec: of the object.
-        folder: of its log.
+        name: the replicated actor's full name.
+        spec: the replicated actor's spec.
+        log_directory: the shared-memory directory of the actor's log on this node.
         directory: starts the background services that find and create other actors.
     """
 
-    def __init__(self, name: str, spec: ObjectSpec, folder: LogDirectory, directory: Directory) -> None:
-        self._name, self._spec, self._folder, self._directory = name, spec, folder, directory
+    def __init__(self, name: str, spec: ObjectSpec, log_directory: LogDirectory, directory: Directory) -> None:
+        self._name, self._spec, self._folder, self._directory = name, spec, log_directory, directory
         self._replica: LocalReplica | None = None
-        self._excluded = ""  # why there is none, for as long as this process lives
-        self._refusal: EnvironmentProblem | None = None  # why this process cannot describe the actor
+        self._excluded = ""  # why this process can never host a replica; empty if it can
+        self._refusal: EnvironmentProblem | None = None  # the error that lookups get instead of the spec
         self._seconds = Histogram(
             "rayrdma_call_seconds",
-            "From a call's arrival to its answer, after its commit.",
+            "Time from a call's arrival at the gateway to its response, which follows its commit.",
             BOUNDS,
             ("object",),
         )
         self._seconds.set_default_tags({"object": name})
-        self._clients = threading.local()  # each thread asks by itself
+        self._clients = threading.local()  # one LogClient per thread
         self._turns = Turns(self._ask_now, WAITING, TURN)
         self._server: TcpServer | None = None
         self._watchdog: Watchdog | None = None
 
     @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
-    def describe(self, format: int, begins: bool = False) -> tuple[ObjectSpec | EnvironmentProblem | str, str, int]:
-        """What the object is made of, or why there is none, and the machine and the process that this actor is on.
-
-        Whose version of this package can not work with this one is only told which one this is.
+    def describe(
+        self, format: int, with_initial_state: bool = False
+    ) -> tuple[ObjectSpec | EnvironmentProblem | str, str, int]:
+        """Return the actor's spec, or the error that a lookup should raise, with this gateway's node id and pid.
 
         Args:
-            begins: whether the first state is to be told, too. It may be large.
+            format: the caller's format number. If it differs from this process's, a string that names this rayrdma
+                version replaces the spec, which the caller might be unable to load.
+            with_initial_state: whether the spec should include the actor's initial state, which may be large.
         """
         if format != FORMAT:
             return f"{VERSION} (format {FORMAT})", this_machine(), os.getpid()
         if (refusal := self._refuse()) is not None:
             return refusal, this_machine(), os.getpid()
-        replica = self._replica  # which may leave meanwhile, here as below
-        present = replica.version if replica is not None else b""
-        spec = self._spec if begins else replace(self._spec, first=b"")
-        machine = "" if self._folder.vacated else this_machine()  # callers there are to go elsewhere, too
-        return spec.upgraded(present), machine, os.getpid()
+        replica = self._replica  # read once, because another thread may remove the replica
+        current_version = replica.version if replica is not None else b""
+        spec = self._spec if with_initial_state else replace(self._spec, first=b"")
+        # Once the log has left this node, report no node, so that local callers prefer another gateway.
+        node = "" if self._folder.vacated else this_machine()
+        return spec.upgraded(current_version), node, os.getpid()
 
     def _refuse(self) -> EnvironmentProblem | None:
-        """Return the error that a lookup gets instead of the actor, if there is one."""
+        """Return the error that a lookup should get instead of the actor's spec, or None if the actor is usable."""
         return self._refusal or (ObjectStopped() if self._has_lost_memories() else None)
 
     def _has_lost_memories(self) -> bool:
-        """Return whether all memories were on this node, and their directory has been removed."""
+        """Return whether this is a single-node actor whose shared-memory directory, and so its log, was removed."""
         return len(self._spec.machines) == 1 and self._folder.removed
 
     @method(concurrency_group=OVERVIEW)  # type: ignore[untyped-decorator]
     def shares(self) -> MachineShares:
-        """Which machine has what of the object, and where processes that have no part of it reach that."""
-        folder = self._folder.reload()
-        folder.check_available()
-        if not folder.segments.single_node:
-            return folder.segments.shares
-        if self._server is None:  # so far, nobody has called from another machine
+        """Return which node hosts which part of the log, with TCP addresses for remote callers."""
+        log_directory = self._folder.reload()
+        log_directory.check_available()
+        if not log_directory.segments.single_node:
+            return log_directory.segments.shares
+        if self._server is None:  # a single-node actor starts its TCP server only for its first remote caller
             secret, endpoint = secrets.token_hex(16), f"tcp://{ray.util.get_node_ip_address()}:*"
             self._server = TcpServer(
                 endpoint,
                 lambda process: secret,
                 no_memory,
-                folder.membership.live_socket_path,
-                report=lambda job, error: background_failures.update(
-                    self._spec.origin, job, error
-                ),  # a restore changes it
+                log_directory.membership.live_socket_path,
+                # Read the actor id on each report, because a restore changes it.
+                report=lambda job, error: background_failures.update(self._spec.origin, job, error),
             )
             self._address = f"{self._server.address}|{secret}"
-        return (msgspec.structs.replace(folder.segments.shares[0], address=self._address),)
+        return (msgspec.structs.replace(log_directory.segments.shares[0], address=self._address),)
 
     @method(concurrency_group=CALLS, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
     def open(self, nonce: str) -> int:
-        """Open a session for one caller: the same again for the same nonce."""
+        """Open a client session and return its id. Repeating the call with the same nonce returns the same session."""
         with self._moving():
             return self._client().open(nonce)
 
     def call(self, call: bytes) -> Any:
-        """The answer to a `Command` that is in the log by now, if no leader has died; or to a `ReadCall`."""
-        request, _ = _decode_call(call)
-        began = time.perf_counter()
-        # else the leader may be elsewhere, and not told
-        here = self._folder.segments.single_node or isinstance(request, ReadCall)
-        replica = self._replica
-        answer = replica.calls.read(request) if replica is not None and here else None
-        if answer is None:
-            answer = self._client().ask(request, turn=math.inf)
-        self._seconds.observe(time.perf_counter() - began)
-        return _result(answer)
+        """Return the result of an encoded `Command` or `ReadCall`. This is the fast path of ``.remote()``.
 
-    # Ray repeats a call that came too early, and has a thread for the other one meanwhile.
+        The caller has also sent the command straight to the leader, so the local replica usually has the response
+        already. If not, as after a failover, the request is sent to the current leader.
+        """
+        request, _ = _decode_call(call)
+        start = time.perf_counter()
+        # On several nodes the leader may be remote and may not have received the command, so skip the local replica.
+        try_local = self._folder.segments.single_node or isinstance(request, ReadCall)
+        replica = self._replica
+        response = replica.calls.read(request) if replica is not None and try_local else None
+        if response is None:
+            response = self._client().ask(request, turn=math.inf)
+        self._seconds.observe(time.perf_counter() - start)
+        return _result(response)
+
+    # AskAgain makes Ray retry a call that arrived too early, which frees a thread for the call that must precede it.
     @method(concurrency_group=CALLS, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
     def call_in_turn(self, call: bytes, *args: Any) -> Any:
-        """The same for a call that may have to wait for others, and may come with arguments that Ray has resolved."""
+        """Return the result of an encoded `Command` or `ReadCall` that may have arrived before earlier calls.
+
+        Commands pass through the reorder buffer. One for an actor that has left this pool is forwarded to it.
+
+        Args:
+            call: the encoded request, and the names of the keyword arguments at the end of ``args``.
+            args: the method's arguments after Ray has resolved their ObjectRefs; empty if the request contains them.
+        """
         request, names = _decode_call(call)
         if args:
-            first = len(args) - len(names)
-            arguments = self._spec.pack(args[:first], dict(zip(names, args[first:], strict=True)))
+            positional_count = len(args) - len(names)
+            arguments = self._spec.pack(args[:positional_count], dict(zip(names, args[positional_count:], strict=True)))
             request = msgspec.structs.replace(request, arguments=arguments)
-        began = time.perf_counter()
-        answer = self._turns.answer(request) if isinstance(request, Command) else self._ask_now(request)
-        self._seconds.observe(time.perf_counter() - began)
+        start = time.perf_counter()
+        response = self._turns.answer(request) if isinstance(request, Command) else self._ask_now(request)
+        self._seconds.observe(time.perf_counter() - start)
         try:
-            return _result(answer)
+            return _result(response)
         except NotHere as moved:
             if not (isinstance(request, Command) and "@" in request.method):
                 raise
@@ -212,33 +232,35 @@ class Gateway:
     def _ask_now(self, request: Command | ReadCall) -> Any:
         with self._moving():
             replica = self._replica
-            answer = replica.calls.ask(request) if replica is not None else None
-            return self._client().ask(request) if answer is None or isinstance(answer, AskAgain) else answer
+            response = replica.calls.ask(request) if replica is not None else None
+            return self._client().ask(request) if response is None or isinstance(response, AskAgain) else response
 
     @method(concurrency_group=WAITS, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
     def wait(self, call: bytes) -> bytes | None:
-        """The answer to a `WaitCall`; None: there is no other one yet, and this has taken long."""
+        """Return the response to an encoded `WaitCall` once it changes, or None if the long poll times out first."""
         with self._moving():
             return self._client().ask(_decode_wait(call))  # type: ignore[no-any-return]
 
     @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
     def fill(self, command: bytes) -> None:
-        """Let the calls go on that wait for this `Command`, or for one before it, which may never have come."""
+        """Turn an encoded `Command` and its session's earlier ones into no-ops if missing, so later ones can run."""
         self._client().fill(_decode_filled(command))
 
     def _may_hold(self) -> bool:
-        """Whether a replica can begin here. A call may end the process that carries it out, and does so again then.
+        """Record this start, and return whether a replica may start now. Return False in what may be a crash loop.
 
-        So some seconds pass between two such ends, in which the object can be looked at, and stopped.
+        A call that kills the process which executes it does so again after each restart. Delaying the replica leaves a
+        few seconds between crashes in which a user can inspect or stop the actor.
         """
-        born = self._folder.path / f"born-{ray.get_runtime_context().get_actor_id()}"  # its name would take a message
-        short = born.exists() and -1 < time.time() - born.stat().st_mtime < SHORT_LIFE
-        born.touch()
-        return not short
+        # The marker uses the Ray actor's id, because looking up its name would cost a request to Ray's head.
+        marker = self._folder.path / f"born-{ray.get_runtime_context().get_actor_id()}"
+        restarted_quickly = marker.exists() and -1 < time.time() - marker.stat().st_mtime < SHORT_LIFE
+        marker.touch()
+        return not restarted_quickly
 
     def _hold(self, claim_id: Callable[[], ReplicaId]) -> None:
-        """Hold a replica here, unless this machine lacks something that the object's class needs."""
-        # else the actor that has the memories here has one
+        """Start a replica in this process. If this node cannot load the actor's class, record the reason instead."""
+        # On several nodes, the pool's watchdog runs in each node's memory actor instead.
         if self._spec.is_pool and self._folder.segments.single_node:
             self._watchdog = self._watchdog or Watchdog(self._folder.path, actor_id=self._spec.origin)
         try:
@@ -253,29 +275,38 @@ class Gateway:
 
     @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
     def snapshot(self) -> bytes | None:
-        """The state that the replica here has now; None: there is none."""
+        """Return a snapshot of the local replica's current state, or None if this gateway hosts no replica."""
         replica = self._replica
         return None if replica is None else replica.snapshot()
 
     @method(concurrency_group=CALLS, max_task_retries=0)  # type: ignore[untyped-decorator]
     def checkpoint(self) -> None:
-        """Store a snapshot now, if the replica here leads."""
+        """Write a snapshot to storage now if the local replica is the leader; otherwise do nothing."""
         if (replica := self._replica) is not None:
             replica.checkpoint()
 
     @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
     def try_upgrade(self, version: bytes, state: bytes, timeout: float) -> int | bytes | str:
-        """What an upgrade would make of a state here: see `rayrdma.actors.objects.api.upgrade`."""
+        """Dry-run an upgrade of a snapshot on this node. Return the new state's digest, an exception or a reason.
+
+        ``code/upgrade_dry_run.py`` defines the arguments and the result.
+        """
         return try_upgrade(self._spec.code, version, state, timeout)
 
     @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
     def versions(self) -> tuple[int, str, str]:
-        """This process, its version of this package, and that which another one would have that began now."""
+        """Return this process's pid, the rayrdma version that it runs, and the version now installed on its node."""
         return os.getpid(), VERSION, runpy.run_path(rayrdma.version.__file__)["VERSION"]
 
     @method(concurrency_group=CALLS, max_task_retries=0)  # type: ignore[untyped-decorator]
     def replicas(self, members: str = "") -> list[ReplicaStatus]:
-        """What the replica here knows of itself, if there is one."""
+        """Return the local replica's status as a list of one, or an empty list if no replica is meant to run here.
+
+        If the replica cannot start, the entry has the process id `NO_PART` and gives the cause.
+
+        Args:
+            members: which of a pool's members to include: an actor id, `ALL`, or empty for none.
+        """
         if self._excluded:
             return [ReplicaStatus(NO_PART, os.getpid(), False, 0, 0.0, (), self._excluded)]
         replica = self._replica
@@ -291,90 +322,108 @@ class Gateway:
 
     @method(concurrency_group=OVERVIEW)  # type: ignore[untyped-decorator]
     def status(self, members: str = "") -> Status:
-        """How the object is, as far as its actors answer; and these ``members`` of a pool: see `pool_status`."""
-        folder, here = self._folder.reload(), addresses()
-        told = self._ask_all(members)
-        known = [replica for said in told.values() for replica in said or ()]
-        pids = {folder.membership.pid(process) or 0 for process in folder.membership.registered()}
-        pids -= {replica.pid for replica in known}
+        """Return the actor's status, collected from those of its Ray actors that respond in time.
+
+        Args:
+            members: which of a pool's members to include: an actor id, `ALL`, or empty for none.
+        """
+        log_directory, node_addresses = self._folder.reload(), addresses()
+        responses = self._ask_all(members)
+        replicas = [replica for reported in responses.values() for replica in reported or ()]
+        pids = {log_directory.membership.pid(process) or 0 for process in log_directory.membership.registered()}
+        pids -= {replica.pid for replica in replicas}
         joined = tuple(sorted(pid for pid in pids if not is_ending(pid)))
-        answering = [len(share.memories) for share in folder.segments.shares if not closed(share, ANSWERS)]
-        staying = {share.machine for share in folder.segments.shares} & here.keys() - draining()
-        holds = None not in told.values() and all(replica.process != NO_PART for replica in known)
-        led = not self._spec.replicas or bool(joined) or any(replica.leads for replica in known)
-        failures = self._collect_failures({actor for actor, said in told.items() if said is not None})
+        reachable_memories = [
+            len(share.memories) for share in log_directory.segments.shares if not closed(share, ANSWERS)
+        ]
+        usable_nodes = {share.machine for share in log_directory.segments.shares} & node_addresses.keys() - draining()
+        all_hosting = None not in responses.values() and all(replica.process != NO_PART for replica in replicas)
+        has_leader = not self._spec.replicas or bool(joined) or any(replica.leads for replica in replicas)
+        failures = self._collect_failures({actor for actor, reported in responses.items() if reported is not None})
         return Status(
             name=self._name,
             kind=self._spec.kind,
-            machines=tuple(here.get(share.machine, "one that is lost") for share in folder.segments.shares),
+            machines=tuple(
+                node_addresses.get(share.machine, "one that is lost") for share in log_directory.segments.shares
+            ),
             memories=self._spec.memories,
-            silent=self._spec.memories - sum(answering),
-            applied=max((replica.applied for replica in known), default=0),
-            replicas={actor: said[0] if said else None for actor, said in told.items() if said != []},
+            silent=self._spec.memories - sum(reachable_memories),
+            applied=max((replica.applied for replica in replicas), default=0),
+            replicas={
+                actor: reported[0] if reported else None for actor, reported in responses.items() if reported != []
+            },
             joined=joined,
-            leaders=max((replica.leaders for replica in known), key=lambda leaders: leaders[-1:], default=()),
+            leaders=max((replica.leaders for replica in replicas), key=lambda leaders: leaders[-1:], default=()),
             storage="" if self._spec.storage is None else self._spec.storage.where,
             moved=self._spec.moved,
-            may_lose=may_lose(answering, self._spec.memories),
-            lacks=self._lacks(len(staying)),
-            whole=holds
-            and led
-            and len(answering) == len(staying) == len(self._spec.machines)
-            and self._are_enough(known, folder)
+            may_lose=may_lose(reachable_memories, self._spec.memories),
+            lacks=self._lacks(len(usable_nodes)),
+            whole=all_hosting
+            and has_leader
+            and len(reachable_memories) == len(usable_nodes) == len(self._spec.machines)
+            and self._are_enough(replicas, log_directory)
             and not any(failure.job == STORAGE_JOB for failure in failures),
             failures=failures,
         )
 
     def _collect_failures(self, responsive: Collection[str]) -> tuple[Failure, ...]:
-        """Return the background jobs that are failing in the Ray actors of these names."""
+        """Return the background jobs that are failing in the named gateways and in the actor's memory actors."""
         actors = [gateway for name, gateway in gateways_of(self._name).items() if name in responsive]
-        if len(self._spec.machines) > 1:  # the TCP servers, and a pool's watchdogs, run beside the memories
+        if len(self._spec.machines) > 1:  # on several nodes, memory actors run the TCP servers and a pool's watchdogs
             actors += actors_of(self._name, r"/memory-\d+").values()
         return failures_in(actors)
 
-    def _lacks(self, machines: int) -> str:
-        """What the object waits for while it has only so many machines that stay."""
-        lacking = len(self._spec.machines) - machines
-        if not lacking:
+    def _lacks(self, usable_nodes: int) -> str:
+        """Describe the nodes that the actor still needs, given how many usable ones it has. Empty if it needs none."""
+        missing = len(self._spec.machines) - usable_nodes
+        if not missing:
             return ""
         if self._folder.segments.single_node or not self._spec.replicas:
-            return "a machine that is not lost or drained, but it can not move"
+            return "a node that is not lost or draining, but this actor cannot move to another node"
         needs = self._spec.needs.words
-        return f"{lacking} more machine{'s' * (lacking > 1)}{needs and f' with {needs}'} and room for it"
+        return f"{missing} more node{'s' * (missing > 1)}{needs and f' with {needs}'} and enough free shared memory"
 
-    def _are_enough(self, replicas: list[ReplicaStatus], folder: LogDirectory) -> bool:
-        """Whether these are as many as the object is to have, and as far apart. Of a large state fewer are held."""
-        shares = folder.segments.shares
-        held = sum(any(replica.process in range(*share.ids) for replica in replicas) for share in shares)
-        if held < min(self._spec.replicas, len(shares)):
+    def _are_enough(self, replicas: list[ReplicaStatus], log_directory: LogDirectory) -> bool:
+        """Return whether the actor has enough replicas, on enough different nodes. A large state needs fewer."""
+        shares = log_directory.segments.shares
+        nodes_with_replica = sum(any(replica.process in range(*share.ids) for replica in replicas) for share in shares)
+        if nodes_with_replica < min(self._spec.replicas, len(shares)):
             return False
         large = self._folder.segments.single_node and any(replica.size > LARGE // 2 for replica in replicas)
         return len(replicas) >= (min(ENOUGH, self._spec.replicas) if large else self._spec.replicas)
 
     def _ask_all(self, members: str = "") -> dict[str, list[ReplicaStatus] | None]:
-        """What each of the object's actors says of its replica; None: it does not answer."""
-        asked = {actor: gateway.replicas.remote(members) for actor, gateway in gateways_of(self._name).items()}
+        """Return each gateway's result of `replicas`, by Ray actor name. None means that it did not respond in time."""
+        calls = {actor: gateway.replicas.remote(members) for actor, gateway in gateways_of(self._name).items()}
         ray.wait(
-            list(asked.values()),
-            num_returns=len(asked),
+            list(calls.values()),
+            num_returns=len(calls),
             timeout=ANSWERS * (5 if members == ALL and self._spec.is_pool else 1),
         )
-        return {actor: _response(call) for actor, call in asked.items()}
+        return {actor: _response(call) for actor, call in calls.items()}
 
     @method(concurrency_group=OVERVIEW)  # type: ignore[untyped-decorator]
     def expect_replica(self) -> None:
-        """Raise OtherCode if no replica is left, and none will come, or HeadLost: then nobody answers any more."""
+        """Raise if a waiting call can never get a response.
+
+        Raises:
+            OtherCode: no replica is left, and no gateway can load the actor's class to start one.
+            HeadLost: Ray's head node is lost.
+        """
         if not head().check():
             return
-        # a process that has joined the object holds one, too
+        # A user's process that has joined the actor also hosts a replica, and can serve the call.
         if not self._excluded or list(self._folder.membership.alive()):
             return
-        if all(said and said[0].process == NO_PART and not said[0].restarting for said in self._ask_all().values()):
+        if all(
+            reported and reported[0].process == NO_PART and not reported[0].restarting
+            for reported in self._ask_all().values()
+        ):
             raise OtherCode(self._excluded)
 
     @contextlib.contextmanager
     def _moving(self) -> Iterator[None]:
-        """While this machine is being lost, have Ray make the call again: it starts this actor on another one."""
+        """Turn errors that a node's loss may cause into AskAgain, so that Ray retries the call on the next node."""
         try:
             yield
         except (MajorityLost, OtherCode, HeadLost):
@@ -395,22 +444,22 @@ class Gateway:
         return client
 
 
-def _result(answer: Any) -> Any:
+def _result(response: Any) -> Any:
     """Return what the method returned, or raise its exception in a form that Ray can send to the caller."""
     try:
-        return result(answer)
+        return result(response)
     except Exception as error:
         make_portable(error)
         raise
 
 
 def no_memory(part: int, process: int) -> Serves:
-    """Raise LookupError: only memories of objects on several machines are reached from others."""
+    """Raise LookupError, because the TCP server of a single-node actor relays calls but serves no memories."""
     raise LookupError(part)
 
 
 def gateways_of(name: str) -> dict[str, Any]:
-    """The actors that take an object's calls, by their names; first the one that it is found by."""
+    """Return the Ray actors that accept a replicated actor's calls, by Ray actor name, with the manager first."""
     forks.expect_ray()
     return actors_of(name, r"(/replica-\d+)?")
 
@@ -432,11 +481,11 @@ def _response(call: ray.ObjectRef) -> list[Any] | None:
 
 TAKES_CALLS: dict[str, Any] = {
     "num_cpus": 0,
-    "enable_task_events": False,  # they take time, and would call each method "call"
+    "enable_task_events": False,  # task events cost time, and would show every method under the name "call"
     "max_restarts": -1,
     "max_task_retries": -1,
     "concurrency_groups": {CALLS: THREADS, WAITS: THREADS, OVERVIEW: 1},
-    # The log has the order; Ray's own stands still for 30 s if a call is cancelled.
+    # The log orders the calls. Ray's own ordering would stall for 30 s whenever a call is cancelled.
     "allow_out_of_order_execution": True,
 }
-"""What Ray has to know of an actor that is a `Gateway`."""
+"""The ``ray.remote`` options of every Ray actor that is a `Gateway`."""

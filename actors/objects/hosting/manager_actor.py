@@ -1,11 +1,17 @@
-"""The actor that an object is found by: it makes the memories and the replicas, leads them, and ends them.
+"""The manager: the Ray actor that holds a replicated actor's name, and creates, repairs and stops its other parts.
 
-What happens when an object is made, `Inventory.remote()`:
-1. `ReplicatedClass` makes the first state, and says in an `ObjectSpec` what the object consists of.
-2. `make` has Ray start the `ObjectManager` under the object's name; whoever comes second gets the one that is there.
-3. The manager makes the memories: here in a `LogDirectory`, or on several machines by a `MemoryPlacement`.
-4. It has Ray start the other replicas (`ReplicaHost`), and holds one itself, which leads.
-5. `make` asks the actors what they are, and gives the caller an `ObjectInfo`, on which its `Handle` stands.
+Creating an actor with `Inventory.remote()` takes these steps:
+1. `ReplicatedClass` builds the initial state and describes the actor in an `ObjectSpec`.
+2. `make` starts an `ObjectManager` under the actor's name. A concurrent creator gets the existing one.
+3. The manager creates the memories, which are the log's copies: in a local `LogDirectory`, or on several nodes through
+   a `MemoryPlacement`.
+4. The manager starts the other replicas (`ReplicaHost`), and hosts the first leader itself.
+5. `make` fetches the spec from the gateways and returns an `ObjectInfo`, which the caller's `Handle` wraps.
+
+Besides the threads of its `Gateway` and its replica, the manager runs one daemon thread each for health checks, node
+replacement (on several nodes), the ttl (if set) and the pool controller (for a pool). Temporary threads retry a failed
+restart or shutdown. The ``_stopped`` event ends the loops. The manager's only lock keeps two threads from both starting
+its replica.
 """
 
 from __future__ import annotations
@@ -46,44 +52,49 @@ from rayrdma.replication.consensus.entries import MemorySet
 from rayrdma.transports.shm import NoRoom
 
 TENDED, SELDOM = 5.0, 30.0
-"""Seconds between two looks at the object's health; the second number while it is whole and nothing happens."""
+"""The interval between health checks, and the longer one that applies while the actor is healthy and idle."""
 GLANCE = 0.5
-"""Seconds between two looks at its size, which may grow by 100 MB a second."""
+"""The interval between checks of the state's size. It is short because a state may grow by 100 MB a second."""
 REFUSAL_LINGER_S = 5.0
-"""How long a manager that could not create its actor keeps the name after it has reported why."""
+"""How long a manager that could not create its actor keeps the name after it has reported the error."""
 MANAGER_RESTART_JOB = "manager restart"
 
 logger = logging.getLogger(__name__)
 
 
 class ObjectManager(Gateway):
-    """Made into an actor by `ObjectManagerActor`. Ray may start it again: what is there already stays as it is.
+    """The implementation of the Ray actor `ObjectManagerActor`. After a restart by Ray, it reuses whatever exists.
 
     Args:
-        name: of the object.
-        given: what it is made of, by `hand_in`.
+        name: the replicated actor's full name.
+        spec_or_key: the actor's spec as `hand_in` returned it.
         directory: starts the background services that find and create other actors.
     """
 
-    def __init__(self, name: str, given: ObjectSpec | SpecKey, directory: Directory) -> None:
-        spec = take_out(given)
+    def __init__(self, name: str, spec_or_key: ObjectSpec | SpecKey, directory: Directory) -> None:
+        spec = take_out(spec_or_key)
         super().__init__(name, spec, LogDirectory(spec.folder(name, this_machine())), directory)
         self._restarted, self._has_epoch = was_here(), False
         self._stopped, self._joins = threading.Event(), threading.Lock()
-        self._prepared: set[str] = set()  # machines that have the object's runtime_env
+        self._prepared: set[str] = set()  # the nodes on which installing the actor's runtime_env has been requested
         if not self._restarted:
             self._create()
-        elif self._is_lost() or not self._try_restart():  # Ray never restarts an actor whose constructor raised
+        # Retry on a thread, because Ray never restarts a Ray actor whose constructor raised.
+        elif self._is_lost() or not self._try_restart():
             _spawn("manager restart", self._retry_restart)
 
     def _create(self) -> None:
-        """Create or restore the actor. A foreseeable error becomes a refusal: raised, it would be a page of Ray's."""
+        """Create the actor, or restore it from storage.
+
+        An expected error is saved for `describe` to return. If it were raised, the user would get a page of Ray's
+        tracebacks instead of one line.
+        """
         try:
             with explain_full_shared_memory():
                 self._open_storage()
         except (RayrdmaError, OSError) as error:
-            named = isinstance(error, RayrdmaError) and not isinstance(error, SharedMemoryFull)
-            self._refusal = NotRestored(str(error) if named else f"{self._name!r} cannot be restored: {error}")
+            names_actor = isinstance(error, RayrdmaError) and not isinstance(error, SharedMemoryFull)
+            self._refusal = NotRestored(str(error) if names_actor else f"{self._name!r} cannot be restored: {error}")
             return
         try:
             with explain_full_shared_memory():
@@ -93,7 +104,7 @@ class ObjectManager(Gateway):
         except SharedMemoryFull as error:
             cause = error.__cause__
             self._refusal = NotRestored(
-                f"{self._name!r} has no room on {cause.host}: {cause.lack}, or ask for less, or for other machines"
+                f"{self._name!r} has no room on {cause.host}: {cause.lack}, or request less memory or other nodes"
                 if isinstance(cause, NoRoom)
                 else f"{self._name!r} has no room: {error}"
             )
@@ -102,7 +113,7 @@ class ObjectManager(Gateway):
         self._supervise()
 
     def _try_restart(self) -> bool:
-        """Take up the actor again after Ray has restarted this process. Return False if that must be retried."""
+        """Resume managing the actor after Ray has restarted this process. Return False if this must be retried."""
         try:
             with explain_full_shared_memory():
                 self._open_storage()
@@ -114,8 +125,8 @@ class ObjectManager(Gateway):
             return True
         except Exception as error:
             background_failures.report(self._spec.origin, MANAGER_RESTART_JOB, error)
-            why = background_failures.describe(error)
-            self._refusal = Unavailable(f"the manager of {self._name!r} cannot restart yet, and keeps trying: {why}")
+            cause = background_failures.describe(error)
+            self._refusal = Unavailable(f"the manager of {self._name!r} cannot restart yet, and keeps trying: {cause}")
             return False
         background_failures.resolve(self._spec.origin, MANAGER_RESTART_JOB)
         self._try_join()
@@ -131,94 +142,106 @@ class ObjectManager(Gateway):
                 return None
 
     def _open_storage(self) -> None:
-        """Begin this cluster's epoch in the storage, or find it again. A restart only reads, so a full disk is fine."""
+        """Begin this cluster's epoch in the actor's storage or, after a restart, reopen that epoch.
+
+        Reopening only reads, so a manager can restart while the disk is full.
+        """
         spec = self._spec
         if spec.storage is not None and not self._has_epoch:
-            again = self._restarted and (len(spec.machines) > 1 or self._folder.segments.has_active_set)
-            self._spec, self._has_epoch = begin_epoch(spec, spec.storage, again), True
-            background_failures.forget(spec.origin)  # a restored actor has its stored origin from here on
+            reopen = self._restarted and (len(spec.machines) > 1 or self._folder.segments.has_active_set)
+            self._spec, self._has_epoch = begin_epoch(spec, spec.storage, reopen), True
+            background_failures.forget(spec.origin)  # from here on, a restored actor reports under its stored actor id
             if not self._restarted:
                 show_life(self._spec)
 
     def _supervise(self) -> None:
-        """Start the threads that look after the actor."""
-        self._filled = self._folder.segments.active_set  # the memories whose machines have replicas
-        _spawn("object manager", self._tend)
+        """Start the background threads that monitor and repair the actor."""
+        self._filled = self._folder.segments.active_set  # the latest memory set whose nodes have been given replicas
+        _spawn("health check", self._tend)
         if self._placement is not None:
             _spawn("placement", partial(self._keep_placed, self._placement))
         if self._spec.ttl:
             _spawn("ttl", partial(end_after_ttl, self._spec, self._client, self._stopped, self._end))
         if self._spec.is_pool:
-            home = self._folder.path.name
-            self._directory.start_pool_controller(self._name, self._spec, home, self._end, self._news().any)
+            directory_name = self._folder.path.name
+            self._directory.start_pool_controller(self._name, self._spec, directory_name, self._end, self._news().any)
 
     def _refuse(self) -> EnvironmentProblem | None:
-        if isinstance(self._refusal, NotRestored):  # its creator kills this process, unless the creator has died
+        # The creator normally kills this process; the timer covers a creator that has died.
+        if isinstance(self._refusal, NotRestored):
             threading.Timer(REFUSAL_LINGER_S, self._exit).start()
         return super()._refuse()
 
     @contextlib.contextmanager
     def _attempt(self, job: str) -> Iterator[None]:
-        """Run one attempt of a repair job. Errors are reported, unless the actor or its node has just ended."""
+        """Run one attempt of a background job, and report its error unless the actor or Ray on this node has ended."""
         with background_failures.attempt(self._spec.origin, job):
             try:
                 yield
             except Exception as error:
-                is_removed = isinstance(error, FileNotFoundError) and self._folder.removed  # see `_rest` and `_mend`
+                # A removed shared-memory directory is no failure of this job: `_rest` and `_mend` handle it.
+                is_removed = isinstance(error, FileNotFoundError) and self._folder.removed
                 if not (self._stopped.is_set() or is_removed or _is_orphaned()):
                     raise
 
     def _make_memories(self) -> None:
-        """Make those that are not there yet: here, or on several machines."""
-        name, spec, folder = self._name, self._spec, self._folder
+        """Create the log's memories, on this node or on several, unless they already exist."""
+        name, spec, log_directory = self._name, self._spec, self._folder
         self._placement = MemoryPlacement(name, spec) if len(spec.machines) > 1 else None
         if self._placement is None and self._restarted:
-            folder.check_available()  # memories that are lost do not come back empty
-        folder.create(spec.shape, spec.processes, owner_pid=raylet())
+            # Raise if the memories are lost, because recreating them empty would silently lose the state.
+            log_directory.check_available()
+        log_directory.create(spec.shape, spec.processes, owner_pid=raylet())
         if self._placement is not None:
             self._follow(self._placement)
-        elif not folder.segments.has_active_set:
+        elif not log_directory.segments.has_active_set:
             memories = tuple(range(spec.memories))
-            whole = MachineShare(this_machine(), 0, memories, (0, spec.processes), "")
-            folder.add_memory_set((whole,), whole, spec.regions)
-            folder.segments.activate(MemorySet(0, memories))
+            share = MachineShare(this_machine(), 0, memories, (0, spec.processes), "")
+            log_directory.add_memory_set((share,), share, spec.regions)
+            log_directory.segments.activate(MemorySet(0, memories))
         give_back_memory()
 
     def _follow(self, placement: MemoryPlacement) -> None:
-        """Note where the log is, also if none of its memories is on this machine."""
+        """Record the log's placement in the local shared-memory directory, even if this node hosts no memories."""
         self._folder.add_memory_set(placement.shares, None)
         self._folder.segments.activate(placement.memories)
         self._folder = self._folder.reload()
 
     def _join(self) -> None:
-        """Hold a replica here, which leads, if this machine has a part of the log."""
+        """Start the manager's replica as the preferred leader, if it is missing and this node hosts the log."""
         with self._joins:
-            folder, spec = self._folder, self._spec
+            log_directory, spec = self._folder, self._spec
             if (
                 self._replica is None
                 and not self._excluded
                 and spec.replicas
-                and folder.membership.ids
+                and log_directory.membership.ids
                 and self._may_hold()
             ):
-                self._hold(partial(folder.membership.claim_id, leads=True))
+                self._hold(partial(log_directory.membership.claim_id, leads=True))
 
     def _fill(self) -> None:
-        """Have a replica on every machine that has memories of the log: it takes the calls of that machine."""
-        staying = addresses().keys() - draining()
-        machines = {share.host: share.machine for share in self._folder.segments.shares if share.machine in staying}
-        self._places = replica_places(self._name, self._spec, machines, this_machine())
+        """Start replica actors on the usable nodes that host the log's memories, so each node has a local gateway."""
+        usable_nodes = addresses().keys() - draining()
+        nodes = {share.host: share.machine for share in self._folder.segments.shares if share.machine in usable_nodes}
+        self._places = replica_places(self._name, self._spec, nodes, this_machine())
         make_replicas(self._name, self._places, self._directory)
 
     def _tend(self) -> None:
-        """Every few seconds, check that the actor has the replicas that it should have, and export the metrics."""
-        metrics, news = Metrics(), self._news()
+        """Until the actor stops, check its health every few seconds, adjust its replicas and export its metrics."""
+        metrics, activity = Metrics(), self._news()
         status, next_status = None, 0.0
         while not self._rest():
             self._try_join()
             with self._attempt("health check"):
-                if news.any() or not status or not status.whole or status.failures or time.monotonic() > next_status:
-                    next_status = 0.0  # until this check has succeeded
+                if (
+                    activity.any()
+                    or not status
+                    or not status.whole
+                    or status.failures
+                    or time.monotonic() > next_status
+                ):
+                    next_status = 0.0  # if this check fails, the next round repeats it
                     status = self.status()
                     if self._placement is None:
                         self._spare(status)
@@ -227,10 +250,12 @@ class ObjectManager(Gateway):
                     next_status = time.monotonic() + SELDOM
             if status is not None:
                 with self._attempt("metrics export"):
-                    metrics.take(status)  # also an unchanged one, for Ray may drop a gauge that is not set
+                    # Export even an unchanged status, because Ray may drop a gauge that is not set.
+                    metrics.take(status)
 
     def _try_join(self) -> None:
-        if self._replica is None:  # a replica that exists restarts by itself, and reports under the same job
+        # An existing replica restarts itself, and reports its failures under the same job name.
+        if self._replica is None:
             with self._attempt(RESTART_JOB), explain_full_shared_memory():
                 self._join()
 
@@ -238,7 +263,7 @@ class ObjectManager(Gateway):
         return News(lambda: None if (replica := self._replica) is None else replica.news)
 
     def _keep_placed(self, placement: MemoryPlacement) -> None:
-        """Replace machines that are lost or drained. That may take long, so the metrics have another thread."""
+        """Keep replacing lost and draining nodes. This has its own thread, because a move can be slow."""
         while True:
             with self._attempt("node replacement"):
                 self._mend(placement)
@@ -246,9 +271,13 @@ class ObjectManager(Gateway):
                 return
 
     def _rest(self) -> bool:
-        """Wait for the next look, or until the state has become large. Return whether the object was stopped."""
-        until, small = time.monotonic() + TENDED, self._size() <= 1.25 * LARGE  # by then followers know it, too
-        while time.monotonic() < until and not (small and self._size() > 1.25 * LARGE):
+        """Sleep until the next health check is due or the state has become large. Return True if the actor stopped.
+
+        While it waits, this also releases an actor that is lost.
+        """
+        # The 25% margin gives the followers time to see a size above `LARGE` too.
+        deadline, was_small = time.monotonic() + TENDED, self._size() <= 1.25 * LARGE
+        while time.monotonic() < deadline and not (was_small and self._size() > 1.25 * LARGE):
             if self._stopped.wait(GLANCE):
                 return True
             with self._attempt("shared memory check"):
@@ -260,63 +289,73 @@ class ObjectManager(Gateway):
         return 0 if self._replica is None else self._replica.size
 
     def _spare(self, status: Status) -> None:
-        """Have no more replicas hold a large state than it takes to go on at once when one is gone."""
-        there = {name: replica for name, replica in status.replicas.items() if replica and replica.process != NO_PART}
+        """Adjust the number of replicas of a single-node actor to the size of its state.
+
+        A large state keeps only the `ENOUGH` replicas that an immediate failover needs. The others return once the
+        state has shrunk.
+        """
+        running = {name: replica for name, replica in status.replicas.items() if replica and replica.process != NO_PART}
         hosts = {name: host for name, host in gateways_of(self._name).items() if name != self._name}
-        if status.size > LARGE and len(there) > ENOUGH:
-            *_, last = (name for name in hosts if name in there and not there[name].leads)
+        if status.size > LARGE and len(running) > ENOUGH:
+            *_, last = (name for name in hosts if name in running and not running[name].leads)
             hosts[last].hold.remote(False)
         elif status.size < LARGE // 2:
             for name in hosts.keys() - status.replicas.keys():
                 hosts[name].hold.remote(True)
 
     def _level(self, status: Status) -> None:
-        """Have an actor hold no replica while this one does so in its place, for Ray has started it on that machine."""
+        """Adjust the replicas of a multi-node actor after Ray has restarted the manager on another node.
+
+        The manager's replica makes one replica on its new node redundant, so that one is removed. Planned replicas that
+        are missing are started.
+        """
         holding = {name for name, replica in status.replicas.items() if replica and name != self._name}
-        spare = holding - self._places.keys() if self._replica is not None and status.whole else set()
-        for name in spare | self._places.keys() - status.replicas.keys():
-            with contextlib.suppress(ValueError):  # its machine is lost
-                ray.get_actor(name, namespace=NAMESPACE).hold.remote(name not in spare)
+        redundant = holding - self._places.keys() if self._replica is not None and status.whole else set()
+        for name in redundant | self._places.keys() - status.replicas.keys():
+            with contextlib.suppress(ValueError):  # the Ray actor does not exist if its node is lost
+                ray.get_actor(name, namespace=NAMESPACE).hold.remote(name not in redundant)
 
     def _mend(self, placement: MemoryPlacement) -> None:
-        """Do what the loss or the drain of a machine asks for."""
-        removed = self._folder.removed  # before the check below, because a node's end removes it too
+        """Run one round of repairs after lost or draining nodes: move the log, or give the actor up as lost."""
+        # Read this before checking whether Ray has ended on this node, because that also removes the directory.
+        removed = self._folder.removed
         if _is_orphaned():
             return
         placement.find_emptied()
-        if self._stopped.is_set():  # a stop removes the memories too
+        if self._stopped.is_set():  # the memories may be missing only because the actor was stopped
             return
         if placement.left() < majority(self._spec.memories):
             if not removed:
                 self._folder.mark_majority_lost()
             placement.lose()
-            if removed or self._spec.storage is not None:  # if it is stored, its next caller restores it
+            # Free the name, so that the next caller can restore a stored actor.
+            if removed or self._spec.storage is not None:
                 self._release()
             return
-        if removed:  # the other nodes have the log, and a restart recreates the directory
+        if removed:  # the other nodes still have the log, and restarting the manager recreates the local directory
             self._exit(restart=True)
             return
-        if not self._spec.replicas:  # a group stays where its registers are
+        if not self._spec.replicas:  # a Group has no replicas of its own, and its registers cannot move
             return
-        if this_machine() in (leaving := draining()):
-            if any(share.machine not in leaving for share in placement.shares):
-                self._exit(restart=True)  # Ray starts it on one that stays
-        elif leaving:
-            self._fill()  # somebody has to decide the move
+        if this_machine() in (draining_nodes := draining()):
+            if any(share.machine not in draining_nodes for share in placement.shares):
+                self._exit(restart=True)  # Ray restarts the manager on a node that is not draining
+        elif draining_nodes:
+            self._fill()  # a replica on a remaining node has to commit the move
         self._prepare(placement)
         placement.mend(self._client())
-        if self._filled != placement.memories:  # also if the last try has ended here
+        if self._filled != placement.memories:  # the log has moved, or the previous round failed in this block
             self._follow(placement)
             self._fill()
             self._filled = placement.memories
             self._join()
 
     def _prepare(self, placement: MemoryPlacement) -> None:
-        """Have Ray install the object's runtime_env on a spare machine now. After a loss that would take minutes."""
+        """Have Ray install the actor's runtime_env on a spare node now, because that would delay a move by minutes."""
         if ray.get_runtime_context().runtime_env.keys() & {"pip", "uv", "conda"}:
-            for machine in set(islice(placement.spare(), 1)) - self._prepared:
-                self._prepared.add(machine)
-                strategy = NodeAffinitySchedulingStrategy(machine, soft=False)
+            for node in set(islice(placement.spare(), 1)) - self._prepared:
+                self._prepared.add(node)
+                strategy = NodeAffinitySchedulingStrategy(node, soft=False)
                 ray.remote(num_cpus=0, scheduling_strategy=strategy)(lambda: None).remote()
 
     def _is_lost(self) -> bool:
@@ -324,7 +363,7 @@ class ObjectManager(Gateway):
         return (self._has_lost_memories() and not _is_orphaned()) or self._folder.taken_over
 
     def _release(self) -> None:
-        """End the processes of a lost actor and release its name. If it is stored, its next caller restores it."""
+        """Stop a lost actor's processes and free its name. Its storage stays, so the next caller can restore it."""
         if not self._stopped.is_set() and self._has_lost_memories():
             outcome = "its state is lost" if self._spec.storage is None else "its next caller restores it from storage"
             logger.error(
@@ -345,12 +384,12 @@ class ObjectManager(Gateway):
         drop(self._spec)
 
     def _end(self) -> None:
-        """End the actor for good, and then this process."""
+        """Stop the actor permanently, including its storage, and then exit this process."""
         self._stopped.set()
         self._finish(self._delete)
 
     def _finish(self, step: Callable[[], None]) -> None:
-        """Retry the actor's last step until it succeeds, and then end this process."""
+        """Retry a cleanup step until it succeeds, and then exit this process."""
         while True:
             try:
                 step()
@@ -361,8 +400,8 @@ class ObjectManager(Gateway):
 
     def _report_shutdown(self, error: Exception) -> Unavailable:
         background_failures.report(self._spec.origin, "shutdown", error)
-        why = background_failures.describe(error)
-        refusal = Unavailable(f"{self._name!r} takes no calls, and will finish stopping when it can: {why}")
+        cause = background_failures.describe(error)
+        refusal = Unavailable(f"{self._name!r} no longer accepts calls, and will finish stopping when it can: {cause}")
         self._refusal = refusal
         return refusal
 
@@ -375,10 +414,13 @@ class ObjectManager(Gateway):
             end_epoch(self._spec.storage)
 
     def stop(self) -> None:
-        """End the actor's other processes, its memories and its storage, for good.
+        """Permanently stop the actor's other Ray actors, remove its memories and end its epoch in storage.
+
+        The caller then kills the manager itself.
 
         Raises:
-            Unavailable: the storage does not work. If the actor no longer takes calls, the rest follows once it does.
+            Unavailable: the storage is failing. If the actor has already stopped accepting calls, the manager finishes
+                the shutdown once the storage works.
         """
         if self._refusal is not None and self._spec.storage is not None and not self._has_epoch:
             raise self._refusal
@@ -392,7 +434,7 @@ class ObjectManager(Gateway):
 
 
 def _is_orphaned() -> bool:
-    """Return whether Ray has ended on this node. This process may outlive it, and must leave its successor alone."""
+    """Return whether Ray has ended on this node. A manager that outlives it must not interfere with its successor."""
     return is_ending(raylet())
 
 

@@ -1,4 +1,11 @@
-"""The actor that has an object's memories on one of several machines. It takes no part in what processes there do."""
+"""The Ray actor that hosts the memories (the log's copies) of a multi-node actor on one node.
+
+It creates and removes the shared-memory segments, and serves them to other nodes over TCP. Processes on the same node
+access the segments directly, without this Ray actor.
+
+Ray runs its methods one at a time, so it needs no lock. The TCP server and, for a pool, the watchdog have their own
+threads.
+"""
 
 from __future__ import annotations
 
@@ -29,65 +36,69 @@ from rayrdma.transports.shm import ShmConnection
 from rayrdma.transports.tcp import TcpServer
 
 TOLD = 0.1
-"""Seconds that other machines have to hear of a strike."""
+"""How long a watchdog waits for the other nodes to record a strike, which blames a pooled actor for a crash or hang."""
 
 
 class ObjectMemoryHost:
-    """Made into an actor by `ObjectMemoryActor`. When it dies, Ray starts it again; its memories are still there.
+    """The implementation of the Ray actor `ObjectMemoryActor`. Its memories survive when it dies and Ray restarts it.
 
     Args:
-        name: of the log's folder on this machine.
-        shape: of the log.
-        processes: the most that there are at a time, on all machines.
-        own: more regions of the memories than those of the log.
-        pool: the name of the object, if it is a pool.
+        name: the name of the log's shared-memory directory on this node.
+        shape: the sizes of the log's regions.
+        processes: the maximum number of processes that use the log at a time, across all nodes.
+        extra_regions: regions that each memory has in addition to the log's.
+        pool: the actor's full name if it is a pool; otherwise empty.
     """
 
-    def __init__(self, name: str, shape: LogShape, processes: int, own: Sequence[Region], pool: str) -> None:
-        self._folder = folder = LogDirectory(name)
+    def __init__(self, name: str, shape: LogShape, processes: int, extra_regions: Sequence[Region], pool: str) -> None:
+        self._folder = log_directory = LogDirectory(name)
         if was_here():
-            if folder.removed:  # it only tells the manager so, which then replaces it
+            if (
+                log_directory.removed
+            ):  # stay up only to report the removal to the manager, which then replaces this node
                 return
-            folder.check_available()
-        folder.create(shape, processes, owner_pid=raylet())
-        self._own = own
-        self._regions = [*shape.regions(processes), *own]
+            log_directory.check_available()
+        log_directory.create(shape, processes, owner_pid=raylet())
+        self._own = extra_regions
+        self._regions = [*shape.regions(processes), *extra_regions]
         self._log, self._beats = as_bytes(self._regions), as_bytes([heartbeat_region(processes)])
-        place = folder.path / "address"
-        if known := place.exists():
-            endpoint, key, secret = place.read_text().split("|")
+        address_file = log_directory.path / "address"
+        if has_address := address_file.exists():
+            endpoint, key, secret = address_file.read_text().split("|")
         else:
             endpoint, key, secret = f"tcp://{ray.util.get_node_ip_address()}:*", new_key(), secrets.token_hex(16)
         report = partial(background_failures.update, name)
         self._server = TcpServer(
-            endpoint, lambda process: secret, self._serve, folder.membership.live_socket_path, key, report
+            endpoint, lambda process: secret, self._serve, log_directory.membership.live_socket_path, key, report
         )
         self._address = f"{self._server.address}|{secret}"
-        if not known:  # a restart reuses the address and writes nothing, so it works while /dev/shm is full
-            draft = place.with_suffix(".new")
+        if not has_address:  # a restart reuses the saved address and writes nothing, so it works while /dev/shm is full
+            draft = address_file.with_suffix(".new")
             draft.write_text(f"{self._address.partition('|')[0]}|{key}|{secret}")
-            draft.rename(place)
+            draft.rename(address_file)
         if pool:
-            Watchdog(folder.path, partial(_tell_all, pool), name)
+            Watchdog(log_directory.path, partial(_tell_all, pool), name)
 
     def failures(self) -> list[Failure]:
         """Return the background jobs that are failing in this process."""
         return local_failures(self._folder.path.name)
 
     def was_emptied(self, memories: Sequence[int]) -> bool:
-        """Return whether these memories were removed, although the log still needs them and this node is alive."""
-        folder = self._folder.reload()
-        if folder.segments.local(memories) == list(memories) or is_ending(raylet()):  # the directory ends with its node
+        """Return whether these memories were deleted from /dev/shm while the log needs them and this node is alive."""
+        log_directory = self._folder.reload()
+        # If Ray is ending on this node, the directory is expected to disappear with it.
+        if log_directory.segments.local(memories) == list(memories) or is_ending(raylet()):
             return False
         return (
-            folder.removed
-            or not folder.segments.has_active_set
-            or folder.segments.active_set.memories[0] <= memories[0]
+            log_directory.removed
+            or not log_directory.segments.has_active_set
+            or log_directory.segments.active_set.memories[0] <= memories[0]
         )
 
     def strike(self, name: str, strike: bytes) -> None:
-        """Another machine has a strike against a member of the pool."""
-        if self._folder.path.name not in name:  # else this one has it
+        """Record a strike from another node's watchdog, which blames a pooled actor for a crash or hang."""
+        # The broadcast also reaches the node that raised the strike, which has it already.
+        if self._folder.path.name not in name:
             add_strike(self._folder.path, name, strike)
 
     def _serve(self, share: int, process: int) -> MemoryService:
@@ -98,34 +109,42 @@ class ObjectMemoryHost:
         return MemoryService(ShmConnection(segment, regions, process, 0), regions)
 
     def where(self) -> tuple[str, str]:
-        """This machine, and where processes of others reach what is here."""
+        """Return this node's id, and the TCP address at which other nodes reach its memories and replicas."""
         return this_machine(), self._address
 
     def pid(self) -> int:
-        """The operating system's process."""
+        """Return the operating-system pid of this Ray actor."""
         return os.getpid()
 
     def present(self) -> tuple[MemorySet, MachineShares] | None:
-        """Return the log's memories and their nodes, or None if there are none yet.
+        """Return the log's active memory set and its placement on nodes, or None if the log has not been created yet.
 
         Raises:
-            MajorityLost: the directory was removed. The caller decides whether other nodes still have the log.
+            MajorityLost: the local shared-memory directory was removed. The caller decides whether other nodes still
+                have the log.
         """
-        if (folder := self._folder.reload()).removed:
-            raise MajorityLost(f"{folder.path} was removed")
-        return (folder.segments.active_set, folder.segments.shares) if folder.segments.has_active_set else None
+        if (log_directory := self._folder.reload()).removed:
+            raise MajorityLost(f"{log_directory.path} was removed")
+        return (
+            (log_directory.segments.active_set, log_directory.segments.shares)
+            if log_directory.segments.has_active_set
+            else None
+        )
 
     def shares(self, first: int) -> MachineShares | None:
-        """Who has what of the memories from this one on; None: they are not here."""
+        """Return the placement of the memory set that starts at memory number ``first``, or None if unknown here."""
         return self._folder.segments.read_shares(first)
 
     def take(self, shares: MachineShares) -> MachineShares:
-        """Make those of a set that are to be here: who has what of it, as it was said first."""
-        here = next(share for share in shares if share.machine == this_machine())
-        return self._folder.add_memory_set(shares, here, self._own)
+        """Create this node's memories of a new set, and return the set's placement.
+
+        The first placement proposed for a set wins, so the result differs from ``shares`` if there was an earlier one.
+        """
+        local_share = next(share for share in shares if share.machine == this_machine())
+        return self._folder.add_memory_set(shares, local_share, self._own)
 
     def covers(self, memories: MemorySet) -> int:
-        """How many of these that are here have a snapshot with which a process can begin."""
+        """Return how many local memories of this set hold a snapshot recent enough for a replica to start from."""
         count = 0
         for memory in self._folder.segments.local(memories.memories):
             connection = ShmConnection(self._folder.segments.attach(memory), self._regions, 0, 0)
@@ -134,31 +153,31 @@ class ObjectMemoryHost:
         return count
 
     def settle(self, memories: MemorySet) -> None:
-        """Say which ones the log is on."""
+        """Record this memory set as the one that the log now uses."""
         self._folder.segments.activate(memories)
 
     def vacate(self, shares: MachineShares, memories: MemorySet) -> None:
-        """End the memories here. Callers on this machine go on with the log where it is now."""
+        """Remove this node's memories after a move, and record the new placement for local callers."""
         self._folder.vacate(shares, memories)
 
     def lose(self) -> None:
-        """Say that a majority of the memories is lost."""
+        """Record that a majority of the log's memories is lost, so that local callers fail instead of waiting."""
         self._folder.mark_majority_lost()
 
     def tidy(self) -> None:
-        """Let those go that the log has left."""
+        """Remove the local memories of sets that the log no longer uses."""
         for memory in self._folder.reload().segments.remove_obsolete():
             self._server.forget(memory)
 
     def stop(self) -> None:
-        """End the memories here, for ever."""
+        """Permanently remove the log's shared-memory directory on this node, with all its memories."""
         self._folder.remove()
 
 
 def _tell_all(pool: str, name: str, strike: bytes) -> None:
-    """Tell all machines of a strike, and give them a moment to hear of it before one of them leads."""
-    told = [host.strike.remote(name, strike) for host in actors_of(pool, r"/memory-\d+").values()]
-    ray.wait(told, num_returns=len(told), timeout=TOLD)
+    """Send a strike to all nodes of a pool, and wait briefly so that they record it before one of them leads."""
+    calls = [host.strike.remote(name, strike) for host in actors_of(pool, r"/memory-\d+").values()]
+    ray.wait(calls, num_returns=len(calls), timeout=TOLD)
 
 
 ObjectMemoryActor = ray.remote(num_cpus=0, max_restarts=-1, max_task_retries=-1)(ObjectMemoryHost)

@@ -1,4 +1,11 @@
-"""The machines that share an object. When one is lost or drained, the log moves to new memories on others."""
+"""Chooses the nodes that host an actor's log, and moves the log to other nodes when one is lost or draining.
+
+A *memory* is one copy of the log. A *share* (`MachineShare`) is the set of memories and process ids on one node. A move
+creates a complete new set of memories, commits the switch in the log, and then removes the old set.
+
+`MemoryPlacement` lives in the actor's manager. After its construction only the manager's placement thread uses it, so
+it has no lock. Its methods block on calls to the memory actors.
+"""
 
 from __future__ import annotations
 
@@ -34,70 +41,76 @@ from rayrdma.model.quorums import majority
 from rayrdma.replication.consensus.entries import Configure, MemorySet
 
 TICK = 0.02
-"""Seconds between two looks whether the memories that the log moves to have a snapshot."""
+"""The interval between checks of whether the new memories have a snapshot during a move."""
 MOVES = 10.0
-"""Seconds that the log has to decide that it moves. Then the machines are looked at again, for more may be lost."""
+"""How long the log has to commit a move. After that the move is planned again, because more nodes may have been lost.
+"""
 GRACE = 2.0
-"""Seconds for which the actors of a machine that the object has left go on with the calls that they have."""
+"""How long the gateways on a draining node get to finish their calls after the log has left that node."""
 FULL = 60.0
-"""Seconds for which a machine is not tried again that had no room for the object."""
+"""How long a node that had no capacity for the actor is skipped as a replacement."""
 CHECK_TIMEOUT_S = 0.5
-"""How long a node has to confirm that it has its memories. One that is silent is taken to have them."""
+"""How long a node has to confirm that it still has its memories. A node that does not respond is assumed to have them.
+"""
 ENDED = 5.0
-"""Seconds that the actors of an object have to end in order. Who does not answer is on a machine that is lost."""
+"""How long an actor's Ray actors have to shut down cleanly. One that does not respond is presumably on a lost node."""
 MOVE_JOB = "move to another node"
 
 logger = logging.getLogger(__name__)
 
 
 def choose(memories: int, machines: int | None, needs: Needs = ANY) -> tuple[str, ...]:
-    """The machines for an object that is made here.
+    """Return the ids of the nodes for a new actor.
 
     Args:
-        machines: how many; None: as many as there are, if the loss of any one of them is then survived, else one.
+        memories: the number of copies of the log.
+        machines: the number of nodes to use. None means one node per memory, as far as there are nodes, provided that
+            the log then survives the loss of any one node; otherwise a single node.
+        needs: the resources and labels that each node must have.
     Raises:
-        UsageError: there are not so many, or fewer memories.
+        UsageError: the cluster has too few suitable nodes, or ``machines`` is not between 1 and ``memories``.
     """
     if machines is None:
         machines = len(first_machines(None, needs)[:memories])
         if memories - -(-memories // machines) < majority(memories):
             machines = 1
     if not 1 <= machines <= memories:
-        raise UsageError(f"{memories} memories can not be on {machines} machines; give 1 to {memories}")
+        raise UsageError(f"{memories} memories cannot be spread over {machines} nodes; set machines to 1 to {memories}")
     return first_machines(machines, needs)
 
 
 class MemoryPlacement:
-    """An object's memories, on as many machines as it was made on, if there are so many.
+    """The placement of a multi-node actor's memories. It keeps the original number of nodes if the cluster allows.
 
     Attributes:
-        memories: that the log is on.
-        shares: who has what of them.
+        memories: the memory set that the log currently uses.
+        shares: which node hosts which of those memories.
     """
 
     def __init__(self, name: str, spec: ObjectSpec) -> None:
         self._name, self._spec = name, spec
-        self._untidy = True  # whether a move may have been begun, or have left something behind
-        self._full: dict[str, float] = {}  # since when machines have no room
-        self._emptied: set[str] = set()  # nodes of the present shares whose /dev/shm was emptied
+        self._untidy = True  # whether a move may be unfinished, or may have left old memories or Ray actors behind
+        # By node id: the monotonic time at which the node was found to have no capacity.
+        self._full: dict[str, float] = {}
+        self._emptied: set[str] = set()  # the ids of current nodes whose /dev/shm was emptied
         self.memories, self.shares = self._present() or self._begin()
 
     def _present(self) -> tuple[MemorySet, MachineShares] | None:
-        """Return where the log is, according to the first node that knows, or None if it has not begun yet.
+        """Return the log's memory set and placement from the first node that knows them, or None for a new log.
 
         Raises:
-            MajorityLost: no node knows, because /dev/shm was emptied. The log must not begin again.
+            MajorityLost: no node knows them, because /dev/shm was emptied. The log must not be recreated empty.
         """
         emptied = False
-        asked = [host.present.remote() for host in actors_of(self._name, r"/memory-\d+").values()]
-        while asked:
-            (first, *_), asked = ray.wait(asked)
+        calls = [host.present.remote() for host in actors_of(self._name, r"/memory-\d+").values()]
+        while calls:
+            (first, *_), calls = ray.wait(calls)
             try:
                 if (present := ray.get(first)) is not None:
                     return present  # type: ignore[no-any-return]
             except MajorityLost:
                 emptied = True
-            except (RayActorError, ActorUnschedulableError):  # its node is lost
+            except (RayActorError, ActorUnschedulableError):  # this memory actor's node is lost
                 pass
         if emptied:
             raise MajorityLost("the actor's memories were removed from /dev/shm")
@@ -110,33 +123,41 @@ class MemoryPlacement:
         self._on(shares, "settle", memories)
         return memories, shares
 
-    def _divide(self, first: int, kept: Sequence[MachineShare], others: Sequence[str]) -> MachineShares:
-        """Who gets what of the memories from this one on: these machines, the others with actors of their own."""
-        spec, taken = self._spec, [share.ids for share in kept]
-        bounds = [place * spec.processes // len(spec.machines) for place in range(len(spec.machines) + 1)]
-        free = [ids for ids in pairwise(bounds) if ids not in taken]
-        new = itertools.count(1 + max(share.host for share in self.shares) if first else 0)
-        places = [
+    def _divide(self, first: int, kept: Sequence[MachineShare], new_nodes: Sequence[str]) -> MachineShares:
+        """Return the placement of a new memory set, spread round-robin, and start memory actors on the new nodes.
+
+        Args:
+            first: the number of the set's first memory.
+            kept: the current shares whose nodes stay. They keep their memory actors and process ids.
+            new_nodes: the ids of the nodes to add.
+        """
+        spec, used_ids = self._spec, [share.ids for share in kept]
+        bounds = [position * spec.processes // len(spec.machines) for position in range(len(spec.machines) + 1)]
+        free = [ids for ids in pairwise(bounds) if ids not in used_ids]
+        new_hosts = itertools.count(1 + max(share.host for share in self.shares) if first else 0)
+        slots = [
             *((share.host, share.ids) for share in kept),
-            *zip(new, free[: len(others)], strict=False),
+            *zip(new_hosts, free[: len(new_nodes)], strict=False),
         ]
-        machines = [*(share.machine for share in kept), *others]
-        reached = ray.get([self._host(host, at).where.remote() for (host, _), at in zip(places, machines, strict=True)])
+        nodes = [*(share.machine for share in kept), *new_nodes]
+        endpoints = ray.get(
+            [self._host(host, node_id).where.remote() for (host, _), node_id in zip(slots, nodes, strict=True)]
+        )
         memories = range(first, first + spec.memories)
         return tuple(
-            MachineShare(machine, host, tuple(memories[place :: len(places)]), ids, address)
-            for place, ((host, ids), (machine, address)) in enumerate(zip(places, reached, strict=True))
+            MachineShare(node, host, tuple(memories[position :: len(slots)]), ids, address)
+            for position, ((host, ids), (node, address)) in enumerate(zip(slots, endpoints, strict=True))
         )
 
-    def _host(self, host: int, machine: str) -> Any:
-        """The actor that has the memories of a machine, which is made if there is none."""
+    def _host(self, host: int, node: str) -> Any:
+        """Return the memory actor with this host number, and create it on the given node if it does not exist."""
         spec = self._spec
-        return ObjectMemoryActor.options(name=f"{self._name}/memory-{host}", **on(machine)).remote(
-            spec.folder(self._name, machine), spec.shape, spec.processes, spec.regions, self._name * spec.is_pool
+        return ObjectMemoryActor.options(name=f"{self._name}/memory-{host}", **on(node)).remote(
+            spec.folder(self._name, node), spec.shape, spec.processes, spec.regions, self._name * spec.is_pool
         )
 
     def _on(self, shares: Sequence[MachineShare], method: str, *args: Any) -> list[Any]:
-        """What the actors of those of these machines that live say to this."""
+        """Call a method on the memory actor of each of these shares whose node is alive, and return the results."""
         hosts = [self._host(share.host, share.machine) for share in self._alive(shares)]
         return ray.get([getattr(host, method).remote(*args) for host in hosts])  # type: ignore[no-any-return]
 
@@ -159,110 +180,118 @@ class MemoryPlacement:
         }
         ready, _ = ray.wait(list(calls), num_returns=len(calls), timeout=CHECK_TIMEOUT_S) if calls else ([], [])
         for call in ready:
-            with contextlib.suppress(RayActorError, ActorUnschedulableError):  # its node is being lost
+            with contextlib.suppress(RayActorError, ActorUnschedulableError):  # this memory actor's node is being lost
                 if ray.get(call):
-                    self._emptied.add(machine := calls[call].machine)
+                    self._emptied.add(node := calls[call].machine)
                     logger.error(
                         "The memories of %r on %s were removed from /dev/shm. If systemd removes them at logout, set "
                         "RemoveIPC=no in logind.conf.",
                         self._name,
-                        addresses().get(machine),
+                        addresses().get(node),
                     )
 
     def left(self) -> int:
-        """How many of the memories are on machines that live."""
+        """Return how many of the log's memories are on live nodes."""
         return self._count_alive(self.shares)
 
     def lose(self) -> None:
-        """Say on the machines that live that too many are lost."""
+        """Record on every live node that a majority of the log's memories is lost."""
         self._on(self.shares, "lose")
 
     def spare(self) -> Iterator[str]:
-        """The machines that could take the place of one of the object's."""
+        """Return the ids of the suitable nodes that could replace one of the actor's nodes."""
         used = {share.machine for share in self.shares}
-        used |= {machine for machine, since in self._full.items() if time.monotonic() < since + FULL}
-        return (machine for machine in machines_with(self._spec.needs) if machine not in used)
+        used |= {node for node, since in self._full.items() if time.monotonic() < since + FULL}
+        return (node for node in machines_with(self._spec.needs) if node not in used)
 
     def mend(self, client: LogClient) -> None:
-        """Go on without lost or drained machines, and on others that there are instead.
+        """Move the log off lost and draining nodes, and onto spare nodes if there are any.
 
-        It can be begun again after any step, also by another one of these: a machine keeps what it was told first.
+        An interrupted move can be resumed after any step, even by a restarted manager, because each node keeps the
+        first placement that was proposed for a memory set.
         """
         alive, spec = self._alive(self.shares), self._spec
-        kept, others = self._plan(alive, draining())
+        kept, new_nodes = self._plan(alive, draining())
         first = self.memories.memories[-1] + 1
-        begun = next(filter(None, self._on(alive, "shares", first)), None) if self._untidy else None
-        if len(kept) == len(self.shares) and not others and begun is None:
+        unfinished = next(filter(None, self._on(alive, "shares", first)), None) if self._untidy else None
+        if len(kept) == len(self.shares) and not new_nodes and unfinished is None:
             if len(kept) == len(spec.machines) and not draining():
                 background_failures.resolve(spec.origin, MOVE_JOB)
-            if self._untidy:  # by now all processes have seen that the log has moved
+            if self._untidy:  # a round has passed since the move, so every process has seen it
                 self._on(kept, "tidy")
                 self._dismiss()
                 self._untidy = False
             return
         self._untidy = True
-        shares = begun or self._divide(first, kept, others)
-        if begun is None and not self._has_room(shares, others):
+        shares = unfinished or self._divide(first, kept, new_nodes)
+        if unfinished is None and not self._has_room(shares, new_nodes):
             self._dismiss()
             return
-        if any(taken != shares for taken in self._on(shares, "take", shares)):
+        if any(accepted != shares for accepted in self._on(shares, "take", shares)):
             return
-        # Replicas that stay behind never reach the new memories: see `LogDirectory.vacate`. So nobody has to wait for
-        # them to leave, which only saves a take-over in the midst of the move.
+        # Replicas on the nodes being left can never reach the new memories (see `LogDirectory.vacate`), so it is safe
+        # not to wait for them to stop. Stopping them only avoids a failover in the middle of the move.
         for replica in self._actors("replica", without=shares):
             replica.hold.options(max_task_retries=0).remote(False)
         numbers = tuple(range(first, first + spec.memories))
         memories: MemorySet = client.ask(Configure(self.memories.base, numbers), MOVES)
         while sum(self._on(shares, "covers", memories)) < majority(spec.memories):
             if self._count_alive(shares) < majority(spec.memories):
-                self.shares = shares  # the object is lost, as `left` will tell
+                self.shares = shares  # the actor is lost, which the manager learns from `left`
                 return
             time.sleep(TICK)
-        # Now a process can begin there, and needs the others no more.
+        # A majority of the new memories has a snapshot, so a replica can start without the old memories.
         self._on(shares, "settle", memories)
         self.memories, self.shares = memories, shares
-        if others:
+        if new_nodes:
             background_failures.resolve(spec.origin, MOVE_JOB)
         self._dismiss()
 
-    def _plan(self, alive: list[MachineShare], leaving: set[str]) -> tuple[list[MachineShare], list[str]]:
-        """The shares that stay where they are, and the machines for new ones.
+    def _plan(self, alive: list[MachineShare], draining_nodes: set[str]) -> tuple[list[MachineShare], list[str]]:
+        """Return the shares that stay on their nodes, and the ids of the nodes to add.
 
-        One drained machine is left at a time, the manager's last, so that replicas which stay decide each move.
+        Draining nodes are left one at a time, the manager's last, so that the remaining replicas can commit each move.
         """
         drained = sorted(
-            (one for one in alive if one.machine in leaving), key=lambda one: one.machine == this_machine()
+            (candidate for candidate in alive if candidate.machine in draining_nodes),
+            key=lambda candidate: candidate.machine == this_machine(),
         )
         kept = [share for share in alive if share not in drained[:1]] or alive
-        others = list(itertools.islice(self.spare(), len(self._spec.machines) - len(kept)))
-        return kept if others or len(drained) < len(alive) else alive, others
+        new_nodes = list(itertools.islice(self.spare(), len(self._spec.machines) - len(kept)))
+        return kept if new_nodes or len(drained) < len(alive) else alive, new_nodes
 
-    def _has_room(self, shares: MachineShares, others: Sequence[str]) -> bool:
-        """Whether the new machines take their shares. The others are told only then, for they never forget it."""
-        new = [share for share in shares if share.machine in others]
+    def _has_room(self, shares: MachineShares, new_nodes: Sequence[str]) -> bool:
+        """Create the memories on the new nodes, and return whether all of them accepted the placement.
+
+        The nodes that stay receive the placement only afterwards, because they would keep even a failed one for good.
+        """
+        new = [share for share in shares if share.machine in new_nodes]
         for share in new:
             try:
-                if self._on([share], "take", shares) != [shares]:  # it was told of an earlier try
+                # This node already has another placement, from an earlier attempt.
+                if self._on([share], "take", shares) != [shares]:
                     return False
             except EnvironmentProblem as error:
                 self._full[share.machine] = time.monotonic()
-                why = str(error).strip().rpartition("\n")[2]
-                refused = f"{self._name!r} can not move to {addresses().get(share.machine)}: {why}"
+                cause = str(error).strip().rpartition("\n")[2]
+                refused = f"{self._name!r} cannot move to {addresses().get(share.machine)}: {cause}"
                 background_failures.report(self._spec.origin, MOVE_JOB, EnvironmentProblem(refused))
                 return False
-        return len(new) == len(others)  # else an actor of an earlier try still had the name
+        return len(new) == len(
+            new_nodes
+        )  # a node is missing if a memory actor from an earlier attempt still had the name
 
-    def _actors(self, kind: str, without: MachineShares) -> list[Any]:
-        """The actors of a kind, but for those of these shares."""
-        each, hosts = self._spec.replicas if kind == "replica" else 1, {share.host for share in without}
-        found = actors_of(self._name, rf"/{kind}-\d+")
-        return [actor for name, actor in found.items() if int(name.rpartition("-")[2]) // each not in hosts]
+    def _actors(self, role: str, without: MachineShares) -> list[Any]:
+        """Return the Ray actors of one role, "replica" or "memory", except those of the shares in ``without``."""
+        per_node, hosts = self._spec.replicas if role == "replica" else 1, {share.host for share in without}
+        found = actors_of(self._name, rf"/{role}-\d+")
+        return [actor for name, actor in found.items() if int(name.rpartition("-")[2]) // per_node not in hosts]
 
     def _dismiss(self) -> None:
-        """End the actors of machines that the object has left. Then Ray can end a drained one."""
-        memories, replicas = (self._actors(kind, without=self.shares) for kind in ("memory", "replica"))
-        if asked := [host.vacate.remote(self.shares, self.memories) for host in memories]:
-            ray.wait(asked, num_returns=len(asked), timeout=ENDED)
+        """Stop the Ray actors on the nodes that the log has left, so that Ray can shut down a draining node."""
+        memories, replicas = (self._actors(role, without=self.shares) for role in ("memory", "replica"))
+        if calls := [host.vacate.remote(self.shares, self.memories) for host in memories]:
+            ray.wait(calls, num_returns=len(calls), timeout=ENDED)
             if replicas and draining():
                 time.sleep(GRACE)
         for actor in (*replicas, *memories):
@@ -270,11 +299,13 @@ class MemoryPlacement:
 
 
 def end(name: str) -> None:
-    """End the actors of an object, with the memories that they have, but for the one that it is found by."""
-    # A replica that is still beginning would complain that its memories are gone.
-    for kind, last in ("replica", "replicas"), ("memory", "stop"):
-        ending = list(actors_of(name, rf"/{kind}-\d+").values())
-        if ending:  # some may be on a machine that is lost
-            ray.wait([getattr(actor, last).remote() for actor in ending], num_returns=len(ending), timeout=ENDED)
-        for actor in ending:
+    """Stop a replicated actor's replica actors and memory actors, and remove their memories. The manager stays."""
+    # Stop the replicas first, because one that is still starting would report its missing memories as an error.
+    for role, final_method in ("replica", "replicas"), ("memory", "stop"):
+        actors = list(actors_of(name, rf"/{role}-\d+").values())
+        if actors:  # wait with a timeout, because some of them may be on a lost node
+            ray.wait(
+                [getattr(actor, final_method).remote() for actor in actors], num_returns=len(actors), timeout=ENDED
+            )
+        for actor in actors:
             ray.kill(actor)

@@ -1,7 +1,11 @@
-"""Commands that come to one of Ray's actors before those that they follow: it hands them over in their order.
+"""Puts the commands that reach a gateway out of order back into their session's order.
 
-A command comes once Ray has resolved its arguments. From then on it is kept, and has its turn whether a thread waits
-for it or not: an actor has few of them, and all may wait for one that has not come yet.
+Ray delivers a call once it has resolved the call's arguments, so a later command can arrive first. The buffer keeps
+each command from its arrival until it is submitted to the log, even if the thread that brought it has given up. A
+gateway has few threads, and all of them could otherwise be waiting for a command that has not arrived yet.
+
+The buffer has no thread of its own: the waiting threads take turns submitting, one per session at a time. A single
+condition variable guards all state, and is released while a command is being submitted.
 """
 
 from __future__ import annotations
@@ -16,20 +20,21 @@ from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.sessions import AskAgain
 
 SOON = 0.005
-"""Seconds until it is tried again to hand over a command. The one before it may come another way."""
+"""The pause before a command that was too early is resubmitted. Its predecessor may reach the log by another route."""
 WAKES = 1.0
-"""Seconds after which who waits looks whether somebody hands over what he waits for."""
+"""The longest time that a waiting thread sleeps before it checks that another thread is still submitting."""
 MANY = 100
-"""So many sessions are known before those are forgotten that nobody waits for: their callers may have died."""
+"""Above this number of sessions, those without a waiting thread are dropped, because their callers may have died."""
 
 
 class Session:
-    """What has come of one caller.
+    """The buffered commands of one client session.
 
     Attributes:
-        kept: by their numbers.
-        answers: for those in ``awaited``.
-        busy: whether a thread hands over what is kept.
+        kept: the commands that have not been executed yet, by sequence number.
+        awaited: the sequence numbers of the commands that a thread is waiting for.
+        answers: the responses to awaited commands, by sequence number.
+        busy: whether a thread is submitting one of this session's commands.
     """
 
     def __init__(self) -> None:
@@ -40,25 +45,25 @@ class Session:
 
 
 class Turns:
-    """Those of one actor.
+    """The reorder buffer of one gateway: it submits each session's commands in the order of their sequence numbers.
 
     Args:
-        ask: gives the answer to a command, or raises AskAgain.
-        threads: so many may wait for as long as it takes.
-        patience: seconds for which the others do. Then Ray has to make the call again.
+        submit: executes a command and returns its response. It raises AskAgain if an earlier command is missing.
+        max_blocked: how many threads may wait without a timeout.
+        overflow_timeout: seconds that any further thread waits before Ray has to retry its call.
     """
 
-    def __init__(self, ask: Callable[[Command], Any], threads: int, patience: float) -> None:
-        self._ask, self._threads, self._patience = ask, threads, patience
+    def __init__(self, submit: Callable[[Command], Any], max_blocked: int, overflow_timeout: float) -> None:
+        self._ask, self._threads, self._patience = submit, max_blocked, overflow_timeout
         self._changed = threading.Condition()
         self._sessions: dict[int, Session] = {}
         self._waiting = 0
 
     def answer(self, command: Command) -> Any:
-        """What came of a command, when its turn has come.
+        """Buffer a command, wait until it has been executed in its session's order, and return its response.
 
         Raises:
-            AskAgain: that takes long, and others need the thread.
+            AskAgain: the wait has timed out to free the thread. The command stays buffered, and Ray retries the call.
         """
         with self._changed:
             if len(self._sessions) > MANY:
@@ -67,10 +72,10 @@ class Turns:
             session.kept[command.number] = command
             session.awaited.add(command.number)
             self._waiting += 1
-            until = math.inf if self._waiting <= self._threads else time.monotonic() + self._patience
-            self._changed.notify_all()  # who hands over may have waited for this one
+            deadline = math.inf if self._waiting <= self._threads else time.monotonic() + self._patience
+            self._changed.notify_all()  # the submitting thread may be waiting for this command
         try:
-            return self._wait(session, command.number, until)
+            return self._wait(session, command.number, deadline)
         finally:
             with self._changed:
                 self._waiting -= 1
@@ -79,14 +84,14 @@ class Turns:
                 if not session.kept and not session.awaited:
                     self._sessions.pop(command.session, None)
 
-    def _wait(self, session: Session, number: int, until: float) -> Any:
+    def _wait(self, session: Session, number: int, deadline: float) -> Any:
         while True:
             with self._changed:
-                while session.busy and number not in session.answers and time.monotonic() < until:
-                    self._changed.wait(min(WAKES, until - time.monotonic()))
+                while session.busy and number not in session.answers and time.monotonic() < deadline:
+                    self._changed.wait(min(WAKES, deadline - time.monotonic()))
                 if number in session.answers:
                     return session.answers[number]
-                if time.monotonic() >= until:
+                if time.monotonic() >= deadline:
                     raise AskAgain(early=True)
                 session.busy = True
             try:
@@ -98,7 +103,7 @@ class Turns:
 
     def _hand_over(self, session: Session, first: Command) -> None:
         try:
-            answer = self._ask(first)
+            response = self._ask(first)
         except AskAgain as again:
             if not again.early:
                 raise
@@ -109,4 +114,4 @@ class Turns:
         with self._changed:
             session.kept.pop(first.number, None)
             if first.number in session.awaited:
-                session.answers[first.number] = answer
+                session.answers[first.number] = response

@@ -1,4 +1,9 @@
-"""The actors that hold the other replicas of an object. On several machines, each takes the calls of its own one."""
+"""The Ray actors that host a replicated actor's replicas, apart from the replica in its manager.
+
+Each is also a `Gateway`, so on several nodes it serves the calls made on its own node. Besides the gateway's threads
+and the replica's, one background thread restarts a missing replica. One lock serializes starting and removing the
+replica.
+"""
 
 from __future__ import annotations
 
@@ -23,42 +28,45 @@ from rayrdma.actors.ray_support.ray_private import pickle_by_name
 from rayrdma.version import FORMAT
 
 MMAP_THRESHOLD, THRESHOLD = -3, 1 << 20
-"""A setting of glibc, and its value: what is as large as this goes back to the system as soon as it is free."""
+"""glibc's ``mallopt`` parameter, and its value: an allocation of this size returns to the OS as soon as it is freed."""
 
 
 def give_back_memory() -> None:
-    """Have this process keep no more memory than it needs. Else each copy of a large state would leave as much."""
+    """Release free heap memory to the OS from now on, so that old copies of a large state do not stay resident."""
     gc.collect()
-    gc.freeze()  # else each collection goes through all of Ray, while callers wait
-    with contextlib.suppress(AttributeError):  # another C library
+    gc.freeze()  # otherwise every collection scans all of Ray's Python objects while callers wait
+    with contextlib.suppress(AttributeError):  # a C library other than glibc lacks these functions
         ctypes.CDLL(None).mallopt(MMAP_THRESHOLD, THRESHOLD)
         ctypes.CDLL(None).malloc_trim(0)
 
 
 class ReplicaHost(Gateway):
-    """Made into an actor by `ReplicaActor`. When it dies, Ray starts it again, and it joins the log anew.
+    """The implementation of the Ray actor `ReplicaActor`. If it dies, Ray restarts it and it rejoins the log.
 
     Args:
-        name: of the object.
+        name: the replicated actor's full name.
         directory: starts the background services that find and create other actors.
     """
 
     def __init__(self, name: str, directory: Directory) -> None:
         spec = _fetch_spec(name)
-        folder = LogDirectory(spec.folder(name, this_machine()))
-        super().__init__(name, spec, folder, directory)
+        log_directory = LogDirectory(spec.folder(name, this_machine()))
+        super().__init__(name, spec, log_directory, directory)
         give_back_memory()
         self._changes = threading.Lock()
         self._wanted = True
         with background_failures.attempt(spec.origin, RESTART_JOB), explain_full_shared_memory():
             if self._may_hold():
-                self._hold(folder.membership.claim_id)
+                self._hold(log_directory.membership.claim_id)
         threading.Thread(target=self._keep_replica, name="replica start", daemon=True).start()
 
     def _keep_replica(self) -> None:
-        """Start the replica whenever it is wanted and missing. Ray never restarts an actor whose constructor raised."""
+        """Start the replica whenever it is wanted but missing.
+
+        The constructor must not raise to get a retry, because Ray never restarts a Ray actor whose constructor raised.
+        """
         while True:
-            time.sleep(SHORT_LIFE)
+            time.sleep(SHORT_LIFE)  # this also spaces out the crashes of a crash loop
             with self._changes:
                 self._start_if_wanted()
 
@@ -69,11 +77,11 @@ class ReplicaHost(Gateway):
                     self._hold(self._folder.reload().membership.claim_id)
 
     @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
-    def hold(self, holds: bool) -> None:
-        """Hold a replica from now on, or none. Then this only takes calls."""
+    def hold(self, wanted: bool) -> None:
+        """Start hosting a replica if ``wanted`` is true. Otherwise remove the replica and act only as a gateway."""
         with self._changes:
-            replica, self._wanted = self._replica, holds
-            if replica is not None and not holds:
+            replica, self._wanted = self._replica, wanted
+            if replica is not None and not wanted:
                 self._replica = None
                 replica.leave()
                 del replica
@@ -83,12 +91,13 @@ class ReplicaHost(Gateway):
 
 
 def _fetch_spec(name: str) -> ObjectSpec:
-    """Get an actor's spec from its manager, which responds once the memories exist."""
+    """Return an actor's spec, with its initial state, from its manager, which responds once the memories exist."""
     manager = ray.get_actor(name, namespace=NAMESPACE)
     while True:
-        told, *_ = ray.get(manager.describe.remote(FORMAT, True))
-        if not isinstance(told, Unavailable):  # the manager reports that itself
-            return expect_spec(name, told)
+        description, *_ = ray.get(manager.describe.remote(FORMAT, True))
+        # If the manager cannot restart yet, it reports that itself; keep retrying.
+        if not isinstance(description, Unavailable):
+            return expect_spec(name, description)
         time.sleep(RESTART_DELAY_S)
 
 
@@ -97,24 +106,25 @@ ReplicaActor = ray.remote(**TAKES_CALLS)(ReplicaHost)
 pickle_by_name(ReplicaActor, "ReplicaActor")
 
 
-def replica_places(name: str, spec: ObjectSpec, machines: Mapping[int, str], manager: str) -> dict[str, str]:
-    """The actors that are to hold an object's replicas, by their names, each with its machine.
+def replica_places(name: str, spec: ObjectSpec, nodes: Mapping[int, str], manager_node: str) -> dict[str, str]:
+    """Return the node for each Ray actor that should host a replica, by Ray actor name.
 
-    The replicas go to the machines by turns. Those of a lost machine are left out until there is another one.
+    Replicas are assigned to nodes round-robin. Those of a lost node are omitted until the node has been replaced.
 
     Args:
-        machines: that have a part of the object, by the numbers of their `MachineShare`.
-        manager: the machine of the actor that the object is found by. That holds one, too, if a part is there.
+        nodes: the ids of the nodes that host part of the log, by `MachineShare.host` number.
+        manager_node: the id of the manager's node. If it hosts part of the log, the manager counts as one of its
+            replicas.
     """
-    hosts = sorted(machines, key=lambda host: machines[host] != manager)
+    hosts = sorted(nodes, key=lambda host: nodes[host] != manager_node)
     return {
-        f"{name}/replica-{host * spec.replicas + turn}": machines[host]
-        for place, host in enumerate(hosts)
-        for turn in range(len(range(place, spec.replicas, len(spec.machines))) - (machines[host] == manager))
+        f"{name}/replica-{host * spec.replicas + index}": nodes[host]
+        for position, host in enumerate(hosts)
+        for index in range(len(range(position, spec.replicas, len(spec.machines))) - (nodes[host] == manager_node))
     }
 
 
-def make_replicas(name: str, places: Mapping[str, str], directory: Directory) -> None:
-    """Make the actors of these `replica_places`, unless they are there."""
-    for actor, machine in places.items():
-        ReplicaActor.options(name=actor, **on(machine)).remote(name, directory)
+def make_replicas(name: str, assignment: Mapping[str, str], directory: Directory) -> None:
+    """Create the Ray actors in a result of `replica_places`, skipping those that already exist."""
+    for actor, node in assignment.items():
+        ReplicaActor.options(name=actor, **on(node)).remote(name, directory)

@@ -1,7 +1,8 @@
-"""Keeps the spec of an actor for as long as the actor lives, because Ray restarts the manager with it.
+"""Keeps the spec of an actor for as long as the actor lives, because Ray needs it to restart the actor's manager.
 
 Ray puts a large argument into its object store, where it is lost when the job that passed it ends. A large spec
-therefore goes into Ray's key-value store, in chunks, and takes its size in the memory of the head.
+therefore goes into Ray's key-value store, in chunks, where it occupies memory on the head node. These functions block
+the calling thread and take no locks.
 """
 
 from __future__ import annotations
@@ -18,20 +19,20 @@ from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
 from rayrdma.actors.ray_support.nodes import NAMESPACE
 
 MAX_INLINE_BYTES = 90_000
-"""Ray keeps arguments up to about this size with the actor itself."""
+"""The size up to which a spec is passed directly. Ray stores constructor arguments this small with the Ray actor."""
 CHUNK_BYTES = 1 << 23
-"""The size of one value. The head serves no other request while it handles one."""
+"""The size of one value in the key-value store. Ray's head serves no other request while it handles a value."""
 
 
 class SpecKey(NamedTuple):
-    """Where a large spec is in the key-value store."""
+    """The location of a large spec in Ray's key-value store: the actor's instance id and the number of chunks."""
 
     birth: str
     chunks: int
 
 
 def hand_in(spec: ObjectSpec) -> ObjectSpec | SpecKey:
-    """Return what to pass to a manager: the spec itself, or its key after storing it."""
+    """Return the constructor argument for a manager: a small spec itself, or a large one's key after storing it."""
     if len(data := cloudpickle.dumps(spec)) < MAX_INLINE_BYTES:
         return spec
     starts = range(0, len(data), CHUNK_BYTES)
@@ -40,24 +41,24 @@ def hand_in(spec: ObjectSpec) -> ObjectSpec | SpecKey:
     return SpecKey(spec.birth, len(starts))
 
 
-def take_out(given: ObjectSpec | SpecKey) -> ObjectSpec:
-    """Return the spec that was passed to `hand_in`. Raises ObjectStopped if it has been dropped."""
-    if isinstance(given, ObjectSpec):
-        return given
+def take_out(spec_or_key: ObjectSpec | SpecKey) -> ObjectSpec:
+    """Return the spec behind a result of `hand_in`. Raise ObjectStopped if the spec has been deleted."""
+    if isinstance(spec_or_key, ObjectSpec):
+        return spec_or_key
     data = bytearray()
-    for index in range(given.chunks):
-        if (chunk := _internal_kv_get(_key(given.birth, index), namespace=NAMESPACE)) is None:
+    for index in range(spec_or_key.chunks):
+        if (chunk := _internal_kv_get(_key(spec_or_key.birth, index), namespace=NAMESPACE)) is None:
             raise ObjectStopped
         data += chunk
     return pickle.loads(data)  # type: ignore[no-any-return]
 
 
 def drop(spec: ObjectSpec) -> None:
-    """Delete the spec of an actor that has ended, or was not created."""
+    """Delete the stored chunks, if any, of the spec of an actor that has stopped or could not be created."""
     for index in itertools.count():
         if not _internal_kv_del(_key(spec.birth, index), namespace=NAMESPACE):
             return
 
 
-def _key(birth: str, index: int) -> str:
-    return f"{birth} {index}"
+def _key(instance_id: str, index: int) -> str:
+    return f"{instance_id} {index}"

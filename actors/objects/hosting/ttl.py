@@ -1,4 +1,7 @@
-"""The manager's part in the ttl of a stand-alone actor: see `rayrdma.replication.consensus.expiry`."""
+"""Stops a stand-alone actor that has had no call for its ttl. The loop runs on a thread of the actor's manager.
+
+The log decides whether the actor has expired: see `rayrdma.replication.consensus.expiry`.
+"""
 
 from __future__ import annotations
 
@@ -17,20 +20,20 @@ RETRY_SECONDS = 1.0
 
 
 def end_after_ttl(
-    spec: ObjectSpec, client: Callable[[], LogClient], stopped: threading.Event, end: Callable[[], None]
+    spec: ObjectSpec, client: Callable[[], LogClient], stopped: threading.Event, stop_actor: Callable[[], None]
 ) -> None:
-    """Call ``end`` once the log has decided that the actor has expired. Return when ``stopped`` is set."""
+    """Call ``stop_actor`` once the log has decided that the actor has expired. Return when ``stopped`` is set."""
     check, seconds = ReadCall(CHECK_TTL, pack((spec.ttl,))), 0.0
     while not stopped.wait(min(seconds, threading.TIMEOUT_MAX)):
         seconds = RETRY_SECONDS
         with attempt(spec.origin, "ttl check"):
             try:
-                left = unpack(client().ask(check, CHECK_TIMEOUT_SECONDS))
+                remaining = unpack(client().ask(check, CHECK_TIMEOUT_SECONDS))
             except Exception:
                 if stopped.is_set():
                     return
                 raise
-            if left > 0:
-                seconds = left
+            if remaining > 0:
+                seconds = remaining
             else:
-                end()
+                stop_actor()

@@ -1,4 +1,11 @@
-"""What a process knows of an object that it has made or found."""
+"""The reference to a stand-alone replicated actor, and the functions that create one or find one by name.
+
+A reference (`ObjectInfo`) knows two routes to its actor: direct sessions with the replicas, and the gateways, which are
+Ray actors. It refers to one instance of the actor. Following a restore or a move is the job of
+``directory/call_router.py``.
+
+Everything runs on the calling thread, without locks. Routes are resolved on first use and then cached.
+"""
 
 from __future__ import annotations
 
@@ -47,26 +54,29 @@ CONNECTION_CHECK_S = 1.0
 
 
 class ObjectInfo:
-    """It can be sent to any process. On the same machine that one calls the object without asking Ray for anything.
+    """A picklable reference to one replicated actor. On the actor's own node it works without any request to Ray.
 
-    Nothing is looked for until it is used: replicas load it with their state, and have to get the same each time.
+    Nothing is looked up until the reference is used. It may be part of another actor's state, and unpickling that state
+    must give the same result on every replica.
 
     Args:
-        home: the name of the object's folder on this machine, if a part of the object is here.
-        gateways: the actors that take its calls; None: they are found when they are needed.
+        name: the actor's full name.
+        spec: the actor's spec.
+        directory_name: the name that the actor's shared-memory directory has on this node, if it has one here.
+        gateways: the selector for the actor's gateways; None means to look them up on first use.
     Attributes:
-        spec: what the object is made of; where it was sent to, without the first state and the code.
-        address: what its log needs behind the name of a method to know that this object is meant.
-        awaited: how many of its calls from event loops are in flight.
+        spec: the actor's spec. A pickled copy omits the initial state and the code.
+        address: the suffix of method names that selects this actor within a pool; empty for a stand-alone actor.
+        awaited: the number of calls from event loops that are in flight through this reference.
     """
 
     address = ""
     awaited = 0
 
-    def __init__(self, name: str, spec: ObjectSpec, home: str, gateways: Gateways | None = None) -> None:
-        self.name, self.spec, self._said_home, self._known = name, spec, home, gateways
+    def __init__(self, name: str, spec: ObjectSpec, directory_name: str, gateways: Gateways | None = None) -> None:
+        self.name, self.spec, self._said_home, self._known = name, spec, directory_name, gateways
         if gateways is not None:
-            vars(self)["_home"] = home
+            vars(self)["_home"] = directory_name
 
     def __reduce__(self) -> Any:
         spec = replace(self.spec, first=b"", code=NO_CODE, present=NO_CODE, regions=())
@@ -74,60 +84,65 @@ class ObjectInfo:
 
     @cached_property
     def _home(self) -> str:
-        """The name of its folder here. It may have been sent from another machine, or stopped since."""
+        """The name of the actor's shared-memory directory on this node.
+
+        The name given to the constructor is checked first, because the reference may come from another node or the
+        actor may have stopped since.
+        """
         try:
             if LogDirectory(self._said_home).segments.has_active_set:
                 return self._said_home
-        except UntrustedPath:  # with Ray, the actor is reached over TCP
+        except UntrustedPath:  # another user owns the directory; with Ray, the actor is still reachable over TCP
             if not ray.is_initialized():
                 raise
         return self.gateways.spec.folder(self.name, this_machine())
 
     def folder(self) -> LogDirectory:
-        """What the processes of this machine share of it.
+        """Return the actor's shared-memory directory on this node.
 
         Raises:
-            EnvironmentProblem: none of it is here.
+            EnvironmentProblem: this node hosts no part of the actor.
         """
-        folder = LogDirectory(self._home)
-        if not (folder.segments.has_active_set and folder.membership.ids):
-            raise EnvironmentProblem(f"{self.name!r} is on another machine; only processes there can join it")
-        return folder
+        log_directory = LogDirectory(self._home)
+        if not (log_directory.segments.has_active_set and log_directory.membership.ids):
+            raise EnvironmentProblem(f"{self.name!r} is on another node; only processes on that node can join it")
+        return log_directory
 
     @cached_property
     def callers(self) -> Callers | None:
-        """Those of this process, which ask the leader without Ray; None: only Ray reaches it from here."""
+        """This process's sessions for calling the leader directly, or None if only Ray reaches the actor."""
         expect_outside()
-        home = self._home
-        with contextlib.suppress(EnvironmentProblem, PermissionError):  # it is elsewhere, or belongs to another user
+        directory_name = self._home
+        # Fall back to TCP if the actor is on another node or belongs to another user.
+        with contextlib.suppress(EnvironmentProblem, PermissionError):
             self.folder()
-            return callers_of(self.name, self.spec.birth, home)
+            return callers_of(self.name, self.spec.birth, directory_name)
         dialer = RemoteDialer(self.gateways)
         return Callers(self.name, dialer, birth=self.spec.birth) if dialer.open else None
 
     @property
     def gateways(self) -> Gateways:
-        """The actors that take its calls.
+        """The selector for the actor's gateways. It is looked up again after this process has reconnected to Ray.
 
         Raises:
-            ObjectStopped: it was stopped, and there may be another object of that name.
+            ObjectStopped: the actor was stopped, even if a newer actor has its name.
         """
         forks.expect_ray()
-        known = self._known
-        if known is None or known.connection != connection():
-            if known is not None and known.near:
-                # else Ray, if it has ended, would be started to look for the object
+        selector = self._known
+        if selector is None or selector.connection != connection():
+            if selector is not None and selector.near:
+                # Raise now if the local actor is gone. If Ray has ended, the lookup below would start a new Ray.
                 LogDirectory(self._home).check_available()
             expect_outside()
-            self._known = known = find_again(self.name, self.spec.birth)
-            vars(self).setdefault("_home", known.spec.folder(self.name, this_machine()))
-        return known
+            self._known = selector = find_again(self.name, self.spec.birth)
+            vars(self).setdefault("_home", selector.spec.folder(self.name, this_machine()))
+        return selector
 
     def expect(self) -> Gateways:
-        """The actors that take its calls, if they live.
+        """Contact the actor's gateways, and return their selector.
 
         Raises:
-            ObjectStopped: they do not.
+            ObjectStopped: the gateways are dead.
         """
         gateways = self.gateways
         try:
@@ -137,41 +152,41 @@ class ObjectInfo:
         return gateways
 
     def expect_alive(self) -> None:
-        """Raise ObjectStopped, MajorityLost or Moved if the actor is known to be gone. It need not respond."""
+        """Raise ObjectStopped, MajorityLost or Moved if the actor is known to be gone. Do not wait for a response."""
         gateways = self.gateways
         gateways.expect()
         if gateways.near:
             LogDirectory(self._home).check_available()
 
     def spec_to_begin(self) -> ObjectSpec:
-        """What the object is made of, with the first state, which a replica needs.
+        """Fetch the actor's full spec, including the initial state that a new replica needs.
 
         Raises:
-            ObjectStopped: there is no such object any more.
+            ObjectStopped: the actor no longer exists.
         """
-        told, *_ = ray.get(self.expect().present().describe.remote(FORMAT, True))
-        return expect_spec(self.name, told)
+        description, *_ = ray.get(self.expect().present().describe.remote(FORMAT, True))
+        return expect_spec(self.name, description)
 
     def addressed(self, call: WaitCall) -> WaitCall:
-        """A call as the object's log takes it."""
+        """Return the request as the actor's log expects it. Only a pooled actor's reference has to change it."""
         return call
 
     def wait(self, call: WaitCall, timeout: float) -> Any:
-        """The answer to a read, as soon as it is not the one that was seen.
+        """Block until the result of a read differs from the one that ``call`` has already seen, and return it.
 
         Raises:
-            GetTimeoutError: there is none after so many seconds.
+            GetTimeoutError: the result has not changed within ``timeout`` seconds.
         """
         if self.callers is not None:
             return self.callers.wait(self.addressed(call), timeout)
-        until, answer = time.monotonic() + timeout, None
-        while answer is None:  # it has taken long, so this is to be asked again
-            left = max(0.0, until - time.monotonic())
-            answer = get(self._wait_by_ray(call), left)
-        return answer
+        deadline, response = time.monotonic() + timeout, None
+        while response is None:  # None means that the gateway's long poll has timed out, so poll again
+            remaining = max(0.0, deadline - time.monotonic())
+            response = get(self._wait_by_ray(call), remaining)
+        return response
 
     async def wait_in_loop(self, call: WaitCall) -> Any:
-        """The same for an event loop, which goes on meanwhile."""
+        """Wait until the result of a read changes and return it, without blocking the event loop."""
         if self.callers is not None:
             return await self.callers.wait_in_loop(self.addressed(call))
         while True:
@@ -179,60 +194,70 @@ class ObjectInfo:
             try:
                 while not (await asyncio.wait([waiting], timeout=CONNECTION_CHECK_S))[0]:
                     if connection() != connected:  # Ray never resolves the ObjectRefs of an earlier connection
-                        raise ObjectStopped("this process has left the Ray that the actor was in")
+                        raise ObjectStopped("this process has disconnected from the actor's Ray cluster")
             finally:
                 waiting.cancel()
-            if (answer := waiting.result()) is not None:
-                return answer
+            if (response := waiting.result()) is not None:
+                return response
 
     def _wait_by_ray(self, call: WaitCall) -> ray.ObjectRef:
         gateways = self.gateways
         return gateways.watched(gateways.present().wait.remote(ENCODE(self.addressed(call))))
 
     def status(self) -> Status:
-        """How it is."""
+        """Return the actor's current status from a gateway. Raise ObjectStopped if the actor was stopped."""
         try:
             return get(self.gateways.present().status.remote())  # type: ignore[no-any-return]
         except ActorDiedError:
             raise ObjectStopped from None
 
     def stop(self) -> None:
-        """End it, for everybody."""
+        """Stop the actor permanently, for all of its callers. Do nothing if it has already been stopped."""
         try:
             manager = self.gateways.manager
             head().expect()
             ray.get(manager.stop.remote(), timeout=ENDED)
         except ObjectStopped:
             return
-        except (ActorDiedError, GetTimeoutError):  # its machine is busy, or lost: Ray may start it again after a minute
+        # The manager's node is busy or lost, and Ray may need a minute to restart the manager. Clean up from here.
+        except (ActorDiedError, GetTimeoutError):
             with contextlib.suppress(ValueError):
-                if ray.get_actor(self.name, namespace=NAMESPACE) != manager:  # it was stopped before, and made anew
+                # This actor was stopped earlier, and a newer one has its name.
+                if ray.get_actor(self.name, namespace=NAMESPACE) != manager:
                     return
             end(self.name)
             drop(self.spec)
             if (storage := self.gateways.spec.storage) is not None:
                 end_epoch(storage)
-        except RayTaskError as error:  # its one line, without Ray's traceback
+        except RayTaskError as error:  # raise the manager's one-line error without Ray's traceback
             raise error.cause from None
         ray.kill(manager)
         LogDirectory(self._home).remove()
         close_callers_of_stopped_actors()
-        if (callers := vars(self).get("callers")) is not None:  # they may be connected to another node
+        # Sessions over TCP to another node are not in the cache that was just cleaned up.
+        if (callers := vars(self).get("callers")) is not None:
             callers.close()
 
 
-def of_all(name: str, there: Collection[str]) -> ObjectInfo | None:
-    """The object of this name that every job finds: it was made without a name, or before there were namespaces."""
-    info = find(name) if name in there else None
-    return info if info is not None and info.spec.namespace is None else None
+def of_all(name: str, running: Collection[str]) -> ObjectInfo | None:
+    """Return the running actor of this name if it is visible from every namespace, or else None.
+
+    Such an actor was created without a name, or by a release that had no namespaces.
+
+    Args:
+        name: the name without a namespace.
+        running: the names of rayrdma's running Ray actors.
+    """
+    ref = find(name) if name in running else None
+    return ref if ref is not None and ref.spec.namespace is None else None
 
 
 def find(name: str) -> ObjectInfo:
-    """The object of this full name.
+    """Return a reference to the running stand-alone actor or pool with this full name.
 
     Raises:
-        UsageError: this is inside a replicated method.
-        ValueError: there is none, as `ray.get_actor` says it.
+        UsageError: the caller is a replicated method.
+        ValueError: no such actor is running. `ray.get_actor` raises the same type.
     """
     expect_outside()
     forks.expect_ray()
@@ -251,85 +276,91 @@ def _info(name: str, gateways: Gateways) -> ObjectInfo:
 def make(
     name: str, spec: ObjectSpec, directory: Directory, get_if_exists: bool, meant_to_end: bool = False
 ) -> ObjectInfo:
-    """Make an object, or get the one that has this name.
+    """Create a stand-alone actor or a pool, and return a reference to it. A stored one is restored.
 
     Args:
-        name: without its namespace, which the ``spec`` has.
+        name: the actor's name without its namespace, which is in ``spec``.
         directory: lets the actor's processes find and create other actors.
-        meant_to_end: whether its user knows that it is not stored.
+        get_if_exists: whether to return an existing actor of this name instead of raising ValueError.
+        meant_to_end: whether to omit the notice that an actor without storage ends with its Ray cluster.
     Raises:
-        EnvironmentProblem: a machine was lost meanwhile, or what is stored can not be had.
-        UsageError: that is of another kind.
-        ValueError: the name is taken, as Ray's own actors say it.
+        EnvironmentProblem: a node was lost during the creation, or the actor cannot be restored from storage.
+        UsageError: an actor of another class has the name.
+        ValueError: the name is taken. Ray raises the same type for its own actors.
     """
-    there, short, name = named(), name, full_name(spec.namespace or "", name)
-    new = name not in there
-    if new and get_if_exists and (older := of_all(short, there)) is not None:
-        return expect_kind(older, spec.kind)
+    running, short_name, name = named(), name, full_name(spec.namespace or "", name)
+    is_new = name not in running
+    if is_new and get_if_exists and (existing := of_all(short_name, running)) is not None:
+        return expect_kind(existing, spec.kind)
     try:
-        info = _start(name, spec, directory, get_if_exists, new)
+        ref = _start(name, spec, directory, get_if_exists, is_new)
     except Exception:
         drop(spec)
         raise
-    if info.spec.birth != spec.birth:
+    if ref.spec.birth != spec.birth:
         drop(spec)
-    expect_kind(info, spec.kind)
-    if new and info.spec.machines[0] == this_machine():
+    expect_kind(ref, spec.kind)
+    if is_new and ref.spec.machines[0] == this_machine():
         try:
-            expect_open(info.folder().segments.shares)
-        except EnvironmentProblem:  # it would never answer
+            expect_open(ref.folder().segments.shares)
+        except EnvironmentProblem:  # the nodes cannot reach each other's ports, so the actor would never respond
             if spec.storage is None:
-                info.stop()
-            else:  # `stop` would delete what has just been restored
+                ref.stop()
+            else:  # tear down by hand, because `stop` would delete the stored state that has just been restored
                 end(name)
-                folder = info.folder()
-                ray.kill(info.gateways.manager)
-                folder.remove()
+                log_directory = ref.folder()
+                ray.kill(ref.gateways.manager)
+                log_directory.remove()
                 drop(spec)
             raise
     if spec.storage is not None:
-        tell_where(name, info.spec.storage, spec.storage)
+        tell_where(name, ref.spec.storage, spec.storage)
         snapshot_at_exit(name)
-    elif new and spec.namespace is not None and not meant_to_end:  # who gives it no name does not want it back
+    # An unnamed actor (namespace None) gets no notice, because nobody expects to find it in a later cluster.
+    elif is_new and spec.namespace is not None and not meant_to_end:
         tell_that_it_ends(name)
-    return info
+    return ref
 
 
-def _start(name: str, spec: ObjectSpec, directory: Directory, get_if_exists: bool, new: bool) -> ObjectInfo:
-    """Have Ray start the actors of an object, unless there are some; ``new``: there were none a moment ago."""
+def _start(name: str, spec: ObjectSpec, directory: Directory, get_if_exists: bool, is_new: bool) -> ObjectInfo:
+    """Start an actor's manager and replicas unless they exist, and return a reference once a gateway responds.
+
+    Args:
+        is_new: whether the name was free a moment ago. Only then does a failure stop the other Ray actors.
+    """
     options = on(spec.machines[0]) | {"get_if_exists": get_if_exists}
-    if len(spec.machines) > 1:  # when this machine is lost, it goes on elsewhere
-        # An actor that needs nothing would come to any machine at first, whatever its strategy: this needs one byte.
+    # Use soft affinity, so that Ray restarts the manager on another node if this one is lost.
+    if len(spec.machines) > 1:
+        # Ray first places an actor that requests no resources on any node, whatever its strategy. So request one byte.
         options |= {"scheduling_strategy": NodeAffinitySchedulingStrategy(spec.machines[0], soft=True), "memory": 1}
     try:
         manager = ObjectManagerActor.options(name=name, **options).remote(name, hand_in(spec), directory)
     except ValueError as error:
         raise taken(name) from error
-    if new and spec.storage is None:  # they start while it does; what is stored may not come
+    # Start the replicas in parallel with the manager. With storage the manager starts them, as a restore may fail.
+    if is_new and spec.storage is None:
         make_replicas(name, replica_places(name, spec, dict(enumerate(spec.machines)), spec.machines[0]), directory)
     try:
         return _info(name, Gateways(name, manager))
     except (RayActorError, ActorUnschedulableError):
-        if new:  # it could not be made; one that was there keeps what it has
+        if is_new:  # clean up after a failed creation, but leave an existing actor's replicas and memories alone
             end(name)
-        with naming_lost(spec.machines, f"{name!r} was made"):
+        with naming_lost(spec.machines, f"{name!r} was being created"):
             raise
     except NotRestored:
-        if new:
+        if is_new:
             end(name)
         ray.kill(manager)
         raise
 
 
 def taken(name: str) -> ValueError:
-    """The error of a name that is taken, as Ray's own actors say it."""
-    return ValueError(f"there is a replicated actor {name!r} already; say get_if_exists=True to get it")
+    """Return the error for a name that is already taken. It is a ValueError, as for Ray's own actors."""
+    return ValueError(f"there is a replicated actor {name!r} already; pass get_if_exists=True to get it")
 
 
-def expect_kind(info: ObjectInfo, kind: str) -> ObjectInfo:
-    """An object, if it is of this kind. Else this raises UsageError."""
-    if info.spec.kind != kind:
-        raise UsageError(
-            f"{info.name!r} is the name of a {info.spec.kind}, not of a {kind}; take another name, or ask for that one"
-        )
-    return info
+def expect_kind(ref: ObjectInfo, kind: str) -> ObjectInfo:
+    """Return the reference if its actor has the expected class, and raise UsageError otherwise."""
+    if ref.spec.kind != kind:
+        raise UsageError(f"{ref.name!r} is the name of a {ref.spec.kind}, not of a {kind}; use another name")
+    return ref

@@ -1,4 +1,10 @@
-"""For who calls an object from where it has no part: another machine, a container, another user's process."""
+"""Connects a process directly to an actor's replicas, without going through Ray for each call.
+
+`RemoteDialer` serves a process that cannot use the actor's shared-memory directory: one on another node, in a
+container, or of another user. `RelocatingDialer` serves local processes, and `callers_of` caches their sessions.
+
+Everything runs on the calling thread. The cache has no lock; it relies on single dict operations being atomic.
+"""
 
 from __future__ import annotations
 
@@ -32,51 +38,52 @@ class RemoteDialer:
 
     @property
     def open(self) -> bool:
-        """Whether nothing between here and the object keeps connections away."""
+        """Whether this process can reach the TCP port of each of the actor's nodes, which a firewall may prevent."""
         return all(closed(share, OPENING) is None for share in self._shares)
 
     def reload(self) -> RemoteDialer:
-        """It finds by itself what has changed."""
+        """Return this dialer unchanged, because `check_available` keeps its placement up to date."""
         return self
 
     def pid(self, process: int) -> None:
-        """No process is known here."""
+        """Return None, because no replica's pid is known to a remote caller."""
 
     def next_candidate(self, process: int) -> int:
-        """Whom to ask who leads: a process of one machine after the other."""
-        firsts = sorted(share.ids[0] for share in self._shares)
-        return next((first for first in firsts if first > process), firsts[0])
+        """Return the replica to try after ``process`` in the search for the leader: the first one on the next node."""
+        first_ids = sorted(share.ids[0] for share in self._shares)
+        return next((first for first in first_ids if first > process), first_ids[0])
 
     def nearest(self) -> int:
-        """Any process, for none is near."""
+        """Return an arbitrary replica, because none is local."""
         return self.next_candidate(-1)
 
     def connect(self, process: int) -> TcpCaller:
-        """Whoever wants something of a process begins so.
+        """Open a TCP connection to a replica.
 
         Raises:
-            OSError: it was on a machine that is lost.
+            OSError: the replica was on a node that is lost.
         """
         return connect_over_tcp(self._shares, process)
 
     def check_available(self) -> None:
-        """Nobody answers: find out from Ray, without waiting for it, whether the object is somewhere else by now.
+        """Refresh the placement from a gateway, without blocking. Clients call this while no replica responds.
 
         Raises:
-            MajorityLost: nothing can be decided any more.
-            ObjectStopped: it was stopped.
+            MajorityLost: most of the log's copies are lost, so nothing can be committed any more.
+            ObjectStopped: the actor was stopped, or this process has disconnected from Ray.
         """
-        if self._gateways.connection != connection():  # its actors and ObjectRefs are of no use any more
-            if not ray.is_initialized():  # none is started for it
-                raise ObjectStopped("the object is on another machine, and this process has left its Ray")
+        # Ray handles and ObjectRefs from an earlier connection to Ray are unusable.
+        if self._gateways.connection != connection():
+            if not ray.is_initialized():  # a lookup would start a new Ray, which must not happen here
+                raise ObjectStopped("the actor is on another node, and this process has disconnected from Ray")
             self._gateways, self._asked = find_again(self._gateways.name, self._gateways.spec.birth), None
         if self._asked is None:
             self._asked = self._gateways.present().shares.remote()
         if not ray.wait([self._asked], timeout=0)[0]:
             return
-        asked, self._asked = self._asked, None
+        request, self._asked = self._asked, None
         try:
-            self._shares = ray.get(asked)
+            self._shares = ray.get(request)
         except MajorityLost:
             raise
         except (RayActorError, ActorUnschedulableError):
@@ -87,7 +94,7 @@ class RemoteDialer:
             except RayActorError:
                 raise ObjectStopped from None
         except RayError:
-            pass  # the next time it may know
+            pass  # the error may be temporary, and the next check sends a new request
 
 
 class RelocatingDialer(LocalDialer):
@@ -116,15 +123,15 @@ class RelocatingDialer(LocalDialer):
 
 
 _callers: dict[str, Callers] = {}
-"""By folder, the least recently requested first."""
+"""The session pools of local actors, by shared-memory directory name, with the least recently requested first."""
 
 
-def callers_of(name: str, birth: str, folder: str) -> Callers:
-    """Return this process's callers for the actor that has this folder here. All its handles share them."""
-    if (callers := _callers.pop(folder, None)) is None:
+def callers_of(name: str, instance_id: str, directory_name: str) -> Callers:
+    """Return this process's session pool for the local actor with this shared-memory directory. Handles share it."""
+    if (callers := _callers.pop(directory_name, None)) is None:
         close_callers_of_stopped_actors()
-        callers = Callers(name, RelocatingDialer(LogDirectory(folder), name, birth), birth=birth)
-    callers = _callers.setdefault(folder, callers)
+        callers = Callers(name, RelocatingDialer(LogDirectory(directory_name), name, instance_id), birth=instance_id)
+    callers = _callers.setdefault(directory_name, callers)
     for oldest in list(_callers)[:-MAX_CACHED_CALLERS]:
         _callers.pop(oldest, None)
     return callers
@@ -132,6 +139,6 @@ def callers_of(name: str, birth: str, folder: str) -> Callers:
 
 def close_callers_of_stopped_actors() -> None:
     """Close this process's connections to the actors on this node that were stopped or lost."""
-    for folder, callers in _callers.copy().items():
+    for directory_name, callers in _callers.copy().items():
         if callers.close_if_gone():
-            _callers.pop(folder, None)
+            _callers.pop(directory_name, None)

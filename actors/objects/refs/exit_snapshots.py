@@ -1,6 +1,6 @@
-"""A program whose Ray ends with it has its stored actors take a snapshot first, so that their restore replays nothing.
+"""Snapshots stored actors when a driver that owns its Ray cluster exits, so that their next restore replays nothing.
 
-Ray kills its workers without running their exit handlers, so only the driver can do this.
+Ray kills its workers without running their exit handlers, so only the driver can do this, in an ``atexit`` handler.
 """
 
 from __future__ import annotations
@@ -23,11 +23,12 @@ _names: set[str] = set()
 
 
 def snapshot_at_exit(name: str) -> None:
-    """Have a stored actor take a snapshot when this program exits, if its Ray ends then."""
+    """Arrange for a stored actor to take a snapshot when this program exits, if the Ray cluster ends with it."""
     if owns_cluster():
         _names.add(name)
         atexit.unregister(_take_snapshots)
-        atexit.register(_take_snapshots, os.getpid())  # after the handlers of this Ray, so it runs before them
+        # Handlers run in reverse order, so registering again makes this one run before Ray's own shutdown.
+        atexit.register(_take_snapshots, os.getpid())
 
 
 def _take_snapshots(pid: int) -> None:

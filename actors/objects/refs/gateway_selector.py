@@ -1,4 +1,8 @@
-"""The actors that take an object's calls, as one process sees them: one does, and the next one takes over."""
+"""Selects the gateway to which a process sends an actor's calls through Ray, and switches when that one fails.
+
+A gateway is one of the Ray actors that accept calls: the actor's manager, or a host of one of its replicas. Selection
+runs on the calling thread, as part of a call. There is no lock: the choice is replaced by a single assignment.
+"""
 
 from __future__ import annotations
 
@@ -21,34 +25,35 @@ from rayrdma.actors.ray_support.nodes import NAMESPACE, connection, this_machine
 from rayrdma.version import FORMAT
 
 PATIENCE, FAR_PATIENCE = 0.01, 1.0
-"""Seconds that better ones have to answer, once one of them has. The second number is for objects on several
-machines."""
+"""After the first gateway has responded, how long to wait for a better one: for single-node and multi-node actors."""
 LOOK = 0.005
-"""Seconds between two looks at whether its process goes on."""
+"""The minimum interval between checks that the selected local gateway's process is still running."""
 ANOTHER, GLANCE = 5.0, 0.1
-"""Seconds after which a process looks for a better one, and for how long."""
+"""While the manager or a remote gateway is selected: the interval between searches for a better one, and their timeout.
+"""
 WITHOUT_MANAGER_TIMEOUT_S = 2.0
-"""How long the replicas have to respond once the manager has reported that it cannot restart."""
-LOST = "the object was lost with its machine"
+"""How long the replicas' gateways have to respond once the manager has reported that it cannot restart."""
+LOST = "the actor was lost with its node"
 
 
 class Rank(IntEnum):
-    """How good an actor is for this process's calls; the least is the best."""
+    """How suitable a gateway is for this process's calls. Lower is better."""
 
     NEAR_REPLICA = 0
     NEAR_MANAGER = 1
-    """It leads at first, so its death costs a take-over, too."""
+    """The manager hosts the first leader, so if it dies, its calls also have to wait for a failover."""
     FAR_MANAGER = 2
-    """Ray starts it again on another machine, and repeats its calls."""
+    """Better than a remote replica: if the manager's node is lost, Ray restarts it elsewhere and retries its calls."""
     FAR_REPLICA = 3
 
 
 class Gateway(NamedTuple):
-    """One of them, as it was found.
+    """A gateway that has responded to a selection.
 
     Attributes:
-        pid: of its process; 0 if that is on another machine.
-        leads: whether it is the one that leads at first. When it dies there is enough to wait for.
+        actor: the gateway's Ray actor handle.
+        pid: the gateway's process id, or 0 if it is on another node.
+        leads: whether it is the manager, which hosts the first leader. Its death would also cause a failover.
     """
 
     actor: Any
@@ -57,16 +62,17 @@ class Gateway(NamedTuple):
 
 
 class Gateways:
-    """Those of one object. They are asked what they are, so this waits until there is one.
+    """Selects among the gateways of one actor. The constructor blocks until a gateway has responded.
 
     Args:
-        manager: the actor that the object is found by.
+        name: the actor's full name.
+        manager: the Ray actor handle of the actor's manager.
     Attributes:
-        spec: what the object is made of.
-        connection: to Ray, by which they were found.
+        spec: the actor's spec, as a gateway last reported it.
+        connection: identifies the connection to Ray through which the gateways were found.
     Raises:
-        RayActorError: the object could not be made.
-        EnvironmentProblem: it is of a version of this package that can not work with this one.
+        RayActorError: the manager has died, for example because the actor could not be created.
+        EnvironmentProblem: the actor runs on an incompatible version of rayrdma.
     """
 
     spec: ObjectSpec
@@ -82,87 +88,95 @@ class Gateways:
 
     @property
     def near(self) -> bool:
-        """Whether there is one on this machine."""
+        """Whether the selected gateway is on this node."""
         return bool(self._chosen.pid)
 
     def present(self) -> Any:
-        """The actor to give calls to: a process here that lives and does not stand still, if there is one."""
+        """Return the Ray actor to send calls to. First select again if its process has died or is suspended."""
         if (now := time.monotonic()) > self._look_at:
-            _, pid, leads = self._chosen
+            _, pid, is_manager = self._chosen
             self._look_at = now + LOOK
             gone = pid and (not goes_on(pid) or self._folder.vacated)
-            if gone or ((leads or not pid) and now > self._again):
+            if gone or ((is_manager or not pid) and now > self._again):
                 try:
                     self.choose(None if gone else GLANCE)
-                except RayActorError:  # the object was stopped, as calls will say
+                except RayActorError:  # the actor was stopped; calls to the dead gateway will raise that error
                     self._ended = True
         return self._chosen.actor
 
     def expect(self) -> None:
-        """Raise ObjectStopped if they are dead, as far as that is known without waiting for them."""
+        """Raise ObjectStopped if the gateways are known to be dead. A working gateway is not contacted to find out."""
         self.present()
         if self._ended:
             raise ObjectStopped
 
-    def watched(self, answer: ray.ObjectRef) -> ray.ObjectRef:
-        """The answer to a call of the present one. It is cancelled if it could never come, for Ray's head is lost."""
+    def watched(self, call: ray.ObjectRef) -> ray.ObjectRef:
+        """Return a call's ObjectRef. If the gateway is remote, arrange to cancel the call should Ray's head be lost."""
         if not self._chosen.pid:
-            far_answers.add(answer, self.connection)
-        return answer
+            far_answers.add(call, self.connection)
+        return call
 
-    def choose(self, patience: float | None = None) -> None:
-        """Find the one of the best `Rank`.
+    def choose(self, timeout: float | None = None) -> None:
+        """Query all gateways, and select the one with the best `Rank` among those that respond.
 
         Args:
-            patience: seconds after which the present one stays, if none has answered.
+            timeout: seconds after which to keep the current gateway if none has responded. None waits for a response.
         Raises:
-            RayActorError: there is none any more.
-            Unavailable: the manager cannot restart yet, and no other one responds.
+            RayActorError: the manager is dead, so the actor no longer exists.
+            Unavailable: the manager cannot restart yet, and no other gateway responds.
         """
         unavailable: Unavailable | None = None
         found: dict[Rank, Gateway] = {}
-        # If this version cannot load the actor's class, Ray accepts only keyword arguments.
-        asked = {self.manager.describe.remote(format=FORMAT): self.manager}
-        if head().answers():  # else those will do that are known: no call needs the head
+        # Pass a keyword argument: if this version cannot load the manager's class, Ray accepts no positional ones.
+        pending = {self.manager.describe.remote(format=FORMAT): self.manager}
+        if head().answers():  # if the head is down, reuse the known gateways, so that calls do not depend on the head
             self._others = [actor for name, actor in gateways_of(self.name).items() if name != self.name]
-        for actor in self._others:  # Ray tells the user of each call that it makes again, and one that ends is no loss
-            asked[actor.describe.options(max_task_retries=0).remote(format=FORMAT)] = actor
-        until = None if patience is None else time.monotonic() + patience
-        while asked and not (found and self._is_best(min(found))):
-            answered, _ = ray.wait(list(asked), timeout=1.0 if until is None else max(0.0, until - time.monotonic()))
-            if not answered and until is None:
+        # No retries: Ray prints a warning for each retry, and a dead replica host can simply be skipped.
+        for actor in self._others:
+            pending[actor.describe.options(max_task_retries=0).remote(format=FORMAT)] = actor
+        deadline = None if timeout is None else time.monotonic() + timeout
+        while pending and not (found and self._is_best(min(found))):
+            ready, _ = ray.wait(
+                list(pending), timeout=1.0 if deadline is None else max(0.0, deadline - time.monotonic())
+            )
+            if not ready and deadline is None:
                 head().check()
                 continue
-            if not answered:
+            if not ready:
                 break
-            actor = asked.pop(answered[0])
+            actor = pending.pop(ready[0])
             try:
-                told, machine, *pid = ray.get(answered[0])
+                description, node, *pid = ray.get(ready[0])
             except (RayActorError, ActorUnschedulableError) as error:
                 if actor is not self.manager:
                     continue
                 if isinstance(error, ActorUnschedulableError):
                     raise ObjectStopped(LOST) from error
                 raise
-            if isinstance(told, Unavailable):  # the other replicas serve calls without the manager
-                unavailable, until = told, until or time.monotonic() + WITHOUT_MANAGER_TIMEOUT_S
+            if isinstance(description, Unavailable):  # the other gateways can serve calls without the manager
+                unavailable, deadline = description, deadline or time.monotonic() + WITHOUT_MANAGER_TIMEOUT_S
                 continue
-            spec = expect_spec(self.name, told)
-            if spec.birth != getattr(self, "spec", spec).birth:  # that one was stopped, and another one has its name
+            spec = expect_spec(self.name, description)
+            # This gateway belongs to a newer actor that has the same name.
+            if spec.birth != getattr(self, "spec", spec).birth:
                 continue
             self.spec = spec
-            until = until or time.monotonic() + (PATIENCE if len(self.spec.machines) == 1 else FAR_PATIENCE)
-            here, leads = machine == this_machine(), actor is self.manager
-            near, far = (Rank.NEAR_MANAGER, Rank.FAR_MANAGER) if leads else (Rank.NEAR_REPLICA, Rank.FAR_REPLICA)
-            found.setdefault(near if here else far, Gateway(actor, pid[0] if here else 0, leads))
-        if unavailable is not None and not found and patience is None:
+            deadline = deadline or time.monotonic() + (PATIENCE if len(self.spec.machines) == 1 else FAR_PATIENCE)
+            is_local, is_manager = node == this_machine(), actor is self.manager
+            local_rank, remote_rank = (
+                (Rank.NEAR_MANAGER, Rank.FAR_MANAGER) if is_manager else (Rank.NEAR_REPLICA, Rank.FAR_REPLICA)
+            )
+            found.setdefault(
+                local_rank if is_local else remote_rank, Gateway(actor, pid[0] if is_local else 0, is_manager)
+            )
+        if unavailable is not None and not found and timeout is None:
             raise unavailable
-        if found or patience is None:
+        if found or timeout is None:
             self._chosen = found[min(found)]
         self._again = time.monotonic() + ANOTHER
 
     def _is_best(self, rank: Rank) -> bool:
-        """Whether no better one can answer any more. One on a machine that is lost would keep everybody waiting."""
+        """Return whether no gateway of a better rank can exist. If so, do not wait for others, which may be lost."""
         if rank is Rank.FAR_MANAGER:
             return not LogDirectory(self.spec.folder(self.name, this_machine())).membership.has_ids
         if rank is Rank.NEAR_MANAGER:
@@ -170,10 +184,10 @@ class Gateways:
         return rank is Rank.NEAR_REPLICA
 
 
-def find_again(name: str, birth: str) -> Gateways:
-    """The actors of an object, or ObjectStopped if its name is free by now, or that of another one."""
+def find_again(name: str, instance_id: str) -> Gateways:
+    """Return a new selector for this instance of an actor. Raise ObjectStopped if its name is free or was reused."""
     head().expect()
     with contextlib.suppress(ValueError, RayActorError):
-        if (found := Gateways(name, ray.get_actor(name, namespace=NAMESPACE))).spec.birth == birth:
+        if (found := Gateways(name, ray.get_actor(name, namespace=NAMESPACE))).spec.birth == instance_id:
             return found
     raise ObjectStopped

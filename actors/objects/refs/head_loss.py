@@ -1,8 +1,10 @@
-"""ObjectRefs that an actor on another machine has to answer.
+"""Cancels calls to gateways on other nodes when Ray's head node is lost.
 
-Ray repeats such a call until its head says that the actor is dead. Without a head nobody says so, and `ray.get` would
-wait until Ray ends the process. So these calls are cancelled when the head is lost, and the log says why.
-One that was sent to a machine which has fallen silent ends only when its connection does, as that of any actor.
+Ray retries such a call until the head declares the Ray actor dead. Without a head that never happens, and `ray.get`
+would block until Ray kills the process. So these calls are cancelled instead, and the cause is logged. A call that was
+already sent to an unresponsive node ends only when its connection does, as with any Ray actor.
+
+One daemon thread per connection to Ray polls the head. A reentrant lock guards the list of calls.
 """
 
 from __future__ import annotations
@@ -19,44 +21,45 @@ from rayrdma.actors.ray_support.nodes import connection
 
 
 class FarAnswers:
-    """Those of this process. The last ones are kept until its next call."""
+    """Tracks this process's calls to remote gateways. A finished call's ObjectRef is kept until a later `add`."""
 
     def __init__(self) -> None:
         self.forked()
         forks.tell(self)
 
     def forked(self) -> None:
-        """Nothing is under way."""
+        """Reset to having no calls in flight, initially and in a forked child."""
         self._turn = threading.RLock()
         self._answers: list[ray.ObjectRef] = []
-        self._connection: tuple[str, str] | None = None  # to Ray, that the calls went by
+        self._connection: tuple[str, str] | None = None  # the connection to Ray through which the calls were made
         self._look_at = 0
 
-    def add(self, answer: ray.ObjectRef, by: tuple[str, str] | None) -> None:
-        """Cancel a call that went by this connection, if the head is lost before its answer comes."""
+    def add(self, call: ray.ObjectRef, ray_connection: tuple[str, str] | None) -> None:
+        """Register a call made through this connection to Ray, so that it is cancelled if the head is lost."""
         with self._turn:
-            if self._connection != by:
-                self._connection, self._answers = by, []
-                threading.Thread(target=self._run, args=(by, head()), name="head", daemon=True).start()
+            if self._connection != ray_connection:
+                self._connection, self._answers = ray_connection, []
+                threading.Thread(target=self._run, args=(ray_connection, head()), name="head", daemon=True).start()
             elif len(self._answers) > self._look_at:
                 self._answers = ray.wait(self._answers, num_returns=len(self._answers), timeout=0, fetch_local=False)[1]
                 self._look_at = 2 * len(self._answers)
-            self._answers.append(answer)
+            self._answers.append(call)
 
-    def _run(self, by: tuple[str, str] | None, its: Head) -> None:
-        while ray.is_initialized() and self._connection == by:
-            with background_failures.attempt("", "check of Ray's head"):  # it belongs to no actor, so it is only logged
-                self._check(by, its)
+    def _run(self, ray_connection: tuple[str, str] | None, ray_head: Head) -> None:
+        while ray.is_initialized() and self._connection == ray_connection:
+            # The empty actor id means that a failure is only logged, and appears in no actor's status.
+            with background_failures.attempt("", "check of Ray's head"):
+                self._check(ray_connection, ray_head)
             time.sleep(LOOK)
 
-    def _check(self, by: tuple[str, str] | None, its: Head) -> None:
+    def _check(self, ray_connection: tuple[str, str] | None, ray_head: Head) -> None:
         try:
-            its.check()  # which does not use Ray: another thread may shut that down
+            ray_head.check()  # this check avoids Ray's API, because another thread may be shutting Ray down
         except HeadLost:
             with self._turn:
-                answers, self._answers = self._answers if connection() == by else [], []
-            for answer in answers:
-                ray.cancel(answer, recursive=False)
+                calls, self._answers = self._answers if connection() == ray_connection else [], []
+            for call in calls:
+                ray.cancel(call, recursive=False)
 
 
 far_answers = FarAnswers()

@@ -1,4 +1,10 @@
-"""What a process knows of a pool, and of an object in it. All members of a pool are called by the same sessions."""
+"""References to a pool and to the pooled actors (*members*) in it.
+
+All members of a pool share the pool's gateways and sessions. A call selects its member by the suffix ``@actor_id`` on
+the method name. A member may leave its pool to become a stand-alone actor; `MemberInfo.follow` finds it then.
+
+Everything runs on the calling thread. This module has no locks: each shared `RemoteCalls` session has its own.
+"""
 
 from __future__ import annotations
 
@@ -33,56 +39,66 @@ from rayrdma.replication.serde.calls import pack, raised_in
 from rayrdma.replication.state_machine.context import expect_outside
 
 ORIGIN = 16
-"""Hexadecimal digits of the origin of an object that is made in a pool."""
+"""The number of hexadecimal digits in the id of an actor that was created in a pool."""
 TICK = 0.05
-"""Seconds between two questions whether a member that is being moved has arrived."""
+"""The interval between requests for the new location of a member that is being moved."""
+MOVE_CHECK_TIMEOUT_S = 0.05
+"""How long a ``.remote()`` call waits for the pool to report whether its member has moved out."""
 FRESH = 1.0
-"""Seconds between two checks of the session that handles share, and for which they rely on where a member is."""
+"""The interval between checks of whether the session that handles share must be replaced."""
+LOCATION_CACHE_S = 1.0
+"""How long a handle assumes that its member is still in the pool before it checks again."""
 
 _read_facts = msgspec.msgpack.Decoder(MemberFacts).decode
 
 
 class MoveFailed(EnvironmentProblem):
-    """A member has to leave its pool, but has no processes of its own yet."""
+    """A pooled actor has to leave its pool, but creating its stand-alone processes has failed so far."""
 
 
 class PoolInfo:
-    """A pool, as this process calls it.
+    """This process's reference to a pool. It sends the pool's own commands, and holds the session that members share.
 
     Attributes:
-        packed: what `pool_of` takes in any process.
-        info: of the pool as an object.
+        packed: the pickled reference to the pool, from which any process can build a `PoolInfo`.
+        info: the reference to the pool as a replicated actor in its own right.
     """
 
     def __init__(self, packed: bytes) -> None:
         self.packed = packed
         self.info: ObjectInfo = pickle.loads(packed)
-        self._own = RemoteCalls(self.info)  # for the pool's own commands, which are not forwarded
+        self._own = RemoteCalls(self.info)  # a separate session for the pool's own commands, which are never forwarded
         self._shared: RemoteCalls | None = None
         self._since = -math.inf
 
     def ask(self, method: str, *args: Any, timeout: float | None = None) -> Any:
-        """What one of the pool's own commands or reads returns."""
+        """Execute one of the pool's own commands or reads, such as `FIND` or `STOP`, and return its result."""
         expect_outside()
         if (callers := self.info.callers) is None:
             return answer_of(self._own.call(method, args, {}), timeout)
         return result(callers.call(method, pack(args), self.info.spec.skips_log(method), timeout))
 
-    def find(self, name: str, short: str = "", *, timeout: float) -> MemberInfo | bool:
-        """The member of a name, or else whether one of that name was moved: see `Pool`."""
-        found = self.ask(FIND, name, short, timeout=timeout)
+    def find(self, name: str, short_name: str = "", *, timeout: float) -> MemberInfo | bool:
+        """Return the member with this name. If there is none, return whether an actor of this name has left the pool.
+
+        Args:
+            name: the actor's full name.
+            short_name: the name without its namespace, which matches a member that is visible from every namespace.
+        """
+        found = self.ask(FIND, name, short_name, timeout=timeout)
         return found if isinstance(found, bool) else self.member(found)
 
     def member(self, facts: bytes) -> MemberInfo:
-        """The member of which the pool has told these `MemberFacts`."""
+        """Return a reference to the member that these encoded `MemberFacts` describe."""
         return MemberInfo(_read_facts(facts), self.packed)
 
     def remote_calls(self) -> RemoteCalls:
-        """Those that a handle shares with others, for the log keeps only so many sessions."""
+        """Return the session for calls through Ray. Members' handles share it, as a log keeps few sessions."""
         shared = self._shared
         if shared is not None and time.monotonic() > self._since + FRESH:
             self._since = time.monotonic()
-            # Without a direct connection, the calls of a moved member are forwarded in a session that nothing renews.
+            # Replace the session if a slow call holds it up. Also replace it if there is no direct connection, because
+            # a moved member's calls are then forwarded in a session that nothing keeps alive.
             if shared.has_slow_call or self.info.callers is None:
                 shared = None
         if shared is None:
@@ -91,7 +107,7 @@ class PoolInfo:
         return shared
 
     def retire(self, calls: RemoteCalls) -> None:
-        """Have no more handles share these: they may have to wait for an argument."""
+        """Stop giving this session to other handles, because its calls may block while Ray resolves an argument."""
         if calls is self._shared:
             self._shared = None
 
@@ -99,13 +115,13 @@ class PoolInfo:
 _pool_of = lru_cache(maxsize=256)(PoolInfo)
 
 
-def pool_of(info: ObjectInfo) -> PoolInfo:
-    """The pool that this object is."""
-    return _pool_of(cloudpickle.dumps(info))
+def pool_of(ref: ObjectInfo) -> PoolInfo:
+    """Return this process's cached `PoolInfo` for a replicated actor that is a pool."""
+    return _pool_of(cloudpickle.dumps(ref))
 
 
 class MemberInfo(ObjectInfo):
-    """An object in a pool. It can be sent to any process, as any `ObjectInfo`."""
+    """A reference to a pooled actor. Like every `ObjectInfo`, it can be pickled and sent to any process."""
 
     def __init__(self, facts: MemberFacts, pool: bytes) -> None:
         self.name, self.facts, self._pool = facts.name, facts, pool
@@ -116,57 +132,58 @@ class MemberInfo(ObjectInfo):
 
     @cached_property
     def pool(self) -> PoolInfo:
-        """The pool that it is in, or was."""
+        """The pool that contains the actor, or contained it before the actor moved out."""
         return _pool_of(self._pool)
 
     @cached_property
     def spec(self) -> ObjectSpec:
-        """What it is made of."""
+        """The actor's spec, derived from its pool's spec."""
         return self.pool.info.spec.of_member(self.facts)
 
     @cached_property
     def callers(self) -> Callers | None:
-        """Those of its pool."""
+        """The pool's sessions for direct calls, or None if only calls through Ray reach the pool."""
         return self.pool.info.callers
 
     @property
     def gateways(self) -> Gateways:
-        """Those of its pool."""
+        """The selector for the pool's gateways."""
         return self.pool.info.gateways
 
     def addressed(self, call: WaitCall) -> WaitCall:
         return msgspec.structs.replace(call, method=call.method + self.address)
 
     def follow(self, timeout: float | None = None) -> ObjectInfo:
-        """Where the object takes calls now: here, or in processes of its own, as soon as it has them.
+        """Return ``self`` if the actor is still in its pool. Otherwise wait for its move and return the new reference.
 
         Raises:
-            ObjectStopped: nowhere.
-            MoveFailed: it could not be moved.
-            GetTimeoutError: it is still being moved after so many seconds.
+            ObjectStopped: the actor was stopped, or its ttl has expired.
+            MoveFailed: the actor has to leave its pool, but the move has failed so far.
+            GetTimeoutError: the actor is still being moved after ``timeout`` seconds.
         """
-        until = time.monotonic() + (math.inf if timeout is None else timeout)
+        deadline = time.monotonic() + (math.inf if timeout is None else timeout)
         while "_moved" not in vars(self):
-            where: bool | str | bytes = ""
-            with contextlib.suppress(NotHere):  # the leader has moved or ended it in place of this question
-                where = self.pool.ask(WHERE, self.facts.origin, timeout=timeout)
-            if where is True:
+            location: bool | str | bytes = ""
+            # NotHere means that the leader replaced this request with the actor's move or expiry, so ask again.
+            with contextlib.suppress(NotHere):
+                location = self.pool.ask(WHERE, self.facts.origin, timeout=timeout)
+            if location is True:
                 return self
-            if where is False:
-                ended = f", or has had no call for its ttl of {self.facts.ttl:g} s" if self.facts.ttl else ""
-                raise ObjectStopped(f"{self.name!r} was stopped{ended}")
-            if isinstance(where, bytes):
-                self._moved: ObjectInfo = pickle.loads(where)
-            elif where:
-                raise MoveFailed(f"{self.name!r} takes no calls: {where}")
-            elif time.monotonic() > until:
-                raise GetTimeoutError(f"{self.name!r} is being moved to processes of its own, and was not called")
+            if location is False:
+                ttl_hint = f", or has had no call for its ttl of {self.facts.ttl:g} s" if self.facts.ttl else ""
+                raise ObjectStopped(f"{self.name!r} was stopped{ttl_hint}")
+            if isinstance(location, bytes):
+                self._moved: ObjectInfo = pickle.loads(location)
+            elif location:
+                raise MoveFailed(f"{self.name!r} cannot accept calls: {location}")
+            elif time.monotonic() > deadline:
+                raise GetTimeoutError(f"{self.name!r} is still moving out of its pool, so the call was not executed")
             else:
                 time.sleep(TICK)
         return self._moved
 
     def status(self) -> Status:
-        """How it is, and its pool."""
+        """Return the actor's status, which includes its pool's health. Follow the actor if it has left the pool."""
         while True:
             try:
                 pool: Status = get(self.gateways.present().status.remote(self.facts.origin))
@@ -174,11 +191,11 @@ class MemberInfo(ObjectInfo):
                 raise ObjectStopped from None
             if members := pool.members():
                 return members[0]
-            if (home := self.follow()) is not self:
-                return home.status()
+            if (current := self.follow()) is not self:
+                return current.status()
 
     def stop(self) -> None:
-        """End it, for everybody."""
+        """Stop the actor permanently, for all of its callers, whether it is in its pool or has moved out."""
         with contextlib.suppress(ObjectStopped):
             try:
                 self.pool.ask(STOP, self.facts.origin)
@@ -187,40 +204,43 @@ class MemberInfo(ObjectInfo):
                     self.follow().stop()
                 except ObjectStopped:
                     return
-                except EnvironmentProblem:  # it could not be moved, so it is still there
+                except EnvironmentProblem:  # the move has failed, so the actor is still in the pool
                     self.pool.ask(STOP, self.facts.origin)
 
 
 class MemberCalls:
-    """The calls of one handle of a member that go through Ray. Those of all members of a pool share a few sessions."""
+    """Sends the ``.remote()`` calls of one pooled actor's handle, through a session shared with other handles.
 
-    def __init__(self, info: MemberInfo) -> None:
-        self._info = info
+    The handle stays on one session while it has calls in flight, which keeps them in order.
+    """
+
+    def __init__(self, ref: MemberInfo) -> None:
+        self._info = ref
         self.forked()
         forks.tell(self)
 
     def forked(self) -> None:
-        """Nothing is under way."""
+        """Reset to having no calls in flight, initially and in a forked child."""
         self._last: tuple[RemoteCalls, ray.ObjectRef] | None = None
         self._looked = -math.inf
 
     def call(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ray.ObjectRef:
-        """Call a method, after those that are under way."""
+        """Submit a call that executes after this handle's calls in flight, and return an ObjectRef of its result."""
         pool, last = self._info.pool, self._last
-        resolves = references(args, kwargs)
+        has_references = references(args, kwargs)
         if last is not None and self.any_under_way:
             calls = last[0]
         else:
-            calls = RemoteCalls(pool.info) if resolves else pool.remote_calls()
-        if resolves:
+            calls = RemoteCalls(pool.info) if has_references else pool.remote_calls()
+        if has_references:
             pool.retire(calls)
-        answer = calls.call(method + self._info.address, args, kwargs)
-        self._last = calls, answer
-        return answer
+        result_ref = calls.call(method + self._info.address, args, kwargs)
+        self._last = calls, result_ref
+        return result_ref
 
     @property
     def any_under_way(self) -> bool:
-        """Whether a call has not been answered yet."""
+        """Whether any call of this handle is still in flight."""
         if (last := self._last) is None:
             return False
         if last[0].is_answered(last[1]) and self._last is last:
@@ -228,27 +248,30 @@ class MemberCalls:
         return self._last is not None
 
     def settle(self) -> None:
-        """Wait until no call is under way."""
+        """Block until this handle has no call in flight."""
         if self.any_under_way and (last := self._last) is not None:
             ray.wait([last[1]])
 
     def has_moved(self) -> bool:
-        """Whether nothing is under way and the member has other processes by now. That is looked at once a second."""
-        if time.monotonic() < self._looked + FRESH or self._info.callers is None or self.any_under_way:
+        """Return whether the actor has left its pool and this handle has no call in flight.
+
+        The pool is queried at most once per `LOCATION_CACHE_S`. In between, the result is False.
+        """
+        if time.monotonic() < self._looked + LOCATION_CACHE_S or self._info.callers is None or self.any_under_way:
             return False
         self._looked = time.monotonic()
-        with contextlib.suppress(GetTimeoutError, EnvironmentProblem):  # the call will say what is wrong
-            return self._info.pool.find(self._info.name, timeout=TICK) is True
+        with contextlib.suppress(GetTimeoutError, EnvironmentProblem):  # the call that follows will raise the error
+            return self._info.pool.find(self._info.name, timeout=MOVE_CHECK_TIMEOUT_S) is True
         return False
 
 
-def require_here(answer: bytes) -> bytes:
-    """Return a response without loading it, or raise NotHere if that is what it says."""
-    if raised_in(answer, NotHere):
+def require_here(response: bytes) -> bytes:
+    """Return an encoded response without decoding it, or raise NotHere if the response is that exception."""
+    if raised_in(response, NotHere):
         raise NotHere
-    return answer
+    return response
 
 
-def remote_calls_of(info: ObjectInfo) -> RemoteCalls | MemberCalls:
-    """The calls through Ray of one more handle."""
-    return MemberCalls(info) if isinstance(info, MemberInfo) else RemoteCalls(info)
+def remote_calls_of(ref: ObjectInfo) -> RemoteCalls | MemberCalls:
+    """Return a new sender of ``.remote()`` calls for one handle of a stand-alone or pooled actor."""
+    return MemberCalls(ref) if isinstance(ref, MemberInfo) else RemoteCalls(ref)

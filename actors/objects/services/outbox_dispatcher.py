@@ -1,4 +1,12 @@
-"""The leader delivers its actor's messages to their receivers. See `rayrdma.replication.state_machine.outbox`."""
+"""Delivers an actor's messages to their receivers and fires its timers, while the local replica is the leader.
+
+``replication/state_machine/outbox.py`` defines the outbox, and ``delivery_attempt.py`` beside it the delivery protocol.
+This module does the I/O. A *route* is a pair of a sender and a receiver; each route's messages are delivered in order.
+
+Every replica has one dispatcher thread, which polls the outboxes and queues the routes that are due. Short-lived worker
+threads deliver the messages. One lock guards taking a route from the queue, so that a route has at most one worker at a
+time. Other shared state relies on single dict operations being atomic.
+"""
 
 from __future__ import annotations
 
@@ -50,38 +58,51 @@ from rayrdma.replication.state_machine.outbox_records import (
 )
 
 THREADS = 32
-"""So many receivers are served at a time."""
+"""The maximum number of routes that are served concurrently, each by one worker thread."""
 TURN = 1.0
-"""Seconds after which a receiver that has more and more messages leaves its thread to others."""
+"""How long a route with a continuous backlog keeps its worker thread before it yields to other routes."""
 PATIENCE = 5.0
-"""Seconds without an object's answer after which the status says so, and the courier begins again."""
+"""The timeout of each call to a sender or receiver. A route that waits longer also shows up in the actor's status."""
 PAUSE, LONGEST_PAUSE = 0.05, 5.0
-"""Seconds between two tries; each time twice as many, up to the second number."""
+"""The first and the maximum delay before a retry. The delay doubles after each failure."""
 QUICK = 0.02
-"""If a receiver takes fewer seconds for some messages, it gets twice as many next. Its callers wait meanwhile."""
+"""A batch that a receiver executes within this time doubles the next batch's size; a slower one halves it.
+
+The target is short because the receiver's other callers wait during a batch.
+"""
 HELD = 60.0
-"""Seconds that a restored object has to be upgraded in, before it gets a message that may have ended its last epoch."""
+"""How long a restored actor's messages to itself are held if one of them may have crashed the previous cluster.
+
+The delay gives the user time to upgrade the actor's class.
+"""
 PROBE_VALID_SECONDS = 0.1
 """Time for which a receiver that has responded to a probe is assumed to be available."""
 TIMERS_JOB = "firing timers"
 LOOK = 1.0
-"""Seconds after which a courier sees at the latest that its replica has left, or that the clock was set."""
+"""The longest time between polls, and so the longest time to notice a stopped replica or a change of the clock."""
 LOOKS, RINGS = 4, 200
-"""A pool's courier spends one part in so many of its time on looking, and lets so many senders' timers ring a look."""
+"""A pool's dispatcher sleeps `LOOKS` times the CPU time of each poll, and fires the timers of at most `RINGS` senders.
+"""
 FOUND = 100_000
-"""So many receivers are remembered."""
+"""The maximum number of cached references to receivers. A full cache is cleared."""
 Route = tuple[str, Receiver]
-"""A sender, as `OutboxView` identifies it, and a receiver."""
+"""A sender (a pooled actor's id, or an empty string for a stand-alone actor) and a receiver of its messages."""
 
 Ask = Callable[..., Any]
-"""Sends a `MailCommand`, with the name of the method that it calls, to one actor and returns the result."""
+"""A function that sends a `MailCommand` to one actor and returns the result. It also takes the target method's name."""
 
 _read_messages = msgspec.msgpack.Decoder(list[Message] | None).decode
 _read_receipts = msgspec.msgpack.Decoder(list[Receipt]).decode
 
 
 class Trouble(NamedTuple):
-    """Why the messages for a receiver wait, how often they were tried, and when that is done again."""
+    """The retry state of a route.
+
+    Attributes:
+        why: the last error's message; empty if the last attempt succeeded.
+        tries: the number of consecutive failed attempts.
+        again: the monotonic time from which the route may be served again.
+    """
 
     why: str = ""
     tries: int = 0
@@ -89,67 +110,77 @@ class Trouble(NamedTuple):
 
 
 class Courier(threading.Thread):
-    """That of one replica. It works while the replica leads, with one more thread for each receiver that it serves.
+    """The outbox dispatcher thread of one replica. It starts itself, and is idle unless the replica is the leader.
 
     Args:
-        find: gives a receiver for a sender; None: it is gone for ever.
+        find_receiver: looks up a receiver, given the sender's spec. It returns None if the receiver is gone for good.
+        outboxes: the replica's pending messages and timers.
+        calls: executes the dispatcher's commands on that replica.
+        log_directory: the shared-memory directory of the replica's log.
+        spec: the spec of the actor or pool that the replica belongs to.
     """
 
     def __init__(
         self,
-        find: Callable[[Receiver, ObjectSpec], ObjectInfo | None],
+        find_receiver: Callable[[Receiver, ObjectSpec], ObjectInfo | None],
         outboxes: OutboxView,
         calls: LocalCalls,
-        folder: LogDirectory,
+        log_directory: LogDirectory,
         spec: ObjectSpec,
     ) -> None:
-        super().__init__(name="courier", daemon=True)
-        self._find, self._outboxes, self._spec = find, outboxes, spec
-        self._home = Callers(spec.kind, LocalDialer(folder), calls)
-        # Receivers as the senders of a namespace mean them, each with the time of its last probe.
+        super().__init__(name="outbox dispatcher", daemon=True)
+        self._find, self._outboxes, self._spec = find_receiver, outboxes, spec
+        self._home = Callers(spec.kind, LocalDialer(log_directory), calls)
+        # By receiver and sender's namespace: the receiver's reference, and the monotonic time of its last probe.
         self._found: dict[tuple[Receiver, str | None], tuple[ObjectInfo, float]] = {}
-        self._failing: dict[Route, str] = {}  # the background job that is reported for each
-        self._timer_retries: dict[str, tuple[float, float]] = {}  # by sender: when to retry, and the last pause
+        self._failing: dict[Route, str] = {}  # by route: the job name under which its failure has been reported
+        # By sender: when to retry firing its timers, and the last backoff.
+        self._timer_retries: dict[str, tuple[float, float]] = {}
         self._troubles: dict[Route, Trouble] = {}
-        self._served: dict[Route, float] = {}  # since when each has the messages that it has not answered
-        self._queue: deque[Route] = deque()  # of those that wait for a thread
+        # The routes that have a worker, each with the start time of its current request.
+        self._served: dict[Route, float] = {}
+        self._queue: deque[Route] = deque()  # the routes that are waiting for a worker
         self._taking = threading.Lock()
         if spec.storage is not None and spec.storage.stuck:
-            why = f"the last cluster never got past this message, so there are {HELD:g} s to upgrade the object"
-            self._troubles["", ITSELF] = Trouble(why, 1, time.monotonic() + HELD)
+            cause = (
+                f"the previous cluster never got past this message, so it is held for {HELD:g} s to allow an upgrade"
+            )
+            self._troubles["", ITSELF] = Trouble(cause, 1, time.monotonic() + HELD)
         self._woken = threading.Event()
         self.start()
 
     def wake(self) -> None:
-        """There may be something to do."""
+        """Make the dispatcher poll the outboxes now."""
         self._woken.set()
 
     def trouble(self, route: Route) -> str:
-        """Why a sender's messages for a receiver wait; empty if nothing has gone wrong."""
-        why, tries, _ = self._troubles.get(route, Trouble())
+        """Return why a route's messages are delayed, or an empty string if nothing has failed."""
+        cause, tries, _ = self._troubles.get(route, Trouble())
         waited = time.monotonic() - self._served.get(route, math.inf)
-        return f"try {tries} failed: {why}" if why else f"no answer for {waited:.0f} s" if waited > PATIENCE else ""
+        return (
+            f"try {tries} failed: {cause}" if cause else f"no response for {waited:.0f} s" if waited > PATIENCE else ""
+        )
 
     def run(self) -> None:
-        """Work until the replica has left."""
+        """Poll the outboxes and dispatch due messages until the replica has stopped."""
         while not self._outboxes.is_stopped:
             self._woken.clear()
-            began = time.thread_time()
+            start = time.thread_time()
             seconds = LOOK
             with background_failures.attempt(self._spec.origin, "message dispatch"):
                 if self._outboxes.is_leader:
                     seconds = self._look()
                 else:
                     self._clear_failures()
-            if self._spec.is_pool:  # a look goes through all senders, and callers wait meanwhile
-                time.sleep(rest := min(LOOKS * (time.thread_time() - began), LOOK / 4))
+            if self._spec.is_pool:  # throttle, because a poll scans all senders and blocks the pool's callers meanwhile
+                time.sleep(rest := min(LOOKS * (time.thread_time() - start), LOOK / 4))
                 seconds -= rest
             self._woken.wait(seconds)
         self._clear_failures()
         self._home.close()
 
     def _clear_failures(self) -> None:
-        """Withdraw what this dispatcher has reported, because another replica leads now."""
+        """Withdraw the failures that this dispatcher has reported, because its replica is no longer the leader."""
         background_failures.resolve(self._spec.origin, TIMERS_JOB)
         for route in self._failing.copy():
             self._resolve(route)
@@ -163,45 +194,53 @@ class Courier(threading.Thread):
         return self._outboxes.is_leader and not self._outboxes.is_stopped and self._outboxes.outbox(sender) is not None
 
     def _look(self) -> float:
-        """Begin what is due, and return in how many seconds more will be."""
-        routes, ringing, seconds = self._outboxes.due()
-        began = time.monotonic()
+        """Fire due timers and start workers for due routes. Return the seconds until the next poll."""
+        routes, timers_due, seconds = self._outboxes.due()
+        start = time.monotonic()
         self._timer_retries = retries = {
-            each: self._timer_retries[each] for each in ringing if each in self._timer_retries
+            timer_sender: self._timer_retries[timer_sender]
+            for timer_sender in timers_due
+            if timer_sender in self._timer_retries
         }
-        for sender in [each for each in ringing if retries.get(each, (0.0, 0.0))[0] <= began][:RINGS]:
+        for sender in [
+            timer_sender for timer_sender in timers_due if retries.get(timer_sender, (0.0, 0.0))[0] <= start
+        ][:RINGS]:
             try:
                 self._ask_home(sender, FallDue())
                 retries.pop(sender, None)
                 seconds = 0.0
             except Exception as error:
-                pause = min(2 * retries[sender][1], LONGEST_PAUSE) if sender in retries else PAUSE
-                retries[sender] = time.monotonic() + pause, pause
+                backoff = min(2 * retries[sender][1], LONGEST_PAUSE) if sender in retries else PAUSE
+                retries[sender] = time.monotonic() + backoff, backoff
                 if self._is_serving(sender) and not isinstance(error, ObjectStopped):
                     background_failures.report(self._spec.origin, TIMERS_JOB, error)
         if retries:
-            seconds = min(seconds, max(PAUSE, min(again for again, _ in retries.values()) - time.monotonic()))
+            seconds = min(seconds, max(PAUSE, min(retry_at for retry_at, _ in retries.values()) - time.monotonic()))
         else:
             background_failures.resolve(self._spec.origin, TIMERS_JOB)
-        now, troubles = time.monotonic(), self._troubles.copy()
-        for route in (troubles.keys() | self._failing.copy()) - {*routes}:  # no message waits any more
+        now, retry_states = time.monotonic(), self._troubles.copy()
+        # Forget the failures of routes that no longer have pending messages.
+        for route in (retry_states.keys() | self._failing.copy()) - {*routes}:
             self._troubles.pop(route, None)
             self._resolve(route)
-        turns = {route: troubles.get(route, Trouble()).again for route in routes}
-        later = min((again for again in turns.values() if again > now), default=math.inf)
-        self._queue = deque(route for route in sorted(turns, key=turns.__getitem__) if turns[route] <= now)
-        if ("", ITSELF) in self._queue:  # other receivers may keep all threads
+        retry_times = {route: retry_states.get(route, Trouble()).again for route in routes}
+        next_retry = min((retry_at for retry_at in retry_times.values() if retry_at > now), default=math.inf)
+        self._queue = deque(
+            route for route in sorted(retry_times, key=retry_times.__getitem__) if retry_times[route] <= now
+        )
+        # An actor's messages to itself go first and get an extra worker, because slow receivers may occupy all others.
+        if ("", ITSELF) in self._queue:
             self._queue.appendleft(("", ITSELF))
-        while len(self._served) < THREADS + (("", ITSELF) in turns) and (taken := self._take()) is not None:
+        while len(self._served) < THREADS + (("", ITSELF) in retry_times) and (claimed := self._take()) is not None:
             try:
-                threading.Thread(target=self._work, args=(taken,), name="courier", daemon=True).start()
-            except RuntimeError:  # the process has no thread to spare; the next round tries again
-                del self._served[taken]
+                threading.Thread(target=self._work, args=(claimed,), name="outbox worker", daemon=True).start()
+            except RuntimeError:  # the process cannot start another thread; the next poll tries again
+                del self._served[claimed]
                 raise
-        return min(seconds, later - now, LOOK)
+        return min(seconds, next_retry - now, LOOK)
 
     def _take(self) -> Route | None:
-        """The next route that nobody serves, and that does not have to wait after a failure."""
+        """Claim and return the next queued route that has no worker and is not backing off, if there is one."""
         with self._taking:
             queue, now = self._queue, time.monotonic()
             while queue:
@@ -212,7 +251,7 @@ class Courier(threading.Thread):
         return None
 
     def _work(self, route: Route | None) -> None:
-        """Serve one route after the other."""
+        """Run a worker thread: serve this route, then others until the queue is empty or leadership is lost."""
         while route is not None:
             try:
                 self._serve(route)
@@ -228,138 +267,149 @@ class Courier(threading.Thread):
             spec = self._outboxes.sender_spec(sender)
             self._attempt(route, spec, self._connect(route, spec))
             self._resolve(route)
-        except Exception as error:  # whatever it is, the messages stay with their sender
+        except Exception as error:  # after any error the messages stay in the sender's outbox, so a retry is safe
             tries = self._troubles.get(route, Trouble()).tries
-            again = time.monotonic() + min(PAUSE * 2 ** min(tries, 10), LONGEST_PAUSE)
-            self._troubles[route] = Trouble(str(error).partition("\n")[0] or type(error).__name__, tries + 1, again)
-            # A receiver that was stopped or has left its pool is looked up again by the first retry.
+            retry_at = time.monotonic() + min(PAUSE * 2 ** min(tries, 10), LONGEST_PAUSE)
+            self._troubles[route] = Trouble(str(error).partition("\n")[0] or type(error).__name__, tries + 1, retry_at)
+            # Do not report a first failure if the receiver was stopped or has left its pool: the retry looks it up
+            # again.
             is_expected = not tries and isinstance(error.__cause__ or error, ObjectStopped | NotHere)
             if self._is_serving(sender) and not is_expected:
                 job = self._failing[route] = f"message delivery to {receiver.name or 'self'}"
                 background_failures.report(sender or self._spec.origin, job, error)
 
-    def _attempt(self, route: Route, spec: ObjectSpec, ask: Ask | Exception) -> None:
-        """Run `carry` until no message waits, the route has had its turn, or a delivery fails.
+    def _attempt(self, route: Route, spec: ObjectSpec, send: Ask | Exception) -> None:
+        """Run the delivery protocol (`carry`) until the route is empty, its time slice is over, or a delivery fails.
 
         Args:
-            spec: of the sender.
-            ask: as `_connect` returned it.
+            spec: the sender's spec.
+            send: the function that reaches the receiver, or the error that becomes the result of every message.
         """
         sender, receiver = route
         limits: dict[str, int] = {}
-        # A backup that is restored under another name has the same origin, and is another sender.
+        # Include the storage name: a backup restored under another name has the same actor id but is a different
+        # sender.
         name = f"{spec.origin} {spec.storage.name if spec.storage else ''}"
         steps = carry(name, receiver, 1 + secrets.randbits(62), limits, spec.storage is not None)
-        until, bare = time.monotonic() + TURN, math.inf
-        answer: Any = None
+        slice_end, fixed_cost = time.monotonic() + TURN, math.inf
+        response: Any = None
         undelivered = None
         while True:
             try:
-                command = steps.send(answer)
+                command = steps.send(response)
             except StopIteration:
                 break
-            began = self._served[route] = time.monotonic()
+            start = self._served[route] = time.monotonic()
             if isinstance(command, Collect):
-                answer = _read_messages(self._ask_home(sender, command))
-                bare = min(bare, time.monotonic() - began)  # a command without any method, which may wait for a bucket
+                response = _read_messages(self._ask_home(sender, command))
+                # Collect runs no user code, so it measures a command's fixed cost, which may include a write to a
+                # bucket.
+                fixed_cost = min(fixed_cost, time.monotonic() - start)
             elif isinstance(command, Forget):
-                answer = None if isinstance(ask, Exception) else ask(command)
+                response = None if isinstance(send, Exception) else send(command)
             else:
                 messages = command.messages
                 try:
-                    receipts = self._deliver(route, ask, command)
+                    receipts = self._deliver(route, send, command)
                 except Undelivered as error:
-                    answer, undelivered = Outcome((), last=True), error  # so the messages can be cancelled again
+                    # Record that nothing was delivered, so that the messages can be cancelled again.
+                    response, undelivered = Outcome((), last=True), error
                     continue
                 now = time.monotonic()
-                quick = now < began + max(QUICK, 2 * bare)
+                quick = now < start + max(QUICK, 2 * fixed_cost)
                 limits[messages[0].method] = 2 * len(messages) if quick else max(1, len(messages) // 2)
-                answer = Outcome(
-                    [*map(self._readable, messages, receipts)], now > until or not self._outboxes.is_leader
+                response = Outcome(
+                    [*map(self._readable, messages, receipts)], now > slice_end or not self._outboxes.is_leader
                 )
                 self._troubles[route] = Trouble(again=now)
         if undelivered is not None:
             raise undelivered
 
     def _connect(self, route: Route, spec: ObjectSpec) -> Ask | Exception:
-        """Return how to reach a replicated receiver, or the error that is the result of all its messages.
+        """Return a function that sends commands to the receiver, or the error that is the result of all its messages.
 
-        This runs before any message is collected, so those for a receiver that is missing or down can be cancelled.
+        This runs before any message is collected, so messages for a receiver that is missing or down can be cancelled.
         """
         sender, receiver = route
         if receiver == ITSELF or receiver.plain:
             return partial(self._ask_home, sender)
         if receiver.origin and self._outboxes.has_member(receiver.origin):
             return partial(self._ask_home, receiver.origin)
-        known = receiver, None if receiver.origin else spec.namespace
-        info, probed = self._found.pop(known, (None, 0.0))
-        if info is not None and time.monotonic() > probed + PROBE_VALID_SECONDS:
+        cache_key = receiver, None if receiver.origin else spec.namespace
+        ref, probed = self._found.pop(cache_key, (None, 0.0))
+        if ref is not None and time.monotonic() > probed + PROBE_VALID_SECONDS:
             try:
-                probed = _probe(info)
+                probed = _probe(ref)
             except GetTimeoutError:
                 raise
-            except Exception:  # it was stopped, moved or restored: the lookup finds out which
-                info = None
-        if info is None:
+            except Exception:  # the receiver was stopped, moved or restored; the lookup below finds out which
+                ref = None
+        if ref is None:
             try:
-                info = self._find(receiver, spec)
+                ref = self._find(receiver, spec)
             except ValueError as missing:
                 raise EnvironmentProblem(str(missing)) from None
-            if info is None:
+            if ref is None:
                 return ObjectStopped()
-            if not receiver.origin and info.spec.is_primitive:  # its state class lacks the methods that users call
-                return UsageError(f"a {info.spec.kind} gets no messages by its name; give the sender the object itself")
-            probed = _probe(info)
+            # A primitive's state class lacks the methods that users call on the primitive.
+            if not receiver.origin and ref.spec.is_primitive:
+                return UsageError(f"a {ref.spec.kind} cannot receive messages by name; pass the sender its handle")
+            probed = _probe(ref)
         if len(self._found) > FOUND:
             self._found = {}
-        self._found[known] = info, probed
-        return partial(self._ask_found, known, info)
+        self._found[cache_key] = ref, probed
+        return partial(self._ask_found, cache_key, ref)
 
     def _ask_found(
-        self, known: tuple[Receiver, str | None], info: ObjectInfo, command: MailCommand, method: str = ""
+        self, cache_key: tuple[Receiver, str | None], ref: ObjectInfo, command: MailCommand, method: str = ""
     ) -> Any:
-        """Return a receiver's result of a command. After a failure the receiver is looked up again."""
+        """Send a command to a cached receiver and return the result. On failure, evict the receiver from the cache."""
         try:
-            return _call(info, MAIL + method, ENCODE(command))
+            return _call(ref, MAIL + method, ENCODE(command))
         except Exception:
-            self._found.pop(known, None)
+            self._found.pop(cache_key, None)
             raise
 
-    def _deliver(self, route: Route, ask: Ask | Exception, command: Receive) -> Sequence[Receipt]:
-        """Return the receipts of these messages.
+    def _deliver(self, route: Route, send: Ask | Exception, command: Receive) -> Sequence[Receipt]:
+        """Deliver a batch of messages, and return their receipts.
 
         Raises:
-            Undelivered: none was completed. After any other exception that is unknown.
+            Undelivered: no message was executed to completion. After any other exception, the outcome is unknown.
         """
         _, receiver = route
-        if isinstance(ask, Exception):
-            return [failure(message, ask) for message in command.messages]
+        if isinstance(send, Exception):
+            return [failure(message, send) for message in command.messages]
         if receiver.plain:
             (message,) = command.messages
             return [call_ray(message, partial(self._is_cancelled, route, message.number))]
-        return _receipts(ask, receiver, command)
+        return _receipts(send, receiver, command)
 
     def _is_cancelled(self, route: Route, number: int) -> bool:
-        mail = self._outboxes.outbox(route[0])
-        return mail is not None and mail.is_cancelled(route[1], number)
+        outbox = self._outboxes.outbox(route[0])
+        return outbox is not None and outbox.is_cancelled(route[1], number)
 
     def _readable(self, message: Message, receipt: Receipt) -> Receipt:
-        """A receipt, or in its place the reason why the sender can not keep its answer."""
+        """Return the receipt, or a failure receipt if its result cannot be stored in the sender's state."""
         try:
             if may_import(receipt.answer):
                 expect_lasting(load(receipt.answer), receipt.answer, "it", self._spec.storage is not None)
         except Exception as error:
-            return failure(message, UsageError(f"the message was carried out, but its answer can not be kept: {error}"))
+            return failure(message, UsageError(f"the message was executed, but its result cannot be stored: {error}"))
         return receipt
 
     def _ask_home(self, sender: str, command: MailCommand, method: str = "") -> Any:
-        """A sender's answer to a command, which calls a method of it, or none."""
+        """Send a command to an actor in this replica's own log, and return the result.
+
+        Args:
+            sender: the actor's id if it is pooled; otherwise empty.
+            method: the actor's method that the command calls; empty if it calls none.
+        """
         address = sender and f"@{sender}"
         return result(self._home.call(MAIL + method + address, pack((ENCODE(command),)), False, PATIENCE))
 
 
 def _call(receiver: ObjectInfo, method: str, command: bytes | None = None) -> Any:
-    """Return the result of a command of another actor, or of a read if there is no command."""
+    """Call a method of a receiver and return the result. Without a ``command``, the call is a read."""
     args = () if command is None else (command,)
     if (callers := receiver.callers) is None:
         return answer_of(remote_calls_of(receiver).call(method, args, {}), PATIENCE)
@@ -367,22 +417,32 @@ def _call(receiver: ObjectInfo, method: str, command: bytes | None = None) -> An
 
 
 def _probe(receiver: ObjectInfo) -> float:
-    """Check that an actor responds, and return the time. If a delivery failed instead, its outcome would be unknown."""
+    """Check with a read that an actor responds, and return the monotonic time of the response.
+
+    Probing comes first because, if a delivery failed instead, we could not know whether it had been executed.
+    """
     _call(receiver, CLASS_VERSION)
     return time.monotonic()
 
 
-def _receipts(ask: Ask, receiver: Receiver, command: Receive) -> Sequence[Receipt]:
-    """Deliver messages to a replicated actor. Raises as `Courier._deliver` does."""
+def _receipts(send: Ask, receiver: Receiver, command: Receive) -> Sequence[Receipt]:
+    """Deliver a batch of messages to a replicated actor, and return their receipts.
+
+    Raises:
+        Undelivered: no message was executed. After any other exception, the outcome is unknown.
+    """
     first, *others = command.messages
     try:
-        return _read_receipts(ask(command, first.method))
+        return _read_receipts(send(command, first.method))
     except NotHere as moved:
         raise Undelivered(str(moved)) from moved
     except (UsageError, *LACKING) as refusal:
         if others or (isinstance(refusal, StateTooLarge) and receiver != ITSELF):
-            # The next attempt starts with a single message, and a full receiver may have room by then.
+            # Retry later: the next attempt starts with a single message, and a full receiver may have space by then.
             raise Undelivered(str(refusal)) from refusal
-        # The refusal takes the message's number at the receiver, so that no other dispatcher has it executed.
-        instead = Message(REFUSE, pack((raised(refusal),)), first.then, number=first.number, in_doubt=first.in_doubt)
-    return _read_receipts(ask(Receive(command.sender, [instead])))
+        # Record the refusal under the message's number at the receiver, so that no other dispatcher can still execute
+        # it.
+        replacement = Message(
+            REFUSE, pack((raised(refusal),)), first.then, number=first.number, in_doubt=first.in_doubt
+        )
+    return _read_receipts(send(Receive(command.sender, [replacement])))

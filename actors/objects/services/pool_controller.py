@@ -1,10 +1,16 @@
-"""What a pool's manager does beside its replica: it ends what has expired, and moves members out.
+"""The pool controller: removes a pool's expired members, moves members out, and stops the pool once it is empty.
 
-How a member gets processes of its own (N2):
-1. The leader has put `MOVE` in the place of one of its calls. From then on its callers ask the pool where it is.
-2. The keeper waits until that is stored, and has a process apart make an object's first state of its record.
-3. It makes that object, with the member's name and origin, and tells the pool by `MOVED`, which forgets the record.
-Each step can be done again, by the next keeper or in the next cluster.
+A member becomes a stand-alone actor in these steps (rule N2 in ``pool_machine.py``):
+1. The leader commits `MOVE` in place of one of the member's calls. From then on, its callers poll the pool for its new
+   location.
+2. The controller waits until that command is stored, and converts the member's record into an initial state in a
+   subprocess.
+3. It creates a stand-alone actor with the member's name and actor id, and commits `MOVED`, which deletes the record.
+
+Every step is idempotent, so a restarted controller or the next cluster can repeat it.
+
+The controller is a thread in the pool's manager. It runs each move on a second thread, one move at a time. There are no
+locks: the two threads share only the retry schedule.
 """
 
 from __future__ import annotations
@@ -50,32 +56,39 @@ from rayrdma.replication.pools.pool_machine import (
 from rayrdma.storage.journal import Moved
 
 TICK = 0.25
-"""Seconds between two looks at what there is to do."""
+"""The interval between the controller's maintenance rounds."""
 LINGERS, WAITS = 1.0, 5.0
-"""Seconds after which the processes of a pool end that has no members any more, or has had none so far."""
+"""How long an empty pool keeps running: after its last member has gone, and if it has never had a member."""
 NEEDED = 1 << 29
-"""Bytes that a machine must have free for the processes of one more object."""
+"""The free RAM that a node must have before a member is moved out into processes of its own."""
 AGAIN, LONGEST = 1.0, 60.0
-"""Seconds after which a move that has failed is tried again; each time twice as many, up to the second number."""
+"""The first and the maximum delay before a failed move is retried. The delay doubles after each failure."""
 LOADS = 30.0
-"""Seconds that a process apart has to load a member."""
+"""How long the subprocess has to load an exported member."""
 LACKS = "its pool's processes lack a module that another job has"
-"""Why a member is moved by its caller. The keeper leaves that some time."""
+"""The reason recorded when a caller moves a member out itself. Pools store this text, so it must not change."""
+CALLER_MOVE_GRACE_S = 5.0
+"""How long the controller leaves a move with the reason `LACKS` to the caller that began it."""
+MOVED_CHECK_INTERVAL_S = 1.0
+"""The interval between checks of whether the actors that have moved out are still running."""
 MOVE_JOB = "move out of the pool"
 POOL_ENDED = ObjectStopped, MajorityLost, Moved
-"""What a pool raises that is being stopped or was lost. Its manager handles both."""
+"""The errors raised by a pool that is being stopped or was lost. The controller ignores them; the manager handles them.
+"""
 
 logger = logging.getLogger(__name__)
 _read_chores = msgspec.msgpack.Decoder(Chores).decode
 
 
 class PoolKeeper(threading.Thread):
-    """That of one pool.
+    """The controller thread of one pool. It starts itself.
 
     Args:
         directory: creates the stand-alone actors that members become.
-        name, spec, home: of the pool, as `ObjectInfo` takes them.
-        end: ends the pool's processes.
+        name: the pool's full name.
+        spec: the pool's spec.
+        directory_name: the name of the pool's shared-memory directory on this node.
+        stop_pool: stops the pool's processes.
         is_active: returns whether the pool's state or membership has changed recently.
     """
 
@@ -84,116 +97,124 @@ class PoolKeeper(threading.Thread):
         directory: Directory,
         name: str,
         spec: ObjectSpec,
-        home: str,
-        end: Callable[[], None],
+        directory_name: str,
+        stop_pool: Callable[[], None],
         is_active: Callable[[], bool],
     ) -> None:
-        super().__init__(name="pool keeper", daemon=True)
-        self._directory, self._pool, self._end = directory, pool_of(ObjectInfo(name, spec, home)), end
+        super().__init__(name="pool controller", daemon=True)
+        self._directory, self._pool, self._end = directory, pool_of(ObjectInfo(name, spec, directory_name)), stop_pool
         self._is_active, self._ends = is_active, time.monotonic() + WAITS
-        self._tries: dict[str, tuple[float, float]] = {}  # when each move is tried next, and the pause after that
+        # By actor id: the time of the next attempt to move it, and the backoff after that.
+        self._tries: dict[str, tuple[float, float]] = {}
         self._mover: threading.Thread | None = None
-        self._looked = 0.0  # at whether those that have moved still live
+        self._looked = 0.0  # the monotonic time of the last check that moved actors are still running
         self.start()
 
     def run(self) -> None:
-        """Work until the pool has ended."""
-        chores, due = None, 0.0
+        """Run maintenance rounds until the manager's process exits."""
+        maintenance, due = None, 0.0
         while True:
             with (
                 background_failures.attempt(self._pool.info.spec.origin, "pool maintenance"),
                 contextlib.suppress(*POOL_ENDED),
             ):
-                if self._is_active() or chores is None or chores.asked or time.monotonic() >= due:
-                    chores = None  # they are asked for until there is an answer
-                    chores = _read_chores(self._pool.ask(CHORES))
-                    due = time.monotonic() + chores.seconds
-                if self._work(chores):
+                if self._is_active() or maintenance is None or maintenance.asked or time.monotonic() >= due:
+                    maintenance = None  # if the read below fails, None makes the next round repeat it
+                    maintenance = _read_chores(self._pool.ask(CHORES))
+                    due = time.monotonic() + maintenance.seconds
+                if self._work(maintenance):
                     continue
             time.sleep(TICK)
 
-    def _work(self, chores: Chores) -> bool:
-        """Do what there is to do, and return whether there may be more at once."""
+    def _work(self, maintenance: Chores) -> bool:
+        """Do the maintenance that the pool has listed. Return True if the next round should start immediately."""
         pool, now, ended = self._pool, time.monotonic(), []
-        if chores.moved and now > self._looked + AGAIN:
-            self._looked, there = now, named()
-            ended = [origin for origin, name in chores.moved.items() if name not in there]
-        gone = pool.ask(TIDY, chores.expired, ended) if chores.expired or ended else 0
-        for origin in chores.asked:
+        if maintenance.moved and now > self._looked + MOVED_CHECK_INTERVAL_S:
+            self._looked, running = now, named()
+            ended = [actor_id for actor_id, name in maintenance.moved.items() if name not in running]
+        removed = pool.ask(TIDY, maintenance.expired, ended) if maintenance.expired or ended else 0
+        for actor_id in maintenance.asked:
             with contextlib.suppress(NotHere):
-                pool.ask(WHERE, origin)
-        for origin in self._tries.keys() - set(chores.leaving):
-            background_failures.resolve(origin, MOVE_JOB)
-        self._tries = {origin: self._tries.get(origin, (now, AGAIN)) for origin in chores.leaving}
-        due = [origin for origin, (again, _) in self._tries.items() if again <= now]
-        if due and not (self._mover and self._mover.is_alive()):  # one at a time, so that it sees what room is left
+                pool.ask(WHERE, actor_id)
+        for actor_id in self._tries.keys() - set(maintenance.leaving):
+            background_failures.resolve(actor_id, MOVE_JOB)
+        self._tries = {actor_id: self._tries.get(actor_id, (now, AGAIN)) for actor_id in maintenance.leaving}
+        due = [actor_id for actor_id, (retry_at, _) in self._tries.items() if retry_at <= now]
+        # Move one member at a time, so that each move sees how much RAM the previous one has left.
+        if due and not (self._mover and self._mover.is_alive()):
             self._mover = threading.Thread(target=self._move, args=(due[0],), name="mover", daemon=True)
             self._mover.start()
-        if chores.members or chores.moved:
+        if maintenance.members or maintenance.moved:
             self._ends = now + LINGERS
         elif now > self._ends and pool.ask(CLOSE):
             self._end()
-        return gone == AT_ONCE  # each look goes through all members, so a few are not worth another one
+        # Each round scans all members, so only a full batch of expiries justifies another one now.
+        return removed == AT_ONCE
 
-    def _move(self, origin: str) -> None:
-        _, pause = self._tries.get(origin, (0.0, AGAIN))
+    def _move(self, actor_id: str) -> None:
+        _, backoff = self._tries.get(actor_id, (0.0, AGAIN))
         try:
-            export = self._pool.ask(EXPORT, origin)
+            export = self._pool.ask(EXPORT, actor_id)
             if export is None:
                 return
-            if read_export(export)[0].leaves == LACKS and pause == AGAIN:
-                pause = WAITS
+            if read_export(export)[0].leaves == LACKS and backoff == AGAIN:
+                backoff = CALLER_MOVE_GRACE_S
             elif free_memory(shared=False) < NEEDED:
-                raise EnvironmentProblem(f"its machine has not {NEEDED >> 20} MB free for them")
+                raise EnvironmentProblem(f"its node has less than {NEEDED >> 20} MB of free memory")
             else:
-                move_out(self._directory, self._pool, origin, "")
-        except Exception as error:  # whatever it is, the member stays in its pool
-            background_failures.report(origin, MOVE_JOB, error)
-            why = str(error).strip().rpartition("\n")[2] or type(error).__name__
-            with contextlib.suppress(RayError, RayrdmaError):  # the next attempt tells the member's callers
-                self._pool.ask(STUCK, origin, f"it needs processes of its own, and has none so far: {why}")
-        self._tries[origin] = time.monotonic() + pause, min(2 * pause, LONGEST)
+                move_out(self._directory, self._pool, actor_id, "")
+        except Exception as error:  # after any error the member's record stays in the pool, and the move is retried
+            background_failures.report(actor_id, MOVE_JOB, error)
+            reason = str(error).strip().rpartition("\n")[2] or type(error).__name__
+            # If this report to the member's callers fails, the next attempt repeats it.
+            with contextlib.suppress(RayError, RayrdmaError):
+                self._pool.ask(STUCK, actor_id, f"it must leave its pool, but the move has failed so far: {reason}")
+        self._tries[actor_id] = time.monotonic() + backoff, min(2 * backoff, LONGEST)
 
 
 def as_alone(pool: PoolInfo, export: bytes) -> tuple[Description, Snapshot]:
-    """What an exported member begins with as an object of its own.
+    """Convert an exported member into the description and initial snapshot of a stand-alone actor, in a subprocess.
 
     Raises:
-        EnvironmentProblem: no process that this one starts can load it.
+        EnvironmentProblem: a subprocess of this process cannot load the member's state, or takes too long.
     """
     storage = pool.info.spec.storage
     try:
-        told = elsewhere(partial(exported, export, None if storage is None else storage.settings), LOADS)
+        outcome = elsewhere(partial(exported, export, None if storage is None else storage.settings), LOADS)
     except TimeoutError:
-        told = f"that has not ended after {LOADS:g} s"
-    if not isinstance(told, tuple):
-        raise EnvironmentProblem(f"its state can not be copied: {told}")
-    return told
+        outcome = f"loading it timed out after {LOADS:g} s"
+    if not isinstance(outcome, tuple):
+        raise EnvironmentProblem(f"its state cannot be copied: {outcome}")
+    return outcome
 
 
-def move_out(directory: Directory, pool: PoolInfo, origin: str, why: str) -> None:
-    """Give a member processes of its own, which belong to this job.
+def move_out(directory: Directory, pool: PoolInfo, actor_id: str, reason: str) -> None:
+    """Move a member out of its pool into a stand-alone actor, whose processes belong to the current Ray job.
 
     Args:
-        why: it is moved, unless the pool has a reason already.
+        actor_id: the member's actor id.
+        reason: why the member is moved. It is ignored if the pool has already recorded a reason.
     """
     with contextlib.suppress(NotHere):
-        pool.ask(MOVE, origin, why)  # whose answer waits for the storage, whatever flush_seconds says
-    if (export := pool.ask(EXPORT, origin)) is None:
+        pool.ask(MOVE, actor_id, reason)  # this returns only once the move is stored, regardless of flush_seconds
+    if (export := pool.ask(EXPORT, actor_id)) is None:
         return
     record, _ = read_export(export)
-    about, begins = as_alone(pool, export)
-    assert about.settings is not None  # only a Group has no settings, and it is never pooled
+    description, snapshot = as_alone(pool, export)
+    assert description.settings is not None  # only a Group has no settings, and it is never pooled
     storage = pool.info.spec.storage
-    storage = None if storage is None else storage.of(record.name, about.settings)
-    spec = directory.build_spec(record.kind, begins.first, begins.code, about.settings, storage, record.namespace)
+    storage = None if storage is None else storage.of(record.name, description.settings)
+    spec = directory.build_spec(
+        record.kind, snapshot.first, snapshot.code, description.settings, storage, record.namespace
+    )
     name = record.name.removeprefix(f"{record.namespace}{SEPARATOR}") if record.namespace else record.name
     moved_before = storage is not None and is_stored(storage.place)
-    info = make(name, replace(spec, origin=origin, moved=record.leaves), directory, True, meant_to_end=True)
-    if info.spec.origin != origin:
-        raise EnvironmentProblem("another object has its name; stop one of them")
-    if pool.ask(MOVED, origin, cloudpickle.dumps(info)):
-        logger.warning("%r has processes of its own from now on: %s", record.name, record.leaves)
-    elif not moved_before and info.spec.birth == spec.birth:
-        # It was stopped meanwhile. One that another mover made may only have been lost, and forgotten by the pool.
-        info.stop()
+    ref = make(name, replace(spec, origin=actor_id, moved=record.leaves), directory, True, meant_to_end=True)
+    if ref.spec.origin != actor_id:
+        raise EnvironmentProblem("another actor has the same name; stop one of the two")
+    if pool.ask(MOVED, actor_id, cloudpickle.dumps(ref)):
+        logger.warning("%r has left its pool and is now a stand-alone actor: %s", record.name, record.leaves)
+    elif not moved_before and ref.spec.birth == spec.birth:
+        # The member was stopped during the move, so stop the actor that this call has created. An actor from another
+        # mover must keep its storage: the pool may have forgotten it only because it was lost.
+        ref.stop()

@@ -1,4 +1,7 @@
-"""Delivery of a message to a Ray task or actor, which runs it at least once."""
+"""Delivers a message to a plain Ray task or Ray actor, which runs it at least once.
+
+The functions run on a worker thread of the outbox dispatcher and block it until the call ends. They take no locks.
+"""
 
 from __future__ import annotations
 
@@ -30,23 +33,24 @@ from rayrdma.replication.state_machine.outbox_records import Message, Receipt, f
 
 CANCEL_POLL_SECONDS = 0.5
 CANCEL_GRACE_SECONDS = 5.0
-"""Time that a running call has to finish after its message was cancelled."""
+"""How long a running call gets to finish after its message was cancelled."""
 DEATH_NOTICE_SECONDS, DEATH_POLL_SECONDS = 2.0, 0.05
-"""How long and how often to ask Ray, after a call has lost its connection, whether the actor has died."""
+"""After a call has lost its connection: how long, and at what interval, to poll Ray for the Ray actor's death."""
 
-_load_callee = lru_cache(maxsize=256)(cloudpickle.loads)  # else Ray would take each copy for another function
+# cached, because Ray would treat each unpickled copy as a new function.
+_load_callee = lru_cache(maxsize=256)(cloudpickle.loads)
 
 
 class Undelivered(EnvironmentProblem):
-    """A delivery has failed, and it is certain that it has not completed and never will."""
+    """A delivery has failed, and the message has definitely not been completed by it and never will be."""
 
 
 def call_ray(message: Message, is_cancelled: Callable[[], bool]) -> Receipt:
-    """Call a Ray task or actor and return the receipt. An exception of the callee is its result.
+    """Call a message's Ray task or Ray actor, and return the receipt. An exception from the callee becomes the result.
 
     Raises:
-        Undelivered: the worker has died or could not load the call, which is to be retried.
-        RayError: the call is to be retried, but it may still be running.
+        Undelivered: the worker has died or could not load the call. The caller should retry.
+        RayError: the caller should retry, but this call may still be running.
     """
     if message.cancelled:
         return failure(message, TaskCancelledError())
@@ -57,18 +61,22 @@ def call_ray(message: Message, is_cancelled: Callable[[], bool]) -> Receipt:
     try:
         args, kwargs = load(message.arguments)
         target, is_limited = _with_retries(callee, message.method)
-        answer = target.remote(*args, **kwargs, number=message.number)
-    except (TypeError, AttributeError, ImportError) as error:  # the arguments do not fit
+        result_ref = target.remote(*args, **kwargs, number=message.number)
+    # The arguments cannot be loaded, or do not match the callee.
+    except (TypeError, AttributeError, ImportError) as error:
         return failure(message, error)
-    if not _wait(answer[0] if isinstance(answer, list) else answer, is_cancelled, is_task=not message.method):
+    if not _wait(
+        result_ref[0] if isinstance(result_ref, list) else result_ref, is_cancelled, is_task=not message.method
+    ):
         return failure(message, TaskCancelledError())
     try:
-        value = ray.get(answer)
+        value = ray.get(result_ref)
         return Receipt(message.number, dump(value, "the answer") if message.then else b"")
     except RayTaskError as error:
         if isinstance(error.cause, RaySystemError) or "failed to import on the worker" in str(error.cause):
-            why = str(error.cause).strip().splitlines()[-1]  # it has not started, and can once its modules are there
-            raise Undelivered(f"Ray's workers can not load the call: {why}") from error
+            # The call never started, so it is safe to retry until the workers have the missing modules.
+            cause = str(error.cause).strip().splitlines()[-1]
+            raise Undelivered(f"Ray's workers cannot load the call: {cause}") from error
         return failure(message, error.cause)
     except (RayActorError, WorkerCrashedError, NodeDiedError, OutOfMemoryError) as error:
         after = _entry_after_death(callee, before) if message.method else None
@@ -86,9 +94,12 @@ def call_ray(message: Message, is_cancelled: Callable[[], bool]) -> Receipt:
 
 
 def _entry_after_death(actor: Any, before: dict[str, Any]) -> dict[str, Any] | None:
-    """Return an actor's entry once it shows a death since ``before``; None if the process may still be running."""
-    until = time.monotonic() + DEATH_NOTICE_SECONDS
-    while time.monotonic() < until:
+    """Return a Ray actor's entry in Ray's actor table once it shows a death or restart since the entry ``before``.
+
+    Return None if that does not happen in time, because the process may then still be running.
+    """
+    deadline = time.monotonic() + DEATH_NOTICE_SECONDS
+    while time.monotonic() < deadline:
         entry = actor_entry(actor)
         if entry.get("State") == "DEAD" or entry.get("NumRestarts", 0) > before.get("NumRestarts", 0):
             return entry
@@ -97,19 +108,26 @@ def _entry_after_death(actor: Any, before: dict[str, Any]) -> dict[str, Any] | N
 
 
 def _with_retries(callee: Any, method: str) -> tuple[Any, bool]:
-    """Return what to call, and whether the user has limited its retries, so that a crash that Ray reports is final."""
+    """Return the Ray function or method to call, and whether the user has limited its retries.
+
+    With a limit, a crash that Ray reports is final, and the dispatcher does not retry it.
+    """
     if method:
         target = getattr(callee, method)
-        return target, getattr(target, "_max_task_retries", 0) > 0  # Ray does not distinguish 0 from the default
+        # Ray does not distinguish an explicit 0 from the default.
+        return target, getattr(target, "_max_task_retries", 0) > 0
     options = getattr(callee, "_default_options", {})
     if options.get("max_retries") is not None:
         return callee, options["max_retries"] >= 0
-    # Only the dispatcher retries, with pauses in which the message can be cancelled.
+    # Turn off Ray's retries. The dispatcher retries instead, with pauses in which the message can be cancelled.
     return callee if options.get("retry_exceptions") else callee.options(max_retries=0), False
 
 
 def _wait(call: Any, is_cancelled: Callable[[], bool], is_task: bool) -> bool:
-    """Wait for a call, and return whether it has ended. Stop it if its message is cancelled and it takes too long."""
+    """Wait for a call and return True. If its message is cancelled and it outlasts the grace period, return False.
+
+    In that case the call is cancelled in Ray as well.
+    """
     while not ray.wait([call], timeout=CANCEL_POLL_SECONDS)[0]:
         if is_cancelled() and not ray.wait([call], timeout=CANCEL_GRACE_SECONDS)[0]:
             ray.cancel(call, force=is_task)

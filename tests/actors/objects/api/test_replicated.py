@@ -92,9 +92,9 @@ def test_it_is_used_as_a_ray_actor(tally: Handle, monkeypatch: pytest.MonkeyPatc
     assert sorted(ray.get(add.remote(tally, 20)) + ray.get(add.remote(tally, 20))) == list(range(1, 41))
     assert ray.get(rayrdma.get_actor("tally").count.remote("task")) == 40
     assert ray.get(Tally.options(name="tally", get_if_exists=True).remote().count.remote("task")) == 40
-    with pytest.raises(ValueError, match="there is a replicated actor 'tally' already; say get_if_exists=True"):
+    with pytest.raises(ValueError, match="there is a replicated actor 'tally' already; pass get_if_exists=True"):
         Tally.options(name="tally").remote()
-    with pytest.raises(UsageError, match=r"'tally' is the name of a tests.*\.Tally, not of a tests.*\.Other; take"):
+    with pytest.raises(UsageError, match=r"'tally' is the name of a tests.*\.Tally, not of a tests.*\.Other; use"):
         Other.options(name="tally", get_if_exists=True).remote()
     for module, name, other in ("gateways", "FORMAT", 9), ("object_spec", "VERSION", "9.1"):
         monkeypatch.setattr(f"rayrdma.actors.objects.{module}.{name}", other)

@@ -95,8 +95,8 @@ def test_who_make_one_name_in_several_pools_at_once_get_one_object(on_ray):
     ("make", "told"),
     [
         (lambda: rayrdma.Counter("x" * 10**7), "^the name 'x{20}'... has 10,000,000 characters; use at most 4,096"),
-        (lambda: rayrdma.Counter("rayrdma.pool.default"), "are those of rayrdma's own actors"),
-        (lambda: rayrdma.Counter("a/replica-0"), "are those of rayrdma's own actors"),
+        (lambda: rayrdma.Counter("rayrdma.pool.default"), "is reserved for rayrdma's own actors"),
+        (lambda: rayrdma.Counter("a/replica-0"), "is reserved for rayrdma's own actors"),
         (lambda: rayrdma.Counter(shares="a b"), "^pool must be a name of up to 60 letters, digits and hyphens"),
         (lambda: rayrdma.Counter(shares=True), "^pool must be a name"),
         (lambda: rayrdma.Lock(shares="a", replicas=3), "^replicas= applies only to a stand-alone actor .* pool="),

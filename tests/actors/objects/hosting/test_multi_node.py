@@ -136,7 +136,7 @@ cluster.remove_node(nodes[2], allow_graceful=False)
 use_until(machines=2)
 assert (alone.now(), alone.add(), by_ray.status().name, ray.get(by_ray.add.remote())) == (2, 3, "alone", 4)
 alone.stop()
-assert tally.status().lacks == "1 more machine and room for it"
+assert tally.status().lacks == "1 more node and enough free shared memory"
 assert told == list(range(2, 2 + len(told))), told
 assert ray.get(tally.now.remote()) == told[-1]
 try:

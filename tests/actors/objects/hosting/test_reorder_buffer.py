@@ -22,7 +22,7 @@ def test_each_has_its_turn_though_few_can_wait() -> None:
         last = max(last, command.number)
         return command.number
 
-    turns = Turns(ask, THREADS // 2, patience=0.001)
+    turns = Turns(ask, THREADS // 2, overflow_timeout=0.001)
     with ThreadPoolExecutor(THREADS) as threads:
         for _ in range(2):
             calls = {number: threads.submit(turns.answer, Command(1, number, 1, "", b"")) for number in waiting}

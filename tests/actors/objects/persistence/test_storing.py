@@ -471,7 +471,7 @@ def test_the_next_cluster_finds_an_object_by_its_name(
     assert f"{place_of(tmp_path, 'shop')}, 0 calls not yet stored" in " ".join(capfd.readouterr().out.split())
     for name in ("settings", "shop"):
         lose(name, find(name).status().leader.pid)
-    with pytest.raises(ValueError, match=r"no replicated actor 'shpo'; .*; similar ones that are stored: shop$"):
+    with pytest.raises(ValueError, match=r"no replicated actor 'shpo'; .*; similar stored names: shop$"):
         rayrdma.get_actor("shpo")
     again = rayrdma.Dict("settings")
     assert dict(again) == {"rate": 0.1}
@@ -497,7 +497,7 @@ def test_a_handle_goes_on_with_an_object_that_was_lost(
     lose(status.pool or "shop", status.leader.pid)
     wait_for(lambda: all(is_ending(replica.pid) for replica in status.replicas.values()), "all of them to end")
     monkeypatch.setattr("rayrdma.actors.objects.directory.call_router.PROBE_AFTER_IDLE_S", 3_600)
-    with pytest.raises(ray.exceptions.ActorDiedError, match=r"^'shop' was lost during this call, and is back from its"):
+    with pytest.raises(ray.exceptions.ActorDiedError, match=r"^'shop' was lost during this call and has been restored"):
         shop.sell(100)
     monkeypatch.setattr("rayrdma.actors.objects.directory.call_router.PROBE_AFTER_IDLE_S", 0)
     assert (shop.sell(1), idle.sell(1), ray.get(remote.sell.remote(1))) == (4, 5, 6)
@@ -552,7 +552,7 @@ def test_the_next_cluster_has_what_a_group_agreed_on(stored_job: None) -> None:
 
     agreed, pid = ray.get(agree.remote("first"), timeout=60)
     lose("trainers", pid)
-    with pytest.raises(ValueError, match="'trainers' is stored, but not alive; to go on make the group of 1 processes"):
+    with pytest.raises(ValueError, match=r"'trainers' is stored but not running; .* create the group of 1 processes"):
         rayrdma.get_actor("trainers")
     assert (agreed, ray.get(agree.remote("second"), timeout=60)[0]) == ("first", "first")
     trainers().stop()

@@ -85,7 +85,7 @@ def test_a_slow_read_gets_its_time_in_the_end():
 def test_a_folder_under_another_name_is_not_taken_for_its_original(on_ray, tmp_path):
     restored(tmp_path)
     shutil.copytree(place_of(tmp_path, "shop"), place_of(tmp_path, "copy"))
-    with pytest.raises(rayrdma.EnvironmentProblem, match="has the files of 'shop'; to copy an object use"):
+    with pytest.raises(rayrdma.EnvironmentProblem, match="has the files of 'shop'; to copy an actor, use"):
         rayrdma.get_actor("copy", storage_path=tmp_path)
 
 
