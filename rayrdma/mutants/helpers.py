@@ -141,7 +141,7 @@ async def lose_memory(process: Any) -> None:
     kernel.memories[process.rng.randrange(len(kernel.memories))] = Memory(kernel.layout)
 
 
-async def start_again(protocol: Any) -> None:
+async def start_again(protocol: ReplicatedLog) -> None:
     """After a random delay, start a second replica with this process's id while the first keeps running."""
     process, older = protocol.process, protocol.replica
     await process.sleep(process.rng.randrange(10, 200))

@@ -214,7 +214,7 @@ class LogShape(Record, frozen=True):
         }  # fmt: skip
         for name, minimum in minimums.items():
             if getattr(self, name) < minimum:
-                raise UsageError(f"a log can not have {name}={getattr(self, name)}; give at least {minimum}")
+                raise UsageError(f"a log cannot have {name}={getattr(self, name)}; give at least {minimum}")
 
     @property
     def snapshot_bytes(self) -> int:

@@ -67,8 +67,8 @@ class StateTooLarge(UsageError):
 
     def __init__(self, size: int, max_bytes: int) -> None:
         super().__init__(
-            f"the state would take {size} bytes, and may take {max_bytes}: remove something first, or give it more "
-            "room, by state_bytes of the replicated actor or free memory of the machine"
+            f"the state would take {size} bytes, but the limit is {max_bytes}: remove data from it, or raise the "
+            "limit, which depends on the actor's state_bytes and on the node's free memory"
         )
 
 

@@ -106,26 +106,26 @@ class Server:
             if self._longest:
                 self._nursery.start(self._waits.let_go(self._longest))
             while True:
-                client, ask = await process.receive(ClientRequest)
-                self.take(client, ask, process.has_message(ClientRequest))
+                client, message = await process.receive(ClientRequest)
+                self.take(client, message, process.has_message(ClientRequest))
 
-    def take(self, client: int, ask: ClientRequest, more: bool) -> None:
+    def take(self, client: int, message: ClientRequest, more: bool) -> None:
         """Start handling a request.
 
         Pass ``more=True`` only if another request follows immediately. A command is then held back, so that both are
         decided in one batch.
         """
-        if isinstance(ask.request, (ReadCall, WaitCall)):
+        if isinstance(message.request, (ReadCall, WaitCall)):
             if self._gathers:  # propose held-back commands first, so that a pipelined read sees the client's writes
                 self._replica.propose()
-            self._nursery.start(self._look(client, ask.number, ask.request))
+            self._nursery.start(self._look(client, message.number, message.request))
             self._reads += 1
             if self._reads % TIDY == 0:
                 self._nursery.tidy()
             return
         self._gathers = more
-        if ask.number or not self._replica.requests.waits(ask.request):
-            self._replica.ask(ask.request, partial(self._tell, client, ask.number), more)
+        if message.number or not self._replica.requests.waits(message.request):
+            self._replica.ask(message.request, partial(self._tell, client, message.number), more)
         elif not more:  # already queued: a retry that wants no response must not replace the waiting callback
             self._replica.propose()
 

@@ -253,16 +253,16 @@ class Sessions:
                 return AskAgain()
             if self.calls is not None:
                 self.calls.append((request.method, request.arguments, moment))
-            answer = self.machine.call(request.method, request.arguments, moment)
+            result = self.machine.call(request.method, request.arguments, moment)
             if self.on_executed is not None:
-                self.on_executed(request.method, request.arguments, answer)
+                self.on_executed(request.method, request.arguments, result)
             session.last = number
             if session.parts:  # drop them even if a refusal or another command took their sequence number
                 session.parts = []
             if request.done_below == number:  # the client has no other command in flight
-                session.answers = {number: answer}
-                return answer
-            answers[number] = answer
+                session.answers = {number: result}
+                return result
+            answers[number] = result
         elif number > session.last:
             return AskAgain(early=True)  # neither executed nor recorded, so the client must resend it
         reply = answers.get(number, Forgotten())

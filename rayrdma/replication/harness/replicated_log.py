@@ -305,15 +305,15 @@ class Client:
             nursery.start(self.repeat(ClientRequest(number, request), replica, again))
             return await answer
 
-    async def repeat(self, ask: ClientRequest, replica: int | None, again: Signal) -> None:
+    async def repeat(self, message: ClientRequest, replica: int | None, again: Signal) -> None:
         """Keep resending a request. Only the first attempt goes to ``replica``, since a follower's read may block."""
         process = self.process
         for _ in range(self.TRIES):
             leader = process.leader()
-            process.send(leader % self.replicas if replica is None else replica, ask)
+            process.send(leader % self.replicas if replica is None else replica, message)
             replica = None
             # Blocking reads have no timeout, because a retry would hide the bug of a forgotten waiter.
-            late = [] if isinstance(ask.request, WaitCall) else [process.sleep(self.WAIT)]
+            late = [] if isinstance(message.request, WaitCall) else [process.sleep(self.WAIT)]
             await process.first(1, [*late, process.deposed(leader), again.next()])
             await process.sleep(self.PAUSE)
 

@@ -108,5 +108,5 @@ def test_a_state_that_outgrows_its_machine_is_refused_and_can_be_emptied(private
     done = subprocess.run(command, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     refused, after = done.stdout.splitlines()
-    assert re.match(r"the state would take 1\d{7} bytes, and may take 1\d{7}: remove something first, or ", refused)
+    assert re.match(r"the state would take 1\d{7} bytes, but the limit is 1\d{7}: remove data from it, or ", refused)
     assert after == "1 ['', '']"

@@ -211,7 +211,7 @@ def test_what_a_full_object_has_no_room_for_is_refused_and_changes_nothing() -> 
     for refused in said.pop(2), said.pop(2):
         assert isinstance(refused, StateTooLarge)
         assert "the state would take 27" in str(refused)
-        assert ", and may take 2000: remove something first, or" in str(refused)
+        assert ", but the limit is 2000: remove data from it, or" in str(refused)
     assert said == [1, 2, 3, 1, "z" * 900, *range(2, 23)]
 
 

@@ -289,7 +289,7 @@ def test_a_member_that_grows_is_moved_with_what_was_answered(led):
 def test_limits_refuse_what_grows_and_nothing_else(led):
     limited, free = led.make(Account(), state_bytes=1_000), led.make(Entries(), ready_made=True)
     led.call(limited, "keep", 600)
-    with pytest.raises(StateTooLarge, match="may take 1000"):
+    with pytest.raises(StateTooLarge, match="the limit is 1000"):
         led.call(limited, "keep", 600)
     led.call(free, "update", {1: bytes(500)})
     led.sessions.measure()

@@ -419,7 +419,7 @@ def store(on_ray: str) -> Iterator[Handle]:
 
 @pytest.mark.live
 def test_a_large_state_is_brought_back(store: Handle) -> None:
-    with pytest.raises(UsageError, match=r"the state would take 9\d+ bytes, and may take 8388608: .* state_bytes"):
+    with pytest.raises(UsageError, match=r"the state would take 9\d+ bytes, but the limit is 8388608: .* state_bytes"):
         Store.options(name="larger").remote(9_000_000)
     with store.join(leads=True) as joined:
         joined.put(bytes(3_000_000))
@@ -601,7 +601,7 @@ def test_what_can_not_be_replicated_is_said_at_once(kind: type, message: str) ->
     [
         (lambda: rayrdma.replicated(Stopping), r"^Stopping\.stop clashes with the stop\(\) method "),
         (lambda: rayrdma.replicated(replicas="3"), r"^replicas and memories must be integers >= 1, not '3' and 3\. "),
-        (lambda: rayrdma.replicated(state_bytes=0), r"^a log can not have state_bytes=0; give at least 1$"),
+        (lambda: rayrdma.replicated(state_bytes=0), r"^a log cannot have state_bytes=0; give at least 1$"),
         (lambda: rayrdma.replicated(state_bytes="1 MB"), r"^state_bytes must be an integer, not '1 MB'$"),
         (lambda: rayrdma.replicated(machines=1.5), r"^the number of machines must be an integer >= 1, not 1\.5$"),
         (
