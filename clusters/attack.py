@@ -24,13 +24,16 @@ from .topology import Topology
 Rows = tuple[npt.NDArray[np.int64], npt.NDArray[np.int32]]
 Processes = npt.NDArray[np.int64]
 
-STARTS = 8
+GREEDY_STARTS = 8
 """The number of processes to grow a set from: one of minimum degree, and the others chosen at random."""
-ROUNDS = 8
-"""The number of annealing rounds in `_largest`. Each round adjusts the target size after the previous outcome."""
-WORK_PER_ENTRY, MOST_WORK = 50_000, 400_000_000
+ANNEALING_ROUNDS = 8
+"""The number of annealing rounds in `_largest_set_within_cover`.
+
+Each round adjusts the target size after the previous outcome.
+"""
+WORK_PER_ENTRY, MAX_ANNEALING_WORK = 50_000, 400_000_000
 """The annealing budget, in adjacency entries visited: per entry of the graph, and in total (about ten seconds)."""
-LARGEST_SQUARE = 40_000_000
+MAX_DISTANCE_TWO_ENTRIES = 40_000_000
 """The maximum number of entries (4 bytes each) in the distance-two graph. Larger graphs skip the SM-cut search."""
 
 
@@ -58,7 +61,7 @@ def attack(topology: Topology, survivors: int, *, seed: int = 0) -> Processes:
     grown = (kernels.grow(*rows, start, survivors, n, 0) for start in _starts(topology, seed))
     chosen, covers = min(grown, key=lambda each: int(each[1][-1]))
     if survivors < n:
-        annealed, cover = kernels.anneal(*rows, chosen, _work(rows), seed)
+        annealed, cover = kernels.anneal(*rows, chosen, _annealing_budget(rows), seed)
         chosen = annealed if cover < covers[-1] else chosen
     return np.sort(chosen)
 
@@ -71,7 +74,7 @@ def blocking_set(topology: Topology, *, most: int | None = None, seed: int = 0) 
     Returns:
         The set in ascending order. It is empty if every single process already represents a majority.
     """
-    return _largest(topology, topology.closed(), topology.n // 2, 0, most, seed)
+    return _largest_set_within_cover(topology, topology.closed(), topology.n // 2, 0, most, seed)
 
 
 def cut_side(topology: Topology, *, most: int | None = None, seed: int = 0) -> Processes:
@@ -84,9 +87,9 @@ def cut_side(topology: Topology, *, most: int | None = None, seed: int = 0) -> P
     Returns:
         The side in ascending order. It is empty if no cut was found or the graph is too large to search.
     """
-    if not _has_square(topology):
+    if not _distance_two_graph_fits(topology):
         return np.empty(0, np.int64)
-    return _largest(topology, within_two(topology), topology.n, 1, most, seed)
+    return _largest_set_within_cover(topology, within_two(topology), topology.n, 1, most, seed)
 
 
 def within_two(topology: Topology) -> Rows:
@@ -108,11 +111,11 @@ def all_within_two(topology: Topology) -> bool:
     """
     if topology.degree_max == topology.n - 1:
         return True
-    return _has_square(topology) and int(np.diff(within_two(topology)[0]).min()) == topology.n
+    return _distance_two_graph_fits(topology) and int(np.diff(within_two(topology)[0]).min()) == topology.n
 
 
-def _has_square(topology: Topology) -> bool:
-    return int((topology.degrees**2).sum()) <= LARGEST_SQUARE
+def _distance_two_graph_fits(topology: Topology) -> bool:
+    return int((topology.degrees**2).sum()) <= MAX_DISTANCE_TWO_ENTRIES
 
 
 def least_expanding(topology: Topology, *, least: Fraction = Fraction(0), seed: int = 0) -> Processes:
@@ -136,14 +139,16 @@ def least_expanding(topology: Topology, *, least: Fraction = Fraction(0), seed: 
         if fewest == least:
             break
         start = kernels.grow(*rows, best[:size].copy(), size, n, 0)[0]
-        chosen, cover = kernels.anneal(*rows, start, _work(rows) // 2, seed)
+        chosen, cover = kernels.anneal(*rows, start, _annealing_budget(rows) // 2, seed)
         found = Fraction(int(cover) - size, size)
         if found < fewest:
             best, fewest = chosen, found
     return np.sort(best)
 
 
-def _largest(topology: Topology, rows: Rows, limit: int, slope: int, most: int | None, seed: int) -> Processes:
+def _largest_set_within_cover(
+    topology: Topology, rows: Rows, limit: int, slope: int, most: int | None, seed: int
+) -> Processes:
     """Search for the largest set whose rows cover at most ``limit - slope * size`` processes."""
     from . import attack_kernels as kernels
 
@@ -154,9 +159,9 @@ def _largest(topology: Topology, rows: Rows, limit: int, slope: int, most: int |
     for start in _starts(topology, seed):
         if rows[0][start[0] + 1] - rows[0][start[0]] + slope <= limit:
             best = max(best, kernels.grow(*rows, start, n, limit, slope)[0], key=len)
-    each = _work(rows) // ROUNDS
+    each = _annealing_budget(rows) // ANNEALING_ROUNDS
     more = 0
-    for round_number in range(ROUNDS):
+    for round_number in range(ANNEALING_ROUNDS):
         if len(best) + more >= n or (most is not None and len(best) >= most):
             break
         aimed = kernels.grow(*rows, best, len(best) + more, n, 0)[0]
@@ -172,9 +177,9 @@ def _largest(topology: Topology, rows: Rows, limit: int, slope: int, most: int |
 
 def _starts(topology: Topology, seed: int) -> list[Processes]:
     rng = np.random.default_rng(seed)
-    random_starts = rng.permutation(topology.n)[: STARTS - 1]
+    random_starts = rng.permutation(topology.n)[: GREEDY_STARTS - 1]
     return [np.array([start]) for start in dict.fromkeys([int(topology.degrees.argmin()), *random_starts.tolist()])]
 
 
-def _work(rows: Rows) -> int:
-    return min(WORK_PER_ENTRY * len(rows[1]), MOST_WORK)
+def _annealing_budget(rows: Rows) -> int:
+    return min(WORK_PER_ENTRY * len(rows[1]), MAX_ANNEALING_WORK)

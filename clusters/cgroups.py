@@ -12,7 +12,7 @@ from functools import cache
 from pathlib import Path, PurePosixPath
 
 PROCESS = Path("/proc/self")
-UNLIMITED = 1 << 62
+V1_UNLIMITED_BYTES = 1 << 62
 """A cgroup v1 memory limit of at least this many bytes means "no limit", for which v1 has no keyword."""
 
 
@@ -26,13 +26,13 @@ def free_bytes() -> Iterator[int]:
         for name in "memory.max", "memory.high":
             with contextlib.suppress(OSError, ValueError):  # the file is missing, or contains "max" (no limit)
                 left = _number(group / name) - _number(group / "memory.current")
-                stats = _kinds(group)
+                stats = _memory_stats(group)
                 yield left + stats.get("active_file", 0) + stats.get("inactive_file", 0)
         # Cgroup v1. Its hierarchical limit also covers ancestor groups that this process cannot see.
         with contextlib.suppress(OSError):
-            used, stats = _number(group / "memory.usage_in_bytes"), _kinds(group)
+            used, stats = _number(group / "memory.usage_in_bytes"), _memory_stats(group)
             limit = stats.get("hierarchical_memory_limit") or _number(group / "memory.limit_in_bytes")
-            if limit < UNLIMITED:
+            if limit < V1_UNLIMITED_BYTES:
                 yield limit - used + stats.get("total_active_file", 0) + stats.get("total_inactive_file", 0)
 
 
@@ -51,7 +51,7 @@ def _number(file: Path) -> int:
     return int(file.read_text())
 
 
-def _kinds(group: Path) -> dict[str, int]:
+def _memory_stats(group: Path) -> dict[str, int]:
     return {kind: int(count) for kind, count in map(str.split, (group / "memory.stat").read_text().splitlines())}
 
 
@@ -61,13 +61,13 @@ def _groups(controller: str) -> tuple[Path, ...]:
     Membership is read on every call because a process can be moved to another group.
     """
     try:
-        return _folders(PROCESS, (PROCESS / "cgroup").read_text(errors="surrogateescape"), controller)
+        return _cgroup_directories(PROCESS, (PROCESS / "cgroup").read_text(errors="surrogateescape"), controller)
     except OSError:  # not Linux, or a kernel without cgroups
         return ()
 
 
 @cache
-def _folders(process: Path, memberships: str, controller: str) -> tuple[Path, ...]:
+def _cgroup_directories(process: Path, memberships: str, controller: str) -> tuple[Path, ...]:
     lines = [line.split(":", 2) for line in memberships.splitlines()]
     groups = {name: PurePosixPath(path) for _, names, path in lines for name in names.split(",")}
     first_version = controller in groups

@@ -17,12 +17,11 @@ from itertools import combinations, zip_longest
 from pathlib import Path
 from typing import NamedTuple
 
+from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.model.errors import UsageError
 
-from .drawing import Drawing
-
 SEPARATORS = {"\t": "a tab", ";": "';'", ",": "','", " ": "a space"}
-LONGEST = 1000
+MAX_NAME_CHARACTERS = 1000
 """The maximum length of a node name, in characters."""
 HEADINGS = {"source": "target", "from": "to", "src": "dst", "node1": "node2", "node_1": "node_2", "start": "end"}
 """Common header names for the two endpoint columns of an edge list, as first column -> second column."""
@@ -36,7 +35,7 @@ _COMMENT = re.compile(r"(#|%|//)(\s|$)|sep=.$", re.IGNORECASE)
 _QUOTED = re.compile(r'(?:^|(?<=[\s,;]))"[^"]*"?', re.MULTILINE)
 """A quoted cell, which may span several lines."""
 _TWO_WORDS = re.compile(r"\s*\S*[^\s,;]\s+[^\s,;]\S*\s*")
-_ODD = {
+_SUSPICIOUS_NAMES = {
     r"^([-\u2013\u2014?.]+|#?N/A|NaN|NULL)$": "leave the cell empty if a node has no edge, or put it in quotes",
     r"(^| )#": "put a name with '#' in quotes, and a comment on a line of its own",
     r"^[([{]|:$": "remove brackets and colons, or put it in quotes; save lists of neighbours as .adjlist",
@@ -67,7 +66,7 @@ class Row(NamedTuple):
         return UsageError(f"line {self.line} of {self.file} {what}")
 
 
-def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> Drawing:
+def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> ParsedGraph:
     """Parse an edge list: one edge per line. A line with a single name is a node without edges.
 
     The first line may be a header. The endpoints come from the two ``columns`` if they are given, and otherwise from
@@ -75,12 +74,12 @@ def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> Drawin
     """
     text, columns = unicodedata.normalize("NFC", text), [unicodedata.normalize("NFC", name) for name in columns]
     text = _COLUMNS.sub(lambda found: _uncomment(found, columns), text)
-    rows, drawing = list(_rows(text, file)), Drawing(file)
+    rows, drawing = list(_rows(text, file)), ParsedGraph(file)
     if not rows:
         return drawing
     # If networkx's edge attributes follow the first line, that line is an edge and not a header.
     by_networkx = _DATA.search(text.split("\n", rows[0].line)[rows[0].line - 1])
-    ends = _said_ends(rows[0], columns) if columns or by_networkx else _usual_ends(rows)
+    ends = _named_endpoint_columns(rows[0], columns) if columns or by_networkx else _guess_endpoint_columns(rows)
     heading = [name.lower() for name in rows[0].fields] if ends else []
     (source, target), width = sorted(ends) or (0, 1), len(heading) or 2
     for row in rows[1:] if heading else rows:
@@ -100,7 +99,7 @@ def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> Drawin
         if columns and row.fields == rows[0].fields:
             raise row.error("repeats the header; remove it")
         _add(drawing, row, names, "type" in heading and cells[heading.index("type")].lower() == "directed")
-    _expect_one_spelling(drawing)
+    _check_one_spelling(drawing)
     for row in rows:
         for cell in drawing.names.keys() & row.fields if row.quoted and not row.spaced else ():
             if re.search("[,;]", cell) and all(part.strip() in drawing.names for part in re.split("[,;]", cell)):
@@ -110,15 +109,15 @@ def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> Drawin
         if any(name in drawing.names and not name.isdecimal() for name in others):
             warnings.warn(f"the column {column!r} of {file} is ignored, although it contains node names", stacklevel=1)
     if not heading and not by_networkx:
-        _expect_an_edge_first(rows)
+        _check_first_line_is_edge(rows)
         if re.match('"?0"?[\t,;]"?1"?\n', text):  # pandas writes the header "0,1" for unnamed columns
             warnings.warn(f"line 1 of {file} is read as an edge; if it is a header, pass --columns 0,1", stacklevel=1)
     return drawing
 
 
-def read_adjacency_list(text: str, file: Path) -> Drawing:
+def read_adjacency_list(text: str, file: Path) -> ParsedGraph:
     """Parse an adjacency list: each line has a node, an optional colon, and the node's neighbours."""
-    drawing, rows = Drawing(file), _neighbourhoods(text, file)
+    drawing, rows = ParsedGraph(file), _neighbourhoods(text, file)
     heads = {row.fields[0]: row.line for row in reversed(rows)}
     for row in rows:
         name, *neighbours = row.fields
@@ -130,7 +129,7 @@ def read_adjacency_list(text: str, file: Path) -> Drawing:
             if row.spaced and not row.quoted and other not in heads and not other.isdecimal():
                 raise row.error(f"has {other!r}, which may be part of a name; quote names, or give it its own line")
             _add(drawing, row, [name, other])
-    _expect_one_spelling(drawing)
+    _check_one_spelling(drawing)
     return drawing
 
 
@@ -146,7 +145,7 @@ def _neighbourhoods(text: str, file: Path) -> list[Row]:
                 raise row.error("has no ':' after its node, but other lines do; add one")
             row.fields.insert(0, _clean(heads.pop(row.line)[1]))
         return sorted(rows + [Row(file, line, [_clean(head[1])]) for line, head in heads.items()])
-    _expect_no_count_first(rows)
+    _check_first_line_not_count(rows)
     neighbour = "".join(name for row in rows for name in row.fields[1:])
     if neighbour and ":" not in neighbour and all(":" in row.fields[0] and not row.quoted for row in rows):
         raise rows[0].error(
@@ -180,8 +179,8 @@ def _rows(text: str, file: Path) -> Iterator[Row]:
             raise row.error(f"has no {SEPARATORS[separator]}, which separates names elsewhere")
         while fields and not fields[-1]:
             fields.pop()
-        if any(len(name) > LONGEST for name in fields):
-            raise row.error(f"has a name of over {LONGEST} characters; check that the file is a graph")
+        if any(len(name) > MAX_NAME_CHARACTERS for name in fields):
+            raise row.error(f"has a name of over {MAX_NAME_CHARACTERS} characters; check that the file is a graph")
         if fields:
             yield row._replace(fields=fields)
 
@@ -203,7 +202,7 @@ def _separator(text: str, file: Path) -> str:
     return found[0] if found else " "
 
 
-def _add(drawing: Drawing, row: Row, names: list[str], directed: bool = False) -> None:
+def _add(drawing: ParsedGraph, row: Row, names: list[str], directed: bool = False) -> None:
     """Validate ``names`` and add them as nodes. If there are two, also add the edge between them."""
     for name in names:
         if name not in drawing.names:
@@ -211,7 +210,7 @@ def _add(drawing: Drawing, row: Row, names: list[str], directed: bool = False) -
                 raise row.error(f"has the name {name!r}; a name cannot be empty or contain control characters")
             if not row.quoted and name.count("(") != name.count(")"):
                 raise row.error(f"has the name {name!r}; remove the unmatched bracket, or put it in quotes")
-            for odd, advice in _ODD.items():
+            for odd, advice in _SUSPICIOUS_NAMES.items():
                 if not row.quoted and re.search(odd, name):
                     raise row.error(f"has the name {name!r}; {advice}")
             drawing.node(name)
@@ -219,7 +218,7 @@ def _add(drawing: Drawing, row: Row, names: list[str], directed: bool = False) -
         drawing.edge(names[0], names[1], directed, row.line)
 
 
-def _expect_one_spelling(drawing: Drawing) -> None:
+def _check_one_spelling(drawing: ParsedGraph) -> None:
     """Reject two spellings of one name or number ("Ann" and "ann", "1" and "1.0").
 
     Also reject a file that has no edges and non-numeric names, because its separator was probably not recognised.
@@ -246,7 +245,7 @@ def _uncomment(found: re.Match[str], columns: Sequence[str]) -> str:
     return found[1] + found[2] if any(ends <= named for ends in wanted) else found[0]
 
 
-def _said_ends(first: Row, columns: Sequence[str]) -> list[int]:
+def _named_endpoint_columns(first: Row, columns: Sequence[str]) -> list[int]:
     """Return the indices of the named columns in the header row. An exact match wins; otherwise case is ignored."""
     ends = []
     for name in columns:
@@ -257,26 +256,26 @@ def _said_ends(first: Row, columns: Sequence[str]) -> list[int]:
     return ends
 
 
-def _usual_ends(rows: list[Row]) -> list[int]:
+def _guess_endpoint_columns(rows: list[Row]) -> list[int]:
     """Return the indices of the two endpoint columns if the first row has common names for them, or else []."""
     first, names = rows[0].fields, {name for row in rows[1:] for name in row.fields}
     if names and (first == ["", "0", "1"] or (first == ["0", "1"] and not any(map(str.isdecimal, names)))):
-        return _said_ends(rows[0], ("0", "1"))  # pandas writes the header "0,1" for unnamed columns
+        return _named_endpoint_columns(rows[0], ("0", "1"))  # pandas writes the header "0,1" for unnamed columns
     for row in rows[:10]:
         for usual in HEADINGS.items():
             if {*usual} <= {name.lower() for name in row.fields}:
-                ends = _said_ends(row, usual)
+                ends = _named_endpoint_columns(row, usual)
                 if row is not rows[0] or not names.isdisjoint(row.fields[end] for end in ends):
                     raise row.error(
                         "looks like a header, but a header must be the first line and must not name nodes; remove "
                         f"the lines above it, or pass --columns {','.join(usual)} if nodes have these names"
                     )
-                _expect_no_other_ends(rows, ends)
+                _check_endpoints_unambiguous(rows, ends)
                 return ends
     return []
 
 
-def _expect_no_other_ends(rows: list[Row], ends: list[int]) -> None:
+def _check_endpoints_unambiguous(rows: list[Row], ends: list[int]) -> None:
     """Reject a guessed pair of endpoint columns if another pair is more plausible.
 
     For example, ``start`` and ``end`` may hold only numbers, such as years, while two other columns share names.
@@ -286,26 +285,26 @@ def _expect_no_other_ends(rows: list[Row], ends: list[int]) -> None:
     if rows[0].fields[ends[0]].lower() != "source" and not any(words[end] for end in ends if end < len(words)):
         for one, other in combinations(range(len(words)), 2):
             if words[one] & words[other]:
-                option = _columns([rows[0].fields[one], rows[0].fields[other]])
+                option = _columns_option([rows[0].fields[one], rows[0].fields[other]])
                 raise rows[0].error(f"has several columns that may be the ends of edges; choose two with {option}")
 
 
-def _columns(names: list[str]) -> str:
+def _columns_option(names: list[str]) -> str:
     return f"--columns {shlex.quote(','.join(names if len(names) == 2 else ('A', 'B')))}"
 
 
-def _expect_an_edge_first(rows: list[Row]) -> None:
+def _check_first_line_is_edge(rows: list[Row]) -> None:
     """Reject a first line that may be a title or a header, because none of its names occurs in another line."""
-    _expect_no_count_first(rows)
+    _check_first_line_not_count(rows)
     first, others = rows[0].fields, {name for row in rows[1:] for name in row.fields}
     if others and others.isdisjoint(first) and not all(name.isdecimal() for name in first):
         raise rows[0].error(
             f"may be a title, because no name in {' '.join(first)!r} occurs elsewhere; remove it, pass "
-            f"{_columns(first)} if it is a header, or write source and target above it if it is an edge"
+            f"{_columns_option(first)} if it is a header, or write source and target above it if it is an edge"
         )
 
 
-def _expect_no_count_first(rows: list[Row]) -> None:
+def _check_first_line_not_count(rows: list[Row]) -> None:
     """Reject a first line that may be a node count, optionally followed by an edge count."""
     if rows and all(name.isdecimal() for row in rows for name in row.fields):
         count, *edges = rows[0].fields

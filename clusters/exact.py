@@ -49,13 +49,13 @@ def largest_blocking_set(topology: Topology, seconds: float, nodes: int | None =
     from scipy.sparse import block_array
 
     n, half = topology.n, topology.n // 2
-    source, target, total = _entries(*topology.closed())
+    source, target, total = _constraint_blocks(*topology.closed())
     matrix = block_array(
         [[-source, target], [None, -total]]
     )  # the variables are membership in C (the survivors), then in W
     low = np.concatenate([np.zeros(source.shape[0]), [-half]])
     solution, bound = _maximise(np.repeat([1.0, 0.0], n), matrix, low, np.ones(2 * n), seconds, nodes)
-    return _seeing_only(topology, solution[n:] > 0.5), _whole(bound, half)
+    return _interior(topology, solution[n:] > 0.5), _integer_bound(bound, half)
 
 
 def largest_cut(topology: Topology, seconds: float, nodes: int | None = None) -> tuple[Processes, int]:
@@ -68,14 +68,14 @@ def largest_cut(topology: Topology, seconds: float, nodes: int | None = None) ->
     from scipy.sparse import block_array
 
     n, half = topology.n, topology.n // 2
-    source, target, total = _entries(*within_two(topology))
+    source, target, total = _constraint_blocks(*within_two(topology))
     one = np.ones((1, 1))
     # The variables are membership in S, membership in T, and the size of the smaller side.
     matrix = block_array([[-source, -target, None], [total, None, -one], [None, total, -one]])
     low = np.concatenate([-np.ones(source.shape[0]), [0, 0]])
     highest = np.append(np.ones(2 * n), half)
     solution, bound = _maximise(np.append(np.zeros(2 * n), 1.0), matrix, low, highest, seconds, nodes)
-    return np.flatnonzero(solution[:n] > 0.5), _whole(bound, half)
+    return np.flatnonzero(solution[:n] > 0.5), _integer_bound(bound, half)
 
 
 def least_expanding(topology: Topology, best: Processes, seconds: float) -> tuple[Processes, bool]:
@@ -89,7 +89,7 @@ def least_expanding(topology: Topology, best: Processes, seconds: float) -> tupl
     from scipy.sparse import block_array
 
     n = topology.n
-    source, target, total = _entries(*topology.closed())
+    source, target, total = _constraint_blocks(*topology.closed())
     matrix = block_array([[-source, target], [total, None], [-total, None]])
     low = np.concatenate([np.zeros(source.shape[0]), [1, -(n // 2)]])
     deadline = time.monotonic() + seconds
@@ -110,7 +110,7 @@ def expansion_of(topology: Topology, chosen: Processes) -> Fraction:
     return Fraction(represented(topology, chosen) - len(chosen), len(chosen))
 
 
-def _entries(indptr: Processes, indices: npt.NDArray[np.int32]) -> tuple[Any, Any, Any]:
+def _constraint_blocks(indptr: Processes, indices: npt.NDArray[np.int32]) -> tuple[Any, Any, Any]:
     """Return the three blocks from which constraint matrices are built.
 
     The first two have one row per entry (v, u) of the sparse graph, and select v and u respectively. The third is a
@@ -149,10 +149,10 @@ def _maximise(
     return solution, bound
 
 
-def _seeing_only(topology: Topology, colour: npt.NDArray[np.bool_]) -> Processes:
+def _interior(topology: Topology, colour: npt.NDArray[np.bool_]) -> Processes:
     """Return the processes for which the mask ``colour`` is True for the process itself and all of its neighbours."""
     return np.flatnonzero(colour & (topology.matrix() @ ~colour == 0))
 
 
-def _whole(bound: float, most: int) -> int:
+def _integer_bound(bound: float, most: int) -> int:
     return math.floor(min(bound + TOLERANCE, most))

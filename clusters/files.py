@@ -9,21 +9,21 @@ from typing import Any
 
 import msgspec
 
+from rayrdma.clusters.capacity import BYTES_PER_NODE, require_bytes
+from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.inputs.text import read_bytes, read_text
 from rayrdma.model.errors import UsageError
-from rayrdma.model.regions import UNREADABLE
+from rayrdma.model.regions import MALFORMED_DATA_ERRORS
 
-from .drawing import Drawing
 from .edge_lists import read_adjacency_list, read_edge_list
 from .pajek import read_pajek
-from .room import BYTES_PER_NODE, require_bytes
 from .xml_graphs import read_xml
 
 _JSON_START = re.compile(r'\s*(\{\s*"[^"\n]*"\s*:|\[\s*[\[{])')
 """Matches the start of a JSON object, or of a JSON array of arrays or objects, in a file with a table's suffix."""
 
 
-def read_graph(file: Path, columns: Sequence[str] = ()) -> Drawing:
+def read_graph(file: Path, columns: Sequence[str] = ()) -> ParsedGraph:
     """Parse a graph file. For a tabular file, ``columns`` may name the two columns that hold the edges' endpoints.
 
     Raises:
@@ -36,8 +36,8 @@ def read_graph(file: Path, columns: Sequence[str] = ()) -> Drawing:
     if columns and reader is not read_edge_list:
         raise UsageError(f"{file} is not a table such as a .csv; omit --columns")
     if reader is None:
-        return read_xml(read_bytes(file, RIGHT), file)
-    text = read_text(file, RIGHT)
+        return read_xml(read_bytes(file, GRAPH_FILE_ADVICE), file)
+    text = read_text(file, GRAPH_FILE_ADVICE)
     if reader is read_edge_list and text.lstrip().lower().startswith(("*vertices", "*network")):
         reader = read_pajek  # Pajek files are also commonly saved as .txt
     if reader is read_edge_list and _JSON_START.match(text):
@@ -47,9 +47,9 @@ def read_graph(file: Path, columns: Sequence[str] = ()) -> Drawing:
     return read_edge_list(text, file, columns) if columns else reader(text, file)
 
 
-def drawing_of(graph: Any, source: Path | str) -> Drawing:
-    """Convert a networkx graph to a `Drawing`. A node's ``label`` attribute, if it has one, becomes its name."""
-    drawing = Drawing(source)
+def parsed_from_networkx(graph: Any, source: Path | str) -> ParsedGraph:
+    """Convert a networkx graph to a `ParsedGraph`. A node's ``label`` attribute, if it has one, becomes its name."""
+    drawing = ParsedGraph(source)
     for node, attributes in graph.nodes(data=True):
         drawing.node(str(node), str(attributes.get("label", node)))
     for one, other in graph.edges():
@@ -57,11 +57,11 @@ def drawing_of(graph: Any, source: Path | str) -> Drawing:
     return drawing
 
 
-def _read_gml(text: str, file: Path) -> Drawing:
+def _read_gml(text: str, file: Path) -> ParsedGraph:
     import networkx as nx
 
     try:
-        return drawing_of(nx.parse_gml(text.split("\n"), label="id"), file)
+        return parsed_from_networkx(nx.parse_gml(text.split("\n"), label="id"), file)
     except UsageError:
         raise
     except Exception as error:  # networkx raises many different exception types for malformed GML
@@ -69,7 +69,7 @@ def _read_gml(text: str, file: Path) -> Drawing:
         raise UsageError(f"{file} is not a valid GML graph: {reason[:200] or type(error).__name__}") from error
 
 
-def _read_graph6(text: str, file: Path) -> Drawing:
+def _read_graph6(text: str, file: Path) -> ParsedGraph:
     """Parse a graph in graph6 format, or in sparse6 format, which starts with a colon."""
     import networkx as nx
     from networkx.readwrite.graph6 import data_to_n
@@ -87,7 +87,7 @@ def _read_graph6(text: str, file: Path) -> Drawing:
         graph = nx.from_sparse6_bytes(data.encode()) if data[0] == ":" else nx.from_graph6_bytes(data.encode())
     except (nx.NetworkXError, IndexError) as error:
         raise UsageError(f"{file} is truncated, or is neither graph6 nor sparse6: {error}") from error
-    return drawing_of(graph, file)
+    return parsed_from_networkx(graph, file)
 
 
 class _Node(msgspec.Struct):
@@ -114,13 +114,13 @@ class _NodeLink(msgspec.Struct):
             raise ValueError("there are no edges")
 
 
-def _read_node_link(text: str, file: Path) -> Drawing:
+def _read_node_link(text: str, file: Path) -> ParsedGraph:
     try:
         data = msgspec.json.decode(text, type=_NodeLink)
-    except UNREADABLE as error:
+    except MALFORMED_DATA_ERRORS as error:
         example = '{"nodes": [{"id": 0}, {"id": 1}], "edges": [{"source": 0, "target": 1}]}'
         raise UsageError(f"{file} is not a valid JSON graph: {error}; expected a graph like {example}") from error
-    drawing = Drawing(file)
+    drawing = ParsedGraph(file)
     edges = [*(data.edges or ()), *(data.links or ())]
     # Nodes without an id are identified by name if edges use strings, and otherwise by position.
     by_name = any(isinstance(edge.source, str) for edge in edges)
@@ -132,8 +132,8 @@ def _read_node_link(text: str, file: Path) -> Drawing:
     return drawing
 
 
-RIGHT = "give a graph in a format that networkx writes"
-READERS: dict[str, Callable[[str, Path], Drawing]] = {
+GRAPH_FILE_ADVICE = "give a graph in a format that networkx writes"
+READERS: dict[str, Callable[[str, Path], ParsedGraph]] = {
     **dict.fromkeys((".edgelist", ".edges", ".csv", ".tsv", ".txt"), read_edge_list),
     ".adjlist": read_adjacency_list,
     ".gml": _read_gml,

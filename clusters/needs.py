@@ -11,8 +11,8 @@ from rayrdma.model.errors import UsageError
 
 Node = Mapping[str, Any]
 """One entry of `ray.nodes()`."""
-Answers = Callable[[Node], bool]
-UNTOLD = ("memory", "object_store_memory", "ray.io/node-id")
+ReachabilityProbe = Callable[[Node], bool]
+PER_NODE_KEYS = ("memory", "object_store_memory", "ray.io/node-id")
 """Resources and labels that error messages omit, because their values differ on every node."""
 
 
@@ -30,7 +30,7 @@ class Needs:
     resources: Mapping[str, float] = field(default_factory=dict)
     labels: Mapping[str, str] = field(default_factory=dict)
 
-    def among(self, nodes: Iterable[Node], here: str, answers: Answers) -> Iterator[str]:
+    def among(self, nodes: Iterable[Node], here: str, answers: ReachabilityProbe) -> Iterator[str]:
         """Yield the ids of the matching, reachable nodes: ``here`` first, then the others in address order.
 
         Args:
@@ -40,19 +40,19 @@ class Needs:
         """
         order = sorted(nodes, key=lambda node: (node["NodeID"] != here, node["NodeManagerAddress"], node["NodeID"]))
         for node in order:
-            if self._met(node) and (node["NodeID"] == here or answers(node)):
+            if self._matches(node) and (node["NodeID"] == here or answers(node)):
                 yield node["NodeID"]
 
     @property
     def words(self) -> str:
         """The requirements as text for messages, such as ``GPU=1, zone=a``."""
-        return ", ".join(_words(self.resources, self.labels))
+        return ", ".join(_format_requirements(self.resources, self.labels))
 
-    def _met(self, node: Node) -> bool:
+    def _matches(self, node: Node) -> bool:
         enough = all(node["Resources"].get(name, 0) >= minimum for name, minimum in self.resources.items())
         return node["Alive"] and enough and self.labels.items() <= node["Labels"].items()
 
-    def first(self, count: int | None, nodes: Sequence[Node], here: str, answers: Answers) -> tuple[str, ...]:
+    def first(self, count: int | None, nodes: Sequence[Node], here: str, answers: ReachabilityProbe) -> tuple[str, ...]:
         """Return the ids of the first ``count`` matching, reachable nodes, or of all of them if ``count`` is None.
 
         Raises:
@@ -71,14 +71,14 @@ class Needs:
         known = {
             word
             for node in alive
-            for word in _words(self.resources and node["Resources"], self.labels and node["Labels"])
+            for word in _format_requirements(self.resources and node["Resources"], self.labels and node["Labels"])
         }
         raise UsageError(f"no reachable node has {wanted}; available: {', '.join(sorted(known)) or 'none'}")
 
 
-def _words(resources: Mapping[str, float], labels: Mapping[str, str]) -> list[str]:
+def _format_requirements(resources: Mapping[str, float], labels: Mapping[str, str]) -> list[str]:
     words = [(name, f"{amount:g}") for name, amount in resources.items()]
-    return [f"{name}={value}" for name, value in (*words, *labels.items()) if name not in UNTOLD]
+    return [f"{name}={value}" for name, value in (*words, *labels.items()) if name not in PER_NODE_KEYS]
 
 
 ANY = Needs()

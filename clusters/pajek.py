@@ -5,18 +5,17 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
+from rayrdma.clusters.capacity import BYTES_PER_NODE, require_bytes
+from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.model.errors import UsageError
-
-from .drawing import Drawing
-from .room import BYTES_PER_NODE, require_bytes
 
 SECTIONS = ("*network", "*vertices", "*edges", "*edgeslist", "*arcs", "*arcslist", "*matrix")
 _FIELD = re.compile(r'"([^"]*)"|(\S+)')
 
 
-def read_pajek(text: str, file: Path) -> Drawing:
+def read_pajek(text: str, file: Path) -> ParsedGraph:
     """Parse a Pajek network. Weights, coordinates and colours are ignored."""
-    drawing = Drawing(file)
+    drawing = ParsedGraph(file)
     section, row = "", 0
     for line, content in enumerate(text.split("\n"), 1):
         first, *more = [quoted or plain for quoted, plain in _FIELD.findall(content)] or ["%"]

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-ALONE_UP_TO = 16
+MAX_DEFAULT_ACTORS = 16
 """Up to this many processes (or memories) get one actor each. Beyond that, they are grouped into this many actors."""
 
 
@@ -34,9 +34,11 @@ class Placement:
             per_actor: the number of processes per actor. None uses groups as small as possible for at most 16 actors.
             graph: True on a shared-memory graph, where each process owns one memory and both are grouped alike.
         """
-        size = per_actor or -(-processes // ALONE_UP_TO)
+        size = per_actor or -(-processes // MAX_DEFAULT_ACTORS)
         return cls(
-            _actors(processes, size), _actors(memories, size if graph else -(-memories // ALONE_UP_TO) or 1), machines
+            _actors(processes, size),
+            _actors(memories, size if graph else -(-memories // MAX_DEFAULT_ACTORS) or 1),
+            machines,
         )
 
     def machine(self, actor: int) -> int:

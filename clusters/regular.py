@@ -12,7 +12,7 @@ from __future__ import annotations
 import numpy as np
 import numpy.typing as npt
 
-ATTEMPTS = 1000
+MAX_SWITCH_ROUNDS = 1000
 """The number of switching rounds before a new pairing is drawn. Only tiny dense graphs come close to this limit."""
 
 
@@ -29,7 +29,7 @@ def random_regular_edges(n: int, degree: int, rng: np.random.Generator) -> npt.N
         return np.argwhere(np.triu(present, 1)).astype(np.int32)
     while True:
         pairs = rng.permutation(np.repeat(np.arange(n, dtype=np.int64), degree)).reshape(-1, 2)
-        for _ in range(ATTEMPTS):
+        for _ in range(MAX_SWITCH_ROUNDS):
             keys = _keys(pairs, n)
             order = np.argsort(keys, kind="stable")
             bad = order[1:][keys[order][1:] == keys[order][:-1]]

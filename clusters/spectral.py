@@ -34,12 +34,12 @@ import numpy as np
 
 from .topology import Topology
 
-DENSE = 1_600
+MAX_DENSE_PROCESSES = 1_600
 """The largest graph, in processes, whose full spectrum is computed. That takes a second or two."""
 LANCZOS_STEPS = 300
-DOUBT = 1e-9
+LANCZOS_FAILURE_PROBABILITY = 1e-9
 """The accepted probability that the error margin of the Lanczos method is too small."""
-ROUNDING = 1e-9
+ROUNDING_MARGIN = 1e-9
 """A relative safety margin: far larger than the solver's rounding errors, and too small to weaken the bounds."""
 
 
@@ -71,20 +71,20 @@ class Spectrum:
     @property
     def expansion(self) -> float:
         """A lower bound on the vertex expansion."""
-        return max(0.0, (1 - self.lam**2) / (1 + self.lam**2) - ROUNDING)
+        return max(0.0, (1 - self.lam**2) / (1 + self.lam**2) - ROUNDING_MARGIN)
 
 
 def spectrum(topology: Topology) -> Spectrum:
     """Compute a graph's `Spectrum`, with error margins that keep every bound conservative."""
     if topology.n == 1 or not topology.connected:
         return Spectrum(topology.n, 0.0, 1.0)
-    least, greatest = _whole(topology) if topology.n <= DENSE else _lanczos(topology)
-    margin = ROUNDING * greatest
+    least, greatest = _dense_extremes(topology) if topology.n <= MAX_DENSE_PROCESSES else _lanczos(topology)
+    margin = ROUNDING_MARGIN * greatest
     gap, top = max(0.0, least - margin), greatest + margin
     return Spectrum(topology.n, gap, (top - gap) / (top + gap))
 
 
-def _whole(topology: Topology) -> tuple[float, float]:
+def _dense_extremes(topology: Topology) -> tuple[float, float]:
     laplacian = np.diag(topology.degrees.astype(float)) - topology.matrix().toarray()
     values = np.linalg.eigvalsh(laplacian)
     return float(values[1]), float(values[-1])
@@ -103,7 +103,7 @@ def _lanczos(topology: Topology) -> tuple[float, float]:
     before, q = np.zeros(n), np.random.default_rng(0).standard_normal(n)
     q -= q.mean()
     norm = np.linalg.norm(q)
-    while len(diagonal) < LANCZOS_STEPS and norm > ROUNDING:
+    while len(diagonal) < LANCZOS_STEPS and norm > ROUNDING_MARGIN:
         q /= norm
         image = degrees * q - adjacency @ q - (off_diagonal[-1] if off_diagonal else 0.0) * before
         diagonal.append(float(q @ image))
@@ -114,10 +114,10 @@ def _lanczos(topology: Topology) -> tuple[float, float]:
         before, q = q, image
     values = eigvalsh_tridiagonal(np.array(diagonal), np.array(off_diagonal[:-1]))
     least, greatest = float(values[0]), float(values[-1])
-    missed = (math.log(2 * 1.648 * math.sqrt(n) / DOUBT) / (2 * LANCZOS_STEPS - 1)) ** 2
+    missed = (math.log(2 * 1.648 * math.sqrt(n) / LANCZOS_FAILURE_PROBABILITY) / (2 * LANCZOS_STEPS - 1)) ** 2
     margin = missed * (greatest - least) / (1 - 2 * missed)
     return least - margin, greatest + margin
 
 
 def _floor(value: float) -> int:
-    return math.floor(value * (1 + ROUNDING) + ROUNDING)
+    return math.floor(value * (1 + ROUNDING_MARGIN) + ROUNDING_MARGIN)

@@ -40,11 +40,11 @@ from .topology import Topology
 
 EXACT, CERTIFIED, ATTACK = "exact", "certified", "attack"
 
-SOLVED_ENTRIES = 20_000
+MAX_SOLVER_ENTRIES = 20_000
 """The largest graph that goes to the solver, in closed-neighbourhood entries. Above it, eigenvalues bound better."""
-NODES = 2_000
+MAX_SOLVER_NODES = 2_000
 """The solver's limit on search tree nodes when results must not depend on host speed: about ten seconds for n = 64."""
-FOREVER = 1e6
+NO_TIME_LIMIT_S = 1e6
 """A time limit, in seconds, that is long enough never to apply."""
 
 
@@ -145,7 +145,7 @@ def analyse(topology: Topology, *, seconds: float = 60.0, seed: int = 0) -> Tole
         seed: the seed of the heuristic attack search.
     """
     eigen = spectrum(topology)
-    (expansion, expansion_attack), (hbo, hbo_attack), (partition, partition_attack) = _together(
+    (expansion, expansion_attack), (hbo, hbo_attack), (partition, partition_attack) = _run_in_threads(
         lambda: _expansion(topology, eigen, seconds, seed),
         lambda: _hbo(topology, eigen, seconds, None, seed),
         lambda: _partition(topology, eigen, seconds, None, seed),
@@ -183,7 +183,7 @@ def hbo_tolerance(topology: Topology, *, seed: int = 0) -> Bound:
 
     The result does not depend on the host's speed. It takes a few seconds for n = 64.
     """
-    return _hbo(topology, spectrum(topology), FOREVER, NODES, seed)[0]
+    return _hbo(topology, spectrum(topology), NO_TIME_LIMIT_S, MAX_SOLVER_NODES, seed)[0]
 
 
 def partition_bound(topology: Topology, *, seed: int = 0) -> CutBound:
@@ -191,7 +191,7 @@ def partition_bound(topology: Topology, *, seed: int = 0) -> CutBound:
 
     The result does not depend on the host's speed. It takes a few seconds for n = 64.
     """
-    return _partition(topology, spectrum(topology), FOREVER, NODES, seed)[0]
+    return _partition(topology, spectrum(topology), NO_TIME_LIMIT_S, MAX_SOLVER_NODES, seed)[0]
 
 
 def paper_formula(n: int, h: Fraction) -> int:
@@ -208,7 +208,7 @@ def _hbo(
     topology: Topology, eigen: Spectrum, seconds: float, nodes: int | None, seed: int
 ) -> tuple[Bound, Bound | None]:
     n = topology.n
-    upper_bound = 0 if topology.degree_min + 1 > n // 2 else min(eigen.largest_blocking, _largest_part(topology))
+    upper_bound = 0 if topology.degree_min + 1 > n // 2 else min(eigen.largest_blocking, _trivial_size_bound(topology))
     found = attack.blocking_set(topology, most=upper_bound, seed=seed)
     if len(found) < upper_bound and _solvable(topology, seconds):
         solved, at_most = exact.largest_blocking_set(topology, seconds, nodes)
@@ -223,12 +223,12 @@ def _partition(
     topology: Topology, eigen: Spectrum, seconds: float, nodes: int | None, seed: int
 ) -> tuple[CutBound, CutBound | None]:
     n = topology.n
-    upper_bound = 0 if attack.all_within_two(topology) else min(eigen.largest_cut, _largest_part(topology))
+    upper_bound = 0 if attack.all_within_two(topology) else min(eigen.largest_cut, _trivial_size_bound(topology))
     cut = _cut(topology, attack.cut_side(topology, most=upper_bound, seed=seed))
-    if _smaller(cut) < upper_bound and _solvable(topology, seconds):
+    if _smaller_side(cut) < upper_bound and _solvable(topology, seconds):
         side, at_most = exact.largest_cut(topology, seconds, nodes)
-        cut, upper_bound = max(cut, _cut(topology, side), key=_smaller), min(upper_bound, at_most)
-    found = _smaller(cut)
+        cut, upper_bound = max(cut, _cut(topology, side), key=_smaller_side), min(upper_bound, at_most)
+    found = _smaller_side(cut)
     refuted = CutBound(n - found - 1, ATTACK, cut if found else None)
     if found == upper_bound:
         return msgspec.structs.replace(refuted, kind=EXACT), None
@@ -251,10 +251,10 @@ def _expansion(
         found, proved = exact.least_expanding(topology, found, seconds)
     h = exact.expansion_of(topology, found)
     refuted = Expansion(float(h), EXACT if proved else ATTACK, str(h), found.tolist())
-    return (refuted, None) if proved else (Expansion(_below(lower_bound), CERTIFIED), refuted)
+    return (refuted, None) if proved else (Expansion(_round_down(lower_bound), CERTIFIED), refuted)
 
 
-def _below(exactly: Fraction) -> float:
+def _round_down(exactly: Fraction) -> float:
     """Convert a fraction to a float, rounding down so that a lower bound stays valid."""
     value = float(exactly)
     return value if value <= exactly else math.nextafter(value, 0)
@@ -270,7 +270,7 @@ def _cut(topology: Topology, side: npt.NDArray[np.int64]) -> Cut:
     return Cut(*(np.flatnonzero(part).tolist() for part in (s, t, reached & ~s, ~reached & ~t)))
 
 
-def _largest_part(topology: Topology) -> int:
+def _trivial_size_bound(topology: Topology) -> int:
     """Return a trivial upper bound on the size of a blocking set, or of the smaller side of a cut.
 
     The bound is n // 2, or one less in a connected graph, where the set must have a neighbour outside itself.
@@ -278,15 +278,15 @@ def _largest_part(topology: Topology) -> int:
     return topology.n // 2 - int(topology.connected)
 
 
-def _smaller(cut: Cut) -> int:
+def _smaller_side(cut: Cut) -> int:
     return min(len(cut.s), len(cut.t))
 
 
 def _solvable(topology: Topology, seconds: float) -> bool:
-    return seconds > 0 and len(topology.indices) + topology.n <= SOLVED_ENTRIES
+    return seconds > 0 and len(topology.indices) + topology.n <= MAX_SOLVER_ENTRIES
 
 
-def _together(*questions: Callable[[], Any]) -> list[Any]:
+def _run_in_threads(*questions: Callable[[], Any]) -> list[Any]:
     """Call the functions in parallel threads and return their results in order.
 
     The threads are daemons because the solver cannot be interrupted, and Ctrl-C should not wait for it.

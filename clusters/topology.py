@@ -17,15 +17,15 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 
+from rayrdma.clusters.capacity import require_bytes
+from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import UsageError
 from rayrdma.model.graph import Graph
 
 from . import generators
-from .drawing import Drawing
-from .files import drawing_of, read_graph
+from .files import parsed_from_networkx, read_graph
 from .generators import BYTES_PER_EDGE, Edges
-from .room import require_bytes
 
 
 @dataclass(frozen=True, eq=False)
@@ -85,10 +85,10 @@ class Topology:
         Raises:
             UsageError: the graph has a one-way edge, parallel edges, a self-loop, or no nodes.
         """
-        return cls._drawn(drawing_of(graph, name))
+        return cls._from_parsed(parsed_from_networkx(graph, name))
 
     @classmethod
-    def _drawn(cls, drawing: Drawing) -> Topology:
+    def _from_parsed(cls, drawing: ParsedGraph) -> Topology:
         names, edges = drawing.numbered()
         named = cls.from_edges(len(names), np.array(edges, np.int64), str(drawing.source))
         return named if names == [*map(str, range(named.n))] else replace(named, names=tuple(names))
@@ -242,7 +242,7 @@ def make_topology(
     if columns is not None:
         raise UsageError(f"the topology {name} has no columns; columns apply only to a graph from a file")
     for parameter, value in given.items():
-        given[parameter] = _whole(parameter, value)
+        given[parameter] = _as_integers(parameter, value)
     if "seed" in takes:
         if not 0 <= seed < 2**63:
             raise UsageError(f"the seed must be 0 or more and below 2^63, not {seed}")
@@ -251,7 +251,7 @@ def make_topology(
     return Topology.from_edges(n, edges, _describe(name, given))
 
 
-def _whole(parameter: str, value: Any) -> Any:
+def _as_integers(parameter: str, value: Any) -> Any:
     try:
         return operator.index(value) if parameter in ("processes", "degree") else [*map(operator.index, value)]
     except TypeError:
@@ -274,4 +274,4 @@ def _from_file(file: Path, columns: Sequence[str] | None) -> Topology:
         raise UsageError(f"columns must be two different names, such as source and target, not {columns!r}")
     drawing = read_graph(file, columns or ())
     require_bytes(BYTES_PER_EDGE * len(drawing.edges), f"the graph in {file}")
-    return Topology._drawn(drawing)
+    return Topology._from_parsed(drawing)

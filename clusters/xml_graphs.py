@@ -5,15 +5,14 @@ from __future__ import annotations
 from pathlib import Path
 from xml.etree import ElementTree
 
+from rayrdma.clusters.parsed_graph import ParsedGraph
 from rayrdma.model.errors import UsageError
-
-from .drawing import Drawing
 
 DIRECTED = {"directed": True, "undirected": False, "mutual": False, "true": True, "false": False}
 """Whether an edge is directed, by the value of its ``type`` attribute (GEXF) or ``directed`` attribute (GraphML)."""
 
 
-def read_xml(content: bytes, file: Path) -> Drawing:
+def read_xml(content: bytes, file: Path) -> ParsedGraph:
     """Parse a GraphML or GEXF file, in the encoding that its XML declaration specifies."""
     try:
         elements = [(each.tag.rpartition("}")[2], each) for each in ElementTree.fromstring(content).iter()]
@@ -25,7 +24,7 @@ def read_xml(content: bytes, file: Path) -> Drawing:
         raise UsageError(f"{file} holds {len(graphs)} graphs; save exactly one, without nested groups of nodes")
     directed = "directed" in (graphs[0].get("edgedefault"), graphs[0].get("defaultedgetype"))
     labels = {each.get("id") for tag, each in elements if tag == "key" and each.get("attr.name") in ("label", "name")}
-    drawing = Drawing(file)
+    drawing = ParsedGraph(file)
     for tag, each in elements:
         if tag == "node":
             drawing.node(each.get("id", ""), each.get("label") or _label(each, labels))

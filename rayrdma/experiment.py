@@ -16,10 +16,10 @@ from typing import TYPE_CHECKING
 
 from rayrdma.clusters.needs import Needs
 from rayrdma.clusters.placement import Placement
-from rayrdma.faults.byzantine import RENAMED
-from rayrdma.faults.plan import Byzantine, Fault, MachineCrash, Partition, on_parties
+from rayrdma.faults.byzantine import RENAMED_BEHAVIOURS
+from rayrdma.faults.plan import Byzantine, Fault, MachineCrash, Partition, expand_node_faults
 from rayrdma.inputs.reference import LOGS, check_protocol, resolve
-from rayrdma.inputs.scenario import ENGINES, Scenario, check_size, choose
+from rayrdma.inputs.scenario import ENGINES, Scenario, check_choice, check_size
 from rayrdma.model.errors import ProtocolError, UsageError
 from rayrdma.model.graph import Graph, complete
 from rayrdma.model.protocol import Protocol
@@ -28,7 +28,7 @@ from rayrdma.model.trace import encode_trace
 from rayrdma.results.recording import Recording
 from rayrdma.results.replay import NotReproduced, Replay, load_replay
 from rayrdma.results.result import Result
-from rayrdma.simulator.determinism import expect_same
+from rayrdma.simulator.determinism import check_deterministic
 from rayrdma.simulator.engine import SimulatedRound, simulate
 
 if TYPE_CHECKING:
@@ -132,7 +132,7 @@ class Experiment:
         Raises:
             UsageError: the configuration is invalid.
         """
-        choose("engine", self.config.engine, ENGINES)
+        check_choice("engine", self.config.engine, ENGINES)
         protocol = resolve(self.protocol) if isinstance(self.protocol, str) else check_protocol(self.protocol)
         topology = self.scaling.topology
         if topology is not None and not protocol.needs_graph:
@@ -163,13 +163,13 @@ class Experiment:
         if protocol.needs_graph:
             graph = complete(n) if topology is None else _graph(protocol, topology)
         single_node = Placement.of(len(inputs), memories, 1, self.scaling.processes_per_actor, graph=graph is not None)
-        machines = self._machines(single_node)
+        machines = self._node_count(single_node)
         return Scenario(
             protocol=protocol,
             inputs=inputs,
             memories=memories,
             faults=tuple(
-                on_parties(self.faults, replace(single_node, machines=machines).parties() if machines else ())
+                expand_node_faults(self.faults, replace(single_node, machines=machines).parties() if machines else ())
             ),
             seed=self.config.seed,
             rounds=self.config.rounds,
@@ -185,13 +185,13 @@ class Experiment:
             needs=Needs(self.scaling.resources, self.scaling.labels),
         )
 
-    def _machines(self, there: Placement) -> int | None:
+    def _node_count(self, there: Placement) -> int | None:
         """Return the number of nodes that the placement strategy requires, or None to use all available nodes."""
         machines, placement = self.scaling.machines, self.scaling.placement
         if machines is not None and machines < 1:
             raise UsageError(f"a run needs at least one node, not {machines}")
         counts = {"SPREAD": machines, "PACK": 1, "STRICT_SPREAD": max(len(there.processes), len(there.memories))}
-        choose("placement", placement, tuple(counts))
+        check_choice("placement", placement, tuple(counts))
         if machines not in (None, counts[placement]):
             raise UsageError(f"{placement} needs machines={counts[placement]} here, not {machines}; omit machines")
         return counts[placement]
@@ -214,7 +214,7 @@ class Experiment:
             ProtocolError: the protocol's code raised an exception or broke a rule of the model.
             NotGivingWay: the protocol's code ran without yielding, so the run would never have ended.
         """
-        if self.config.engine == "ray" and any(map(_names_machine, self.faults)):
+        if self.config.engine == "ray" and any(map(_refers_to_node, self.faults)):
             # Faults that name a node need the cluster's node count. Validate everything else before starting Ray.
             rest = Experiment(self.protocol, self.inputs, scaling=self.scaling, run=self.config).scenario()
             if rest.machines is None:
@@ -228,7 +228,10 @@ class Experiment:
                     return counted.run(progress)
         scenario = self.scenario()
         _dry_run_byzantine_log(scenario, self.config.engine)
-        with Recording(scenario, self.config.engine, self.config.storage) as recording, _blaming_liars(scenario):
+        with (
+            Recording(scenario, self.config.engine, self.config.storage) as recording,
+            _explain_byzantine_failure(scenario),
+        ):
             if self.config.engine == "ray":
                 _run_live(scenario, recording, progress)
             else:
@@ -237,7 +240,7 @@ class Experiment:
 
 
 @contextmanager
-def _blaming_liars(scenario: Scenario) -> Iterator[None]:
+def _explain_byzantine_failure(scenario: Scenario) -> Iterator[None]:
     """Add an explanation to a ProtocolError if the protocol tolerates only crashes but ran with Byzantine processes."""
     try:
         yield
@@ -251,7 +254,7 @@ def _blaming_liars(scenario: Scenario) -> Iterator[None]:
 
 def _is_byzantine_log(scenario: Scenario) -> bool:
     """Return whether the scenario runs a built-in log with Byzantine processes, and includes no user code."""
-    return scenario.protocol in LOGS.values() and bool(scenario.byzantine()) and not _own(scenario)
+    return scenario.protocol in LOGS.values() and bool(scenario.byzantine()) and not _has_user_code(scenario)
 
 
 def refuse_byzantine_log(scenario: Scenario, failure: str) -> None:
@@ -277,7 +280,7 @@ def _dry_run_byzantine_log(scenario: Scenario, engine: str) -> None:
     if not _is_byzantine_log(scenario) or all(each.name == "silent" for each in scenario.byzantine().values()):
         return
     if engine != "ray":
-        with Recording(scenario, engine, None) as recording, _blaming_liars(scenario):
+        with Recording(scenario, engine, None) as recording, _explain_byzantine_failure(scenario):
             _run_simulated(scenario, recording, None)
     else:
         from rayrdma.simulator.explore.case import Case  # imported late: few runs need the explorer
@@ -288,7 +291,7 @@ def _dry_run_byzantine_log(scenario: Scenario, engine: str) -> None:
             refuse_byzantine_log(scenario, course.wrong[0].what)
 
 
-def _names_machine(fault: Fault | MachineCrash) -> bool:
+def _refers_to_node(fault: Fault | MachineCrash) -> bool:
     if isinstance(fault, Partition):
         return any(name.startswith("node") for side in fault.sides for name in side)
     return isinstance(fault, MachineCrash)
@@ -314,7 +317,7 @@ def replay(file: Path | str, storage: Path | str | None = None) -> Result:
         NotReproduced: the replay differs from the recording.
     """
     recorded = load_replay(Path(file))
-    scenario = replace(_recorded(recorded), trace=storage is not None)
+    scenario = replace(_recorded_scenario(recorded), trace=storage is not None)
     digest = hashlib.sha256()
     with Recording(scenario, "sim", storage) as recording:
         try:
@@ -333,13 +336,13 @@ def replay(file: Path | str, storage: Path | str | None = None) -> Result:
     return recording.result()
 
 
-def _recorded(recorded: Replay) -> Scenario:
+def _recorded_scenario(recorded: Replay) -> Scenario:
     """Return the recorded scenario.
 
     Some behaviours were renamed, so a name in an old recording can be ambiguous. The older meaning is used if it
     reproduces the recorded trace digest.
     """
-    scenario, renamed = recorded.scenario(), recorded.scenario(RENAMED)
+    scenario, renamed = recorded.scenario(), recorded.scenario(RENAMED_BEHAVIOURS)
     if scenario != renamed:
         digest = hashlib.sha256()
         with suppress(UsageError):
@@ -352,27 +355,27 @@ def _recorded(recorded: Replay) -> Scenario:
 
 def _run_simulated(scenario: Scenario, recording: Recording, progress: Progress | None) -> None:
     for simulated in simulate(scenario):
-        if recording.rounds == 0 and _own(scenario):
-            _expect_the_same_again(scenario, simulated)
+        if recording.rounds == 0 and _has_user_code(scenario):
+            _check_deterministic(scenario, simulated)
         decided = recording.add(simulated.observation, simulated.quiescent, simulated.choices)
         recording.never_struck = simulated.never_struck
-        _tell(progress, recording)
+        _report_progress(progress, recording)
         if not decided:
             break
 
 
-def _own(scenario: Scenario) -> bool:
+def _has_user_code(scenario: Scenario) -> bool:
     """Return whether the protocol or any Byzantine behaviour is user code, defined outside rayrdma."""
     code = [scenario.protocol, *(fault.does for fault in scenario.faults if isinstance(fault, Byzantine))]
     return not all(each.__module__.startswith("rayrdma.") for each in code)
 
 
-def _expect_the_same_again(scenario: Scenario, simulated: SimulatedRound) -> None:
+def _check_deterministic(scenario: Scenario, simulated: SimulatedRound) -> None:
     """Rerun the first round with its output suppressed, and raise an error if the two traces differ."""
     with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
         again = next(simulate(replace(scenario, rounds=1)))
     one, other = (encode_trace(list(run.observation.trace)).splitlines() for run in (simulated, again))
-    expect_same(scenario.protocol, scenario.seed, one, other)
+    check_deterministic(scenario.protocol, scenario.seed, one, other)
 
 
 def _run_live(scenario: Scenario, recording: Recording, progress: Progress | None) -> None:
@@ -384,12 +387,12 @@ def _run_live(scenario: Scenario, recording: Recording, progress: Progress | Non
             recording.transports, recording.messages = coordinator.transports, coordinator.messages
             recording.queue_pairs, recording.machines = coordinator.queue_pairs, coordinator.machines
             recording.addresses = coordinator.addresses
-            _tell(progress, recording)
+            _report_progress(progress, recording)
             if not decided:
                 break
         recording.never_struck = coordinator.never_struck()
 
 
-def _tell(progress: Progress | None, recording: Recording) -> None:
+def _report_progress(progress: Progress | None, recording: Recording) -> None:
     if progress is not None:
         progress(recording.rounds, recording.scenario.rounds)

@@ -21,11 +21,11 @@ from rayrdma.checks.registry import checks_for
 from rayrdma.model.operations import (
     CHANGE_PERMISSION,
     COMPARE_AND_SWAP,
-    NAMES,
+    OPERATION_NAMES,
     READ,
+    READ_KINDS,
     READ_RANGE,
     READ_REGION,
-    READS,
     WRITE,
     WRITE_RANGE,
     Kind,
@@ -72,7 +72,7 @@ class Piece:
             return False
         if self.kind is COMPARE_AND_SWAP and self.response != encoded(self.event.argument[0]):
             return True
-        return self.response is NAK or self.kind in READS
+        return self.response is NAK or self.kind in READ_KINDS
 
     def apply(self, region: Region, state: State) -> tuple[State, Any]:
         """What follows, and what the answer must be."""
@@ -144,7 +144,7 @@ def explain(region: Region, state: State, pieces: Sequence[Piece]) -> list[Piece
     found = search(sorted(pieces, key=lambda piece: piece.start), state)
     if found is None:
         told = "\n".join(
-            f"  {piece.start}-{piece.end}: p{piece.event.process} {NAMES[piece.kind]} [{piece.register}] "
+            f"  {piece.start}-{piece.end}: p{piece.event.process} {OPERATION_NAMES[piece.kind]} [{piece.register}] "
             f"{piece.event.argument!r} -> {piece.response!r}"
             for piece in sorted(pieces, key=lambda piece: piece.start)
         )

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from rayrdma import legacy
-from rayrdma.actors.objects.refs.pooled_ref import MemberInfo
+from rayrdma.actors.objects.refs.pooled_ref import PooledRef
 from rayrdma.replication.pools.members import has_pooled_handle
 
 PINS = [
@@ -81,5 +81,5 @@ def test_every_moved_name_leads_to_its_successor():
 def test_a_pool_recognizes_handles_under_the_current_and_the_released_name():
     released = (Path(__file__).parent / "released/files/5ff93e9/pool.backup").read_bytes()
     assert has_pooled_handle(released)
-    assert has_pooled_handle(pickle.dumps(MemberInfo))
+    assert has_pooled_handle(pickle.dumps(PooledRef))
     assert not has_pooled_handle(pickle.dumps(legacy.LegacyFinder))

@@ -15,13 +15,13 @@ import ray
 
 from rayrdma.actors.objects.api.decorator import Handle, read, replicated
 
-PROCESSES = 3
+REPLICA_COUNT = 3
 """The default number of replicas of a replicated actor. The baseline starts the same number of plain actors."""
-STARTS = 7
+START_SAMPLES = 7
 """The number of times that `time_starts` measures each kind of start."""
-IDLE = 10.0
+IDLE_MEASUREMENT_S = 10.0
 """The length in seconds of the period without calls over which `time_idle` measures CPU use."""
-MANY = 500
+CONCURRENT_CALLS = 500
 """The number of calls that `Contender.add_many` has in flight at once."""
 
 
@@ -34,7 +34,8 @@ class Contender(NamedTuple):
         get: returns the counter's value. If `add` or `get` is a coroutine function, the benchmark calls it from an
             event loop, otherwise from threads.
         kill: sends SIGKILL to the system's leader, or to its only process.
-        add_many: issues `MANY` increments concurrently and waits for all results. None if the system cannot do that.
+        add_many: issues `CONCURRENT_CALLS` increments concurrently and waits for all results. None if the system cannot
+            do that.
     """
 
     name: str
@@ -70,7 +71,7 @@ class PlainCounter(TimedCounter):
 
 
 @contextmanager
-def called_actors(folder: Path) -> Iterator[list[Contender]]:
+def actor_contenders(folder: Path) -> Iterator[list[Contender]]:
     """Start a plain, a replicated and a durable counter actor, and yield a contender for each way to call them.
 
     The plain actor comes first because it is the baseline. The durable actor stores its journal in ``folder``. All
@@ -92,7 +93,7 @@ def called_actors(folder: Path) -> Iterator[list[Contender]]:
         return await replicated_counter.get.call_async()
 
     async def add_many() -> None:
-        await asyncio.gather(*(add() for _ in range(MANY)))
+        await asyncio.gather(*(add() for _ in range(CONCURRENT_CALLS)))
 
     def through_ray(name: str, actor: Any, kill: Callable[[], object]) -> Contender:
         return Contender(
@@ -100,7 +101,7 @@ def called_actors(folder: Path) -> Iterator[list[Contender]]:
             lambda: ray.get(actor.add.remote(1)),
             lambda: ray.get(actor.get.remote()),
             kill,
-            lambda: ray.get([actor.add.remote(1) for _ in range(MANY)]),
+            lambda: ray.get([actor.add.remote(1) for _ in range(CONCURRENT_CALLS)]),
         )
 
     try:
@@ -118,7 +119,7 @@ def called_actors(folder: Path) -> Iterator[list[Contender]]:
 
 
 @contextmanager
-def joined_actor(leads: bool) -> Iterator[Contender]:
+def joined_contender(leads: bool) -> Iterator[Contender]:
     """Start a replicated counter, join it from this process, and yield a contender that calls the local replica.
 
     Args:
@@ -136,16 +137,16 @@ def joined_actor(leads: bool) -> Iterator[Contender]:
 
 
 def time_starts() -> tuple[list[int], list[int]]:
-    """Return start times in nanoseconds: one list for `PROCESSES` plain actors, one for a replicated actor."""
+    """Return start times in nanoseconds: one list for `REPLICA_COUNT` plain actors, one for a replicated actor."""
     plain, replicated_counter = ray.remote(num_cpus=0)(TimedCounter), replicated()(TimedCounter)
-    times = [(start_plain(plain), start_replicated(replicated_counter)) for _ in range(STARTS)]
+    times = [(start_plain(plain), start_replicated(replicated_counter)) for _ in range(START_SAMPLES)]
     return [one for one, _ in times], [other for _, other in times]
 
 
 def start_plain(kind: Any) -> int:
-    """Start `PROCESSES` plain actors and return the nanoseconds until all of them have responded to a call."""
+    """Start `REPLICA_COUNT` plain actors and return the nanoseconds until all of them have responded to a call."""
     start = time.perf_counter_ns()
-    actors = [kind.remote() for _ in range(PROCESSES)]
+    actors = [kind.remote() for _ in range(REPLICA_COUNT)]
     ray.get([actor.add.remote(1) for actor in actors])
     elapsed = time.perf_counter_ns() - start
     for actor in actors:
@@ -157,7 +158,7 @@ def start_replicated(kind: Any) -> int:
     """Start a replicated actor and return the nanoseconds until all of its replicas are up."""
     start = time.perf_counter_ns()
     actor = kind.remote()
-    while len(replicas := actor.status().replicas) < PROCESSES or not all(replicas.values()):
+    while len(replicas := actor.status().replicas) < REPLICA_COUNT or not all(replicas.values()):
         time.sleep(0.001)
     elapsed = time.perf_counter_ns() - start
     actor.stop()
@@ -165,23 +166,23 @@ def start_replicated(kind: Any) -> int:
 
 
 def time_idle() -> tuple[float, float]:
-    """Return the idle CPU use of `PROCESSES` plain actors and of one replicated actor, in percent of one core."""
+    """Return the idle CPU use of `REPLICA_COUNT` plain actors and of one replicated actor, in percent of one core."""
     plain, replicated_counter = ray.remote(num_cpus=0)(PlainCounter), replicated()(TimedCounter).remote()
-    actors = [plain.remote() for _ in range(PROCESSES)]
-    while len(replicas := replicated_counter.status().replicas) < PROCESSES or not all(replicas.values()):
+    actors = [plain.remote() for _ in range(REPLICA_COUNT)]
+    while len(replicas := replicated_counter.status().replicas) < REPLICA_COUNT or not all(replicas.values()):
         time.sleep(0.1)
     both = ray.get([actor.pid.remote() for actor in actors]), [replica.pid for replica in replicas.values() if replica]
     time.sleep(1)  # keep start-up work out of the measurement
-    before = [processor_time(pids) for pids in both]
-    time.sleep(IDLE)
-    elapsed = [processor_time(pids) - earlier for pids, earlier in zip(both, before, strict=True)]
+    before = [cpu_time_ns(pids) for pids in both]
+    time.sleep(IDLE_MEASUREMENT_S)
+    elapsed = [cpu_time_ns(pids) - earlier for pids, earlier in zip(both, before, strict=True)]
     replicated_counter.stop()
     for actor in actors:
         ray.kill(actor)
-    return elapsed[0] / IDLE / 1e7, elapsed[1] / IDLE / 1e7
+    return elapsed[0] / IDLE_MEASUREMENT_S / 1e7, elapsed[1] / IDLE_MEASUREMENT_S / 1e7
 
 
-def processor_time(pids: Iterable[int]) -> int:
+def cpu_time_ns(pids: Iterable[int]) -> int:
     """Return the total CPU time that the live threads of the given processes have used, in nanoseconds."""
     threads = (thread for pid in pids for thread in Path(f"/proc/{pid}/task").glob("*/schedstat"))
     return sum(int(thread.read_text().split()[0]) for thread in threads)

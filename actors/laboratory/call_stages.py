@@ -17,7 +17,7 @@ import ray
 
 from rayrdma.actors.laboratory.call_benchmark import TimedCounter
 from rayrdma.actors.objects.api.decorator import Handle, replicated
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.transports.local_socket import MessageStream
 
 STAGES = (
@@ -28,12 +28,12 @@ STAGES = (
     "its answer on the way back",
     "unpacked by the caller",
 )
-WARM = 100
+WARM_UP_CALLS = 100
 """The number of untimed warm-up calls before the measurement."""
 
 
 @contextmanager
-def noting(times: list[int], *functions: tuple[type, str]) -> Iterator[None]:
+def record_call_times(times: list[int], *functions: tuple[type, str]) -> Iterator[None]:
     """Patch methods so that each successful call appends its start and end time to ``times``. Undo that on exit.
 
     Args:
@@ -60,13 +60,13 @@ def noting(times: list[int], *functions: tuple[type, str]) -> Iterator[None]:
             setattr(owner, name, method)
 
 
-class Leader:
+class TimedLeader:
     """A Ray actor that joins the replicated counter as its leader and records when it receives and executes calls."""
 
     def __init__(self, counter: Handle) -> None:
         self._times: list[int] = []
-        self._noting = noting(self._times, (MessageStream, "receive"), (ObjectMachine, "call"))
-        self._noting.__enter__()
+        self._recording = record_call_times(self._times, (MessageStream, "receive"), (ActorMachine, "call"))
+        self._recording.__enter__()
         self._joined = counter.join(leads=True)
         while not self._joined.status().leads:
             time.sleep(0.01)
@@ -82,13 +82,13 @@ def time_stages(calls: int) -> dict[str, list[int]]:
     Ray must already be initialized. Calls that were retried are left out.
     """
     counter = replicated()(TimedCounter).remote()
-    leader = ray.remote(num_cpus=0)(Leader).remote(counter)
+    leader = ray.remote(num_cpus=0)(TimedLeader).remote(counter)
     ray.get(leader.times.remote())
-    for _ in range(WARM):
+    for _ in range(WARM_UP_CALLS):
         counter.add(1)
     caller_times: list[int] = []
     callers = []
-    with noting(caller_times, (MessageStream, "send"), (MessageStream, "receive")):
+    with record_call_times(caller_times, (MessageStream, "send"), (MessageStream, "receive")):
         for _ in range(calls):
             began = time.perf_counter_ns()
             counter.add(1)

@@ -6,7 +6,7 @@ An experiment starts on Ray in these steps:
 2. The coordinator actor creates the process and memory actors (`Parties`), each on its assigned node.
 3. Each memory opens its transport: shared memory, an RDMA device, or Ray channels.
 4. Each process connects to the memories and to the other processes, and starts its heartbeats.
-5. `run_round` runs one protocol instance on every process, while the `Injector` injects the planned faults.
+5. `run_round` runs one protocol instance on every process, while the `FaultInjector` injects the planned faults.
 """
 
 from __future__ import annotations
@@ -22,8 +22,8 @@ from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.laboratory.coordinator_actor import CoordinatorActor
 from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring, observe
-from rayrdma.actors.ray_support.cluster import lost, ray_session
-from rayrdma.actors.ray_support.nodes import first_machines, naming_lost
+from rayrdma.actors.ray_support.cluster import ray_lost_error, ray_session
+from rayrdma.actors.ray_support.nodes import explain_lost_nodes, first_nodes
 from rayrdma.checks.observation import Observation
 from rayrdma.clusters.needs import Needs
 from rayrdma.faults.plan import After, ClockSkew, Fault, LostCompletion
@@ -69,7 +69,7 @@ class Coordinator:
                 raise UsageError(f"fault {fault} is only supported in the simulator; use --engine sim")
         wiring = Wiring.of(scenario)
         with ray_session(scenario.address):
-            nodes = first_machines(scenario.machines, scenario.needs)
+            nodes = first_nodes(scenario.machines, scenario.needs)
             known = {node["NodeID"]: node["NodeManagerAddress"] for node in ray.nodes()}
             addresses = [known[node] for node in nodes]
             wiring = replace(wiring, tcp=len(set(addresses)) > 1)
@@ -78,7 +78,7 @@ class Coordinator:
             actor = CoordinatorActor.options(scheduling_strategy=on_first_node).remote(wiring, nodes)
             coordinator = None
             try:
-                with naming_lost(nodes, "the run began"):
+                with explain_lost_nodes(nodes, "the run began"):
                     transports, queue_pairs = _get(actor.set_up.remote())
                 coordinator = cls(scenario, actor, addresses, transports, queue_pairs)
                 yield coordinator
@@ -140,7 +140,7 @@ def count_machines(address: str | None, needs: Needs) -> Iterator[int]:
     Ray stays connected inside the ``with`` block, so a run that starts there uses the same cluster.
     """
     with ray_session(address):
-        yield len(first_machines(needs=needs))
+        yield len(first_nodes(needs=needs))
 
 
 def _get(call: Any) -> Any:
@@ -160,7 +160,7 @@ def _get(call: Any) -> Any:
         if isinstance(cause, RayrdmaError):
             raise cause from None
         if isinstance(cause, RayError):
-            raise lost("an actor of the run", cause) from error
+            raise ray_lost_error("an actor of the run", cause) from error
         raise ProtocolError(f"the protocol failed: {type(cause).__name__}: {cause}") from error
     except RayError as error:
-        raise lost("the run's coordinator", error) from error
+        raise ray_lost_error("the run's coordinator", error) from error

@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 
 @cache
-def use_device() -> Device:
+def shared_device() -> Device:
     """Return this host's RDMA device, which is opened on the first call.
 
     Raises:
@@ -26,12 +26,12 @@ def use_device() -> Device:
 def why_no_device() -> str:
     """Return the reason why this host has no usable RDMA device, or an empty string if it has one."""
     try:
-        use_device()
+        shared_device()
     except EnvironmentProblem as error:
         return str(error)
     return ""
 
 
-def device_soft() -> bool:
+def has_software_device() -> bool:
     """Return whether this host's RDMA device is emulated in software, so that its operations use the CPU."""
-    return not why_no_device() and use_device().soft
+    return not why_no_device() and shared_device().soft

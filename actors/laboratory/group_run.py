@@ -14,7 +14,7 @@ import threading
 import time
 from pathlib import Path
 
-from rayrdma.actors.laboratory.loop import Loop
+from rayrdma.actors.laboratory.loop import ProcessLoop
 from rayrdma.actors.laboratory.memory_connections import connect_to_segments
 from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.inputs.scenario import Scenario
@@ -25,7 +25,7 @@ from rayrdma.transports.shm import Segment
 
 INSTANCE = 1
 """The protocol instance number. It is always 1 because every run creates its own memories."""
-TICK = 0.002
+FILE_POLL_INTERVAL_S = 0.002
 """Seconds between polls for the files that other members publish in the run's directory."""
 
 
@@ -58,32 +58,32 @@ class GroupRun:
         """
         deadline = time.monotonic() + timeout
         wiring = Wiring.of(Scenario(self._protocol, (value,) * self._n, self._memories), str(self._folder))
-        self._make_memories(wiring)
-        if not self._leave("began", b""):
-            return self._decided_by_others(deadline)
-        loop = self._loop(wiring, deadline)
+        self._create_memories(wiring)
+        if not self._publish("began", b""):
+            return self._await_published_decision(deadline)
+        loop = self._connect_loop(wiring, deadline)
         # A member that has decided may have stopped sending, so adopt its published decision instead of running the
         # protocol. A Byzantine protocol cannot trust that file.
-        if self._left("decided") and not self._protocol.byzantine:
+        if self._published("decided") and not self._protocol.byzantine:
             loop.close()
-            decision = self._decided_by_others(deadline)
+            decision = self._await_published_decision(deadline)
         else:
-            decision = self._take_part(loop, timeout)
-        self._leave("decided", pickle.dumps(decision))
-        if len(self._left("decided")) == self._n:  # every member has decided, so the memories can be removed
+            decision = self._participate(loop, timeout)
+        self._publish("decided", pickle.dumps(decision))
+        if len(self._published("decided")) == self._n:  # every member has decided, so the memories can be removed
             for memory in self._folder.glob("m*"):
                 memory.unlink(missing_ok=True)
         return decision
 
-    def _take_part(self, loop: Loop, timeout: float) -> Value:
+    def _participate(self, loop: ProcessLoop, timeout: float) -> Value:
         threading.Thread(target=self._run, args=(loop, timeout), name=self._protocol.name, daemon=True).start()
         loop.settled(INSTANCE)
         report = loop.report(self._rank)
         if not report.decided:
-            raise self._undecided(report.waiting_for)
+            raise self._timeout_error(report.waiting_for)
         return report.value
 
-    def _run(self, loop: Loop, timeout: float) -> None:
+    def _run(self, loop: ProcessLoop, timeout: float) -> None:
         """Run the protocol on a background thread, then close ``loop``.
 
         Some protocols keep running after they decide in order to help the other members. ``timeout`` limits how long.
@@ -91,18 +91,18 @@ class GroupRun:
         loop.run_round(INSTANCE, timeout, time.perf_counter_ns())
         loop.close()
 
-    def _undecided(self, waits: str) -> EnvironmentProblem:
+    def _timeout_error(self, waits: str) -> EnvironmentProblem:
         return EnvironmentProblem(f"{self._protocol.name} {self._name!r} has not decided in time: it waits for {waits}")
 
-    def _decided_by_others(self, until: float) -> Value:
-        while not (decided := self._left("decided")):
+    def _await_published_decision(self, until: float) -> Value:
+        while not (decided := self._published("decided")):
             if time.monotonic() > until:
-                raise self._undecided("another process's decision, because this one restarted after taking part")
-            time.sleep(TICK)
+                raise self._timeout_error("another process's decision, because this one restarted after taking part")
+            time.sleep(FILE_POLL_INTERVAL_S)
         value: Value = pickle.loads(decided[0].read_bytes())
         return value
 
-    def _make_memories(self, wiring: Wiring) -> None:
+    def _create_memories(self, wiring: Wiring) -> None:
         """Create the run's directory and memories atomically, unless another member has already done so."""
         if self._folder.exists():
             return
@@ -115,30 +115,30 @@ class GroupRun:
         except OSError:
             shutil.rmtree(new)
 
-    def _loop(self, wiring: Wiring, until: float) -> Loop:
+    def _connect_loop(self, wiring: Wiring, until: float) -> ProcessLoop:
         """Return the event loop for this member, connected to the memories and to the other members.
 
         For a Byzantine protocol, first wait until every member has published its public key.
         """
-        loop = Loop(wiring, [self._rank], "")
+        loop = ProcessLoop(wiring, [self._rank], "")
         files = [sorted(self._folder.glob(f"m{memory}-*")) for memory in range(self._memories)]
-        loop.dialled(self._rank, [connect_to_segments(self._rank, *each, wiring) for each in enumerate(files)])
-        self._leave("key", loop.listens()["keys"][self._rank])
-        while len(keys := self._left("key")) < self._n and self._protocol.byzantine:
+        loop.set_connections(self._rank, [connect_to_segments(self._rank, *each, wiring) for each in enumerate(files)])
+        self._publish("key", loop.listens()["keys"][self._rank])
+        while len(keys := self._published("key")) < self._n and self._protocol.byzantine:
             if time.monotonic() > until:
-                raise self._undecided(f"{self._n - len(keys)} of {self._n} processes, which have not started")
-            time.sleep(TICK)
+                raise self._timeout_error(f"{self._n - len(keys)} of {self._n} processes, which have not started")
+            time.sleep(FILE_POLL_INTERVAL_S)
         everybody = range(self._n)
-        loop.meet(
-            {process: wiring.listen(process, "messages", "") for process in everybody},
-            {process: wiring.listen(process, "beats", "") for process in everybody},
+        loop.connect_peers(
+            {process: wiring.inbox_endpoint(process, "messages", "") for process in everybody},
+            {process: wiring.inbox_endpoint(process, "beats", "") for process in everybody},
             {int(key.stem): key.read_bytes() for key in keys},
             {},
         )
         loop.beat()
         return loop
 
-    def _leave(self, what: str, data: bytes) -> bool:
+    def _publish(self, what: str, data: bytes) -> bool:
         """Publish ``data`` atomically as the file "<rank>.<what>". Return False if that file already exists."""
         new = self._folder / f"{self._rank}.{what}-{os.getpid()}"
         new.write_bytes(data)
@@ -150,5 +150,5 @@ class GroupRun:
             new.unlink()
         return True
 
-    def _left(self, what: str) -> list[Path]:
+    def _published(self, what: str) -> list[Path]:
         return sorted(self._folder.glob(f"*.{what}"))

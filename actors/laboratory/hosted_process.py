@@ -6,8 +6,8 @@ from collections.abc import Sequence
 from dataclasses import KW_ONLY, dataclass
 from typing import TYPE_CHECKING, Any
 
-from rayrdma.actors.laboratory.devices import use_device
-from rayrdma.actors.laboratory.partitions import CutConnection, CutInbox, LiveNetwork
+from rayrdma.actors.laboratory.devices import shared_device
+from rayrdma.actors.laboratory.partitions import LiveNetwork, PartitionedConnection, PartitionedInbox
 from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.actors.process.live_process import LiveProcess
 from rayrdma.actors.process.omega import LiveOmega
@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from rayrdma.transports.verbs.connection import VerbsConnection
     from rayrdma.transports.verbs.lines import Port
 
-SETUP_SECONDS = 60.0
+VERBS_CONNECT_TIMEOUT_S = 60.0
 
 
 @dataclass(frozen=True)
@@ -41,10 +41,10 @@ class MemoryConnections:
     segment: Any = None
     answers: int | None = None
 
-    def through(self, network: LiveNetwork, process: int, memory: int) -> MemoryConnections:
+    def with_partitions(self, network: LiveNetwork, process: int, memory: int) -> MemoryConnections:
         """Return a copy whose connections are subject to the partitions of ``network``."""
         protocol, pulse = (
-            None if connection is None else CutConnection(connection, network, process, memory)
+            None if connection is None else PartitionedConnection(connection, network, process, memory)
             for connection in (self.protocol, self.pulse)
         )
         assert protocol is not None
@@ -57,7 +57,7 @@ class MemoryConnections:
 
 
 @dataclass
-class Ports:
+class DevicePorts:
     """A process's ports on its host's RDMA device, each created on first use.
 
     Heartbeats have a separate port because they run on their own thread.
@@ -72,13 +72,13 @@ class Ports:
     protocol: Port | None = None
     pulse: Port | None = None
 
-    def of(self, part: int) -> Port:
+    def for_part(self, part: int) -> Port:
         """Return the port for a memory part: the heartbeat port if ``part`` is negative, else the protocol port."""
         from rayrdma.transports.verbs.lines import Port  # imported lazily, because pyverbs is optional
 
         which = "protocol" if part >= 0 else "pulse"
         if getattr(self, which) is None:
-            setattr(self, which, Port(use_device()))
+            setattr(self, which, Port(shared_device()))
         port: Port = getattr(self, which)
         return port
 
@@ -86,8 +86,8 @@ class Ports:
         """Open a verbs connection to one part of a memory. ``agent`` is the address of that part's agent."""
         from rayrdma.transports.verbs.connection import VerbsConnection
 
-        connection = VerbsConnection(self.of(part), agent, self.secret, regions, process, n)
-        connection.open(SETUP_SECONDS)
+        connection = VerbsConnection(self.for_part(part), agent, self.secret, regions, process, n)
+        connection.open(VERBS_CONNECT_TIMEOUT_S)
         return connection
 
     def close(self) -> None:
@@ -102,23 +102,23 @@ class HostedProcess:
 
     Attributes:
         key: the private key for the process's message links. The public key is part of its inboxes' addresses.
-        dialled: the process's connections, indexed by memory. Empty until the process is connected.
+        connections: the process's connections, indexed by memory. Empty until the process is connected.
         stopped: whether the process has crashed.
     """
 
     def __init__(self, id: int, wiring: Wiring, address: str, network: LiveNetwork) -> None:
         def inbox(what: str) -> Inbox:
-            endpoint, n = wiring.listen(id, what, address), wiring.scenario.n
-            return CutInbox(endpoint, n, self.key, network, id) if network else Inbox(endpoint, n, self.key)
+            endpoint, n = wiring.inbox_endpoint(id, what, address), wiring.scenario.n
+            return PartitionedInbox(endpoint, n, self.key, network, id) if network else Inbox(endpoint, n, self.key)
 
         self.id = id
         self.key = new_key()
         self.inbox = inbox("messages")
-        self.pulse = inbox("beats") if not wiring.beats_in_memory else None
+        self.heartbeat_inbox = inbox("beats") if not wiring.heartbeats_in_memory else None
         self.outbox: Outbox | None = None
-        self.pulse_outbox: Outbox | None = None
-        self.dialled: list[MemoryConnections] = []
-        self.ports: Ports | None = None
+        self.heartbeat_outbox: Outbox | None = None
+        self.connections: list[MemoryConnections] = []
+        self.ports: DevicePorts | None = None
         self.fans: dict[str, Any] = {}
         self.omega: LiveOmega | None = None
         self.current: LiveProcess | None = None
@@ -130,4 +130,4 @@ class HostedProcess:
     @property
     def refused(self) -> int:
         """The number of this process's protocol operations that the memories' RDMA devices have rejected so far."""
-        return sum(dialled.protocol.refused for dialled in self.dialled)
+        return sum(dialled.protocol.refused for dialled in self.connections)

@@ -12,16 +12,24 @@ from functools import partial
 from operator import attrgetter
 from typing import TYPE_CHECKING, Any, cast
 
-from rayrdma.actors.laboratory.devices import device_soft
+from rayrdma.actors.laboratory.devices import has_software_device
 from rayrdma.actors.laboratory.hosted_process import HostedProcess, MemoryConnections
 from rayrdma.actors.laboratory.partitions import LiveNetwork
 from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring
-from rayrdma.actors.process.live_process import SHORTEST_PAUSE, Clockwork, LiveProcess, kill_this_process
-from rayrdma.actors.process.omega import LITTLE_PATIENCE, PATIENCE, PERIOD, Board, LiveOmega, MemoryBoard, MessageBoard
-from rayrdma.faults.behaviour import Plan
+from rayrdma.actors.process.live_process import MIN_POLL_INTERVAL_S, CrashCountdown, LiveProcess, kill_this_process
+from rayrdma.actors.process.omega import (
+    HEARTBEAT_PERIOD_S,
+    SHORT_SUSPICION_TIMEOUT_STEPS,
+    SUSPICION_TIMEOUT_STEPS,
+    Board,
+    LiveOmega,
+    MemoryBoard,
+    MessageBoard,
+)
+from rayrdma.faults.behaviour import CollusionPlan
 from rayrdma.faults.plan import After, Crash, Restart
-from rayrdma.model.place import place
 from rayrdma.model.signatures import Identity, Verifier
+from rayrdma.model.source_location import protocol_source_location
 from rayrdma.transports.connection import PENDING
 from rayrdma.transports.guard import admit
 from rayrdma.transports.links import Outbox
@@ -30,17 +38,17 @@ from rayrdma.transports.shm import MAX_BATCH, ShmFan
 if TYPE_CHECKING:
     from rayrdma.transports.verbs.connection import VerbsConnection
 
-SPIN = 2000  # idle iterations before the loop starts to sleep between steps
-NAP = 0.001
-SOFT_PACE = 10
+MAX_IDLE_SPINS = 2000  # idle iterations before the loop starts to sleep between steps
+IDLE_SLEEP_S = 0.001
+SOFTWARE_DEVICE_SLOWDOWN = 10
 """The factor on the heartbeat period with a software RDMA device, which heartbeats would otherwise saturate."""
-FAR_PACE = 5
+REMOTE_SLOWDOWN = 5
 """The factor on the heartbeat period, and on the loop's idle sleep, if a memory is reached over TCP."""
-AGENTS_SECONDS = 0.1
+AGENT_KEYS_TIMEOUT_S = 0.1
 """The longest wait, before a round, for the memories' agents to send RDMA keys. Missing keys are requested later."""
 
 
-class Loop:
+class ProcessLoop:
     """An event loop that runs some of the protocol processes of a run on one thread.
 
     Args:
@@ -54,40 +62,44 @@ class Loop:
         self._regions = self._scenario.regions()
         faults = self._scenario.faults
         self._network = LiveNetwork(faults)
-        self._seats = {id: HostedProcess(id, wiring, address, self._network) for id in ids}
-        self._turn = threading.Lock()
+        self._hosted = {id: HostedProcess(id, wiring, address, self._network) for id in ids}
+        self._round_lock = threading.Lock()
         self._thread = 0  # the id of the thread that runs the current round
         self._running = False
-        self._over = self._settled = 0
+        self._ended_instance = self._settled = 0
         self._settling = threading.Condition()
         self._restarts = sorted(
             (fault for fault in faults if isinstance(fault, Restart) and fault.process in ids), key=attrgetter("at")
         )
-        self._plan = Plan(self._scenario.byzantine(), str(self._scenario.seed))
+        self._plan = CollusionPlan(self._scenario.byzantine(), str(self._scenario.seed))
         crashes = {
             fault.process: fault.at for fault in faults if isinstance(fault, Crash) and isinstance(fault.at, After)
         }
-        self._clockworks = {
-            id: Clockwork(crashes.get(id), kill_this_process if len(ids) == 1 else self._stopper(id)) for id in ids
+        self._crash_countdowns = {
+            id: CrashCountdown(crashes.get(id), kill_this_process if len(ids) == 1 else self._stopper(id)) for id in ids
         }
 
     # Setup, before the first round
 
-    def dialled(self, id: int, dialled: list[MemoryConnections]) -> None:
+    def set_connections(self, id: int, dialled: list[MemoryConnections]) -> None:
         """Set the connections of process ``id`` to the memories, and subject them to any planned partitions."""
         if self._network:
-            dialled = [each.through(self._network, id, memory) for memory, each in enumerate(dialled)]
-        self._seats[id].dialled = dialled
+            dialled = [each.with_partitions(self._network, id, memory) for memory, each in enumerate(dialled)]
+        self._hosted[id].connections = dialled
 
     def listens(self) -> dict[str, Any]:
         """Return each local process's public signing key, message address and heartbeat address, by process id."""
         return {
-            "keys": {id: hosted.signer.public for id, hosted in self._seats.items()},
-            "inboxes": {id: hosted.inbox.address for id, hosted in self._seats.items()},
-            "pulses": {id: hosted.pulse.address for id, hosted in self._seats.items() if hosted.pulse is not None},
+            "keys": {id: hosted.signer.public for id, hosted in self._hosted.items()},
+            "inboxes": {id: hosted.inbox.address for id, hosted in self._hosted.items()},
+            "pulses": {
+                id: hosted.heartbeat_inbox.address
+                for id, hosted in self._hosted.items()
+                if hosted.heartbeat_inbox is not None
+            },
         }
 
-    def meet(
+    def connect_peers(
         self,
         inboxes: Mapping[int, str],
         pulses: Mapping[int, str],
@@ -105,21 +117,27 @@ class Loop:
         if self._wiring.tcp:
             admit(inboxes)
         verifier = Verifier(dict(keys))
-        for hosted in self._seats.values():
+        for hosted in self._hosted.values():
             hosted.fans = self._fans(hosted)
             hosted.outbox = Outbox(hosted.id, inboxes, hosted.key)
             hosted.identity = Identity(hosted.signer, verifier)
             through_device = hosted.ports is not None and hosted.ports.pulse is not None
-            remote = any(dialled.answers is not None for dialled in hosted.dialled)
-            pace = SOFT_PACE if through_device and device_soft() else FAR_PACE if remote else 1
+            remote = any(dialled.answers is not None for dialled in hosted.connections)
+            pace = (
+                SOFTWARE_DEVICE_SLOWDOWN
+                if through_device and has_software_device()
+                else REMOTE_SLOWDOWN
+                if remote
+                else 1
+            )
             hosted.omega = LiveOmega(
                 hosted.id,
                 self._scenario.n,
                 self._board(hosted, pulses),
-                PERIOD * pace,
+                HEARTBEAT_PERIOD_S * pace,
                 pids.get,
                 partial(self._steps, hosted),
-                patience=LITTLE_PATIENCE if remote else PATIENCE,
+                patience=SHORT_SUSPICION_TIMEOUT_STEPS if remote else SUSPICION_TIMEOUT_STEPS,
             )
 
     def _steps(self, hosted: HostedProcess) -> int | None:
@@ -130,17 +148,17 @@ class Loop:
         """Start the failure detectors and their heartbeats, unless the protocol does not elect a leader."""
         if not self._scenario.protocol.elects:
             return
-        for hosted in self._seats.values():
+        for hosted in self._hosted.values():
             assert hosted.omega is not None
             hosted.omega.start()
 
     def _board(self, hosted: HostedProcess, pulses: Mapping[int, str]) -> Board:
-        connections = [dialled.pulse for dialled in hosted.dialled if dialled.pulse is not None]
+        connections = [dialled.pulse for dialled in hosted.connections if dialled.pulse is not None]
         if connections:
             return MemoryBoard(hosted.id, connections)
-        assert hosted.pulse is not None
-        hosted.pulse_outbox = Outbox(hosted.id, pulses, hosted.key)
-        return MessageBoard(hosted.id, self._scenario.n, hosted.pulse, hosted.pulse_outbox)
+        assert hosted.heartbeat_inbox is not None
+        hosted.heartbeat_outbox = Outbox(hosted.id, pulses, hosted.key)
+        return MessageBoard(hosted.id, self._scenario.n, hosted.heartbeat_inbox, hosted.heartbeat_outbox)
 
     def _fans(self, hosted: HostedProcess) -> dict[str, Any]:
         """Return, by region name, the objects that write to all memories in one call.
@@ -148,12 +166,12 @@ class Loop:
         That is possible only if all memories use shm or all use verbs, and the run has no graph and no partitions.
         Otherwise the result is empty.
         """
-        if self._scenario.graph is not None or not hosted.dialled or self._network:
+        if self._scenario.graph is not None or not hosted.connections or self._network:
             return {}
-        if all(dialled.protocol.transport == "verbs" for dialled in hosted.dialled):
-            return self._device_fans([cast("VerbsConnection", dialled.protocol) for dialled in hosted.dialled])
-        segments = [dialled.segment for dialled in hosted.dialled if dialled.segment is not None]
-        if len(segments) < len(hosted.dialled) or len(segments) > MAX_BATCH:
+        if all(dialled.protocol.transport == "verbs" for dialled in hosted.connections):
+            return self._device_fans([cast("VerbsConnection", dialled.protocol) for dialled in hosted.connections])
+        segments = [dialled.segment for dialled in hosted.connections if dialled.segment is not None]
+        if len(segments) < len(hosted.connections) or len(segments) > MAX_BATCH:
             return {}
         return {region.name: ShmFan(segments, region, hosted.id, 0) for region in self._regions if not region.covers}
 
@@ -169,18 +187,18 @@ class Loop:
 
         ``epoch_ns`` is the round's start time on the ``perf_counter_ns`` clock. Times in the trace are relative to it.
         """
-        with self._turn:  # after a pause, the call for a later round may already be waiting
+        with self._round_lock:  # after a pause, the call for a later round may already be waiting
             self._thread = threading.get_ident()
             return self._run(instance, timeout, epoch_ns)
 
     def place(self) -> str:
         """Return the source location that the round's thread is executing, to diagnose protocol code that hangs."""
         lines = list(traceback.walk_stack(sys._current_frames()[self._thread]))
-        return place(reversed(lines))
+        return protocol_source_location(reversed(lines))
 
     def end_round(self, instance: int) -> None:
         """Stop round ``instance``, even if a local process (a Byzantine one, for example) would run forever."""
-        self._over = max(self._over, instance)
+        self._ended_instance = max(self._ended_instance, instance)
 
     def settled(self, instance: int) -> None:
         """Block until every correct local process has decided or never will. They may keep running to help others."""
@@ -192,24 +210,24 @@ class Loop:
         if self._wiring.tcp:
             epoch_ns = time.perf_counter_ns()  # the coordinator's clock is meaningless on another host
         processes = []
-        for hosted in self._seats.values():
+        for hosted in self._hosted.values():
             if not hosted.stopped:
-                hosted.current = self._process(hosted, instance, epoch_ns)
+                hosted.current = self._create_process(hosted, instance, epoch_ns)
                 processes.append(hosted.current)
-        self._prepare([process.id for process in processes])
+        self._await_rdma_keys([process.id for process in processes])
         deadline = time.monotonic() + timeout
-        refused = {process.id: self._seats[process.id].refused for process in processes}
+        refused = {process.id: self._hosted[process.id].refused for process in processes}
         queues = {
             port.completions.descriptor: port.completions
-            for hosted in self._seats.values()
+            for hosted in self._hosted.values()
             if hosted.ports is not None and (port := hosted.ports.protocol) is not None
         }
-        remote = any(each.answers is not None for hosted in self._seats.values() for each in hosted.dialled)
+        remote = any(each.answers is not None for hosted in self._hosted.values() for each in hosted.connections)
         # A single process with remote memories can block instead of spinning: every response and message wakes it, and
         # spinning would take the CPU from a memory on this host.
         alone = processes[0] if remote and len(processes) == 1 and not queues else None
         # Limit the sleep, because neither the end of a partition nor a leader change wakes the loop.
-        max_sleep = NAP if self._network else NAP * FAR_PACE
+        max_sleep = IDLE_SLEEP_S if self._network else IDLE_SLEEP_S * REMOTE_SLOWDOWN
         # A Byzantine process may run forever, so wait only for the correct ones. If there are none here, run until the
         # coordinator ends the round.
         awaited = [process for process in processes if process.instead is None] or processes
@@ -219,16 +237,18 @@ class Loop:
         while not all(process.finished for process in awaited):
             if self._settled < instance and all(process.settled for process in awaited):
                 self._settle(instance)
-            if alone is not None and not alone.ready and (rests := alone.rests) > NAP / 2:
-                alone.wait(min(rests, max_sleep), self._answers(processes))
+            if alone is not None and not alone.ready and (rests := alone.idle_seconds) > IDLE_SLEEP_S / 2:
+                alone.wait(min(rests, max_sleep), self._response_descriptors(processes))
                 idle = 0
             # Spin briefly while a memory may respond within microseconds. Otherwise sleep until an event or a timer.
-            may_sleep = idle > SPIN or (idle and min(process.rests for process in processes) > NAP / 2)
-            while self._restarts and self._network.passed >= self._restarts[0].at:
+            may_sleep = idle > MAX_IDLE_SPINS or (
+                idle and min(process.idle_seconds for process in processes) > IDLE_SLEEP_S / 2
+            )
+            while self._restarts and self._network.elapsed_s >= self._restarts[0].at:
                 restart = self._restarts.pop(0)
                 for process in processes:
                     if process.id == restart.process and not process.stopped:
-                        process.begin_anew(restart, self._scenario.inputs[process.id])
+                        process.crash_and_restart(restart, self._scenario.inputs[process.id])
             if may_sleep:  # arm the queues before the last poll, so that no completion is missed
                 for queue in queues.values():
                     queue.arm()
@@ -239,16 +259,18 @@ class Loop:
             idle = 0 if progressed else idle + 1
             if idle and not remote:
                 os.sched_yield()  # with fewer cores than processes, another process may have work to do
-            if time.monotonic() > deadline or self._over >= instance:
+            if time.monotonic() > deadline or self._ended_instance >= instance:
                 break
             if may_sleep and not progressed:
-                for descriptor in processes[0].wait(NAP, [*queues, *self._answers(processes)]) & queues.keys():
+                for descriptor in (
+                    processes[0].wait(IDLE_SLEEP_S, [*queues, *self._response_descriptors(processes)]) & queues.keys()
+                ):
                     queues[descriptor].awake()
         self._running = False
         self._settle(instance)
         return [self.report(id, refused[id]) for id in refused]
 
-    def _answers(self, processes: Iterable[LiveProcess]) -> list[int]:
+    def _response_descriptors(self, processes: Iterable[LiveProcess]) -> list[int]:
         """Return the file descriptors of the TCP connections on which a process awaits a response.
 
         Other connections are left out: a late response is never read, so its descriptor would wake the loop forever.
@@ -257,31 +279,31 @@ class Loop:
             descriptor
             for process in processes
             if not process.finished
-            for memory in process.asked
-            if (descriptor := self._seats[process.id].dialled[memory].answers) is not None
+            for memory in process.pending_memories
+            if (descriptor := self._hosted[process.id].connections[memory].answers) is not None
         ]
 
-    def _prepare(self, ids: Iterable[int]) -> None:
+    def _await_rdma_keys(self, ids: Iterable[int]) -> None:
         """Wait briefly until the verbs connections have this instance's RDMA keys.
 
         With the keys, a process can perform its permitted operations without contacting a memory's agent.
         """
-        connections = [dialled.protocol for id in ids for dialled in self._seats[id].dialled]
+        connections = [dialled.protocol for id in ids for dialled in self._hosted[id].connections]
         waiting = [connection for connection in connections if connection.transport == "verbs"]
-        deadline = time.monotonic() + AGENTS_SECONDS
+        deadline = time.monotonic() + AGENT_KEYS_TIMEOUT_S
         while waiting := [one for one in waiting if one.lost is None and one.poll() is PENDING]:
             if time.monotonic() > deadline:
                 return
-            time.sleep(AGENTS_SECONDS / 1000)
+            time.sleep(AGENT_KEYS_TIMEOUT_S / 1000)
 
     def _settle(self, instance: int) -> None:
         with self._settling:
             self._settled = instance
             self._settling.notify_all()
 
-    def _process(self, hosted: HostedProcess, instance: int, epoch_ns: int) -> LiveProcess:
+    def _create_process(self, hosted: HostedProcess, instance: int, epoch_ns: int) -> LiveProcess:
         scenario = self._scenario
-        for part in (*(dialled.protocol for dialled in hosted.dialled), *hosted.fans.values()):
+        for part in (*(dialled.protocol for dialled in hosted.connections), *hosted.fans.values()):
             part.start(instance)
         assert hosted.omega is not None
         assert hosted.outbox is not None
@@ -290,7 +312,7 @@ class Loop:
             hosted.id,
             scenario.n,
             {region.name: region for region in self._regions},
-            [dialled.protocol for dialled in hosted.dialled],
+            [dialled.protocol for dialled in hosted.connections],
             f"{scenario.seed}/{instance}",
             instance=instance,
             epoch_ns=epoch_ns,
@@ -299,11 +321,11 @@ class Loop:
             outbox=hosted.outbox,
             omega=hosted.omega,
             fans=hosted.fans,
-            clockwork=self._clockworks[hosted.id],
+            clockwork=self._crash_countdowns[hosted.id],
             identity=hosted.identity,
             trace=scenario.trace,
             graph=scenario.graph,
-            pause=NAP if scenario.protocol.clients else SHORTEST_PAUSE,
+            pause=IDLE_SLEEP_S if scenario.protocol.clients else MIN_POLL_INTERVAL_S,
         )
         if hosted.behaviour is not None:
             process.instead, process.sends = hosted.behaviour(process, scenario.protocol, self._plan), None
@@ -314,7 +336,7 @@ class Loop:
 
         ``refused_before`` is the number of its operations that RDMA devices had rejected before that round.
         """
-        process, protocol = self._seats[id].current, self._scenario.protocol
+        process, protocol = self._hosted[id].current, self._scenario.protocol
         assert process is not None
         return InstanceReport(
             process=process.id,
@@ -328,7 +350,7 @@ class Loop:
             trace=process.log,
             signatures=(process.signatures.made, process.signatures.verified),
             refusals=process.refusals,
-            refused_by_devices=self._seats[id].refused - refused_before,
+            refused_by_devices=self._hosted[id].refused - refused_before,
             rounds_taken=process.rounds_taken,
             settled=process.settled if protocol.clients or not protocol.decides else process.decided,
             restarted=tuple(process.restarted),
@@ -339,7 +361,7 @@ class Loop:
 
     def crash_after(self, id: int, after: After) -> None:
         """Make process ``id`` crash after the number of further operations that ``after`` gives."""
-        clockwork = self._clockworks[id]
+        clockwork = self._crash_countdowns[id]
         clockwork.crash_after, clockwork.counted = after, 0
 
     def stop(self, id: int) -> None:
@@ -348,7 +370,7 @@ class Loop:
 
     def _stopper(self, id: int) -> Any:
         def stop() -> None:
-            hosted = self._seats[id]
+            hosted = self._hosted[id]
             hosted.stopped = True
             if hosted.current is not None:
                 hosted.current.stopped = True
@@ -359,15 +381,15 @@ class Loop:
 
     def close(self) -> None:
         """Stop each process's failure detector, then close its connections, ports and message links."""
-        for hosted in self._seats.values():
+        for hosted in self._hosted.values():
             if hosted.omega is not None:
                 hosted.omega.stop()
                 if hosted.omega.is_alive():
                     hosted.omega.join(timeout=2)
-            for dialled in hosted.dialled:
+            for dialled in hosted.connections:
                 dialled.protocol.close()
                 if dialled.pulse is not None:
                     dialled.pulse.close()
-            for part in (hosted.ports, hosted.outbox, hosted.pulse_outbox, hosted.inbox, hosted.pulse):
+            for part in (hosted.ports, hosted.outbox, hosted.heartbeat_outbox, hosted.inbox, hosted.heartbeat_inbox):
                 if part is not None:
                     part.close()

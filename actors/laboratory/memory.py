@@ -20,18 +20,18 @@ from typing import TYPE_CHECKING, Any
 
 import ray
 
-from rayrdma.actors.laboratory.devices import use_device
-from rayrdma.actors.laboratory.participant_actor import PartyHost
+from rayrdma.actors.laboratory.devices import shared_device
+from rayrdma.actors.laboratory.participant_actor import ParticipantHost
 from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.process.live_process import Clockwork, kill_this_process
-from rayrdma.actors.process.omega import PERIOD
+from rayrdma.actors.process.live_process import CrashCountdown, kill_this_process
+from rayrdma.actors.process.omega import HEARTBEAT_PERIOD_S
 from rayrdma.faults.plan import After
-from rayrdma.model.operations import NAMES
+from rayrdma.model.operations import OPERATION_NAMES
 from rayrdma.model.regions import Region
 from rayrdma.transports.connection import Connection
 from rayrdma.transports.frames import FrameRequest, frame_bytes
-from rayrdma.transports.ray_channel import ChannelServer, forget_semaphores, make_channel
+from rayrdma.transports.ray_channel import ChannelServer, make_channel, unlink_semaphores
 from rayrdma.transports.service import MemoryService, as_bytes
 from rayrdma.transports.shm import Segment, ShmConnection
 from rayrdma.transports.tcp import TcpServer
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from rayrdma.transports.verbs.connection import VerbsConnection
     from rayrdma.transports.verbs.lines import Port
 
-FOREVER = 2**63 - 1
+ALL_INSTANCES = 2**63 - 1
 """The highest instance number. Passing it to `Segment.crash` marks a memory as crashed in every instance."""
 
 
@@ -49,19 +49,19 @@ class CountedService(MemoryService):
     """A memory service that executes operations one at a time and counts them, to crash at a planned operation."""
 
     def __init__(
-        self, connection: Connection, regions: Sequence[Region], clockwork: Clockwork, turn: threading.Lock
+        self, connection: Connection, regions: Sequence[Region], clockwork: CrashCountdown, turn: threading.Lock
     ) -> None:
         super().__init__(connection, regions)
-        self._clockwork, self._turn = clockwork, turn
+        self._crash_countdown, self._lock = clockwork, turn
 
     def carry_out(self, request: FrameRequest) -> Any:
-        with self._turn:
+        with self._lock:
             answer = super().carry_out(request)
-            self._clockwork.count(NAMES[request.kind])
+            self._crash_countdown.count(OPERATION_NAMES[request.kind])
         return answer
 
 
-class MemoryHost(PartyHost):
+class MemoryHost(ParticipantHost):
     """The memories that one actor hosts. `MemoryActor` wraps this class as a Ray actor."""
 
     def __init__(self, wiring: Wiring, numbers: list[int]) -> None:
@@ -69,8 +69,8 @@ class MemoryHost(PartyHost):
         self._n = wiring.scenario.n
         self._numbers = numbers
         self._segments: dict[int, Segment] = {}
-        self._clockworks = {number: Clockwork(None, kill_this_process) for number in numbers}
-        self._turn = threading.Lock()
+        self._crash_countdowns = {number: CrashCountdown(None, kill_this_process) for number in numbers}
+        self._operation_lock = threading.Lock()
         self._registered: dict[int, VerbsMemory] = {}
         self._relayed: list[tuple[MemoryService, VerbsConnection, Port]] = []
         self._secrets: dict[int, str] = {}
@@ -119,7 +119,7 @@ class MemoryHost(PartyHost):
 
         address = ray.util.get_node_ip_address()
         secrets = {secret: process for process, secret in self._secrets.items() if self._wiring.reaches(process, part)}
-        memory = VerbsMemory(use_device(), address, regions, secrets, n=self._n)
+        memory = VerbsMemory(shared_device(), address, regions, secrets, n=self._n)
         self._registered[part] = memory
         if part < 0:
             memory.reset(0)
@@ -132,7 +132,7 @@ class MemoryHost(PartyHost):
         """
         for segment in self._segments.values():
             segment.unlink()
-        forget_semaphores()
+        unlink_semaphores()
 
     def reset(self, instance: int) -> None:
         """Clear the protocol's regions for a new instance. Operations of older instances no longer take effect."""
@@ -144,7 +144,7 @@ class MemoryHost(PartyHost):
     def crash(self, number: int) -> None:
         """Crash one memory without killing the actor, which hosts others. The memory never responds again."""
         for part in self._wiring.parts_of(number):
-            self._segments[part].crash(FOREVER)
+            self._segments[part].crash(ALL_INSTANCES)
             if part in self._registered:
                 self._registered[part].crash()
 
@@ -153,12 +153,12 @@ class MemoryHost(PartyHost):
 
         This works only if the actor executes the operations itself, because otherwise it cannot count them.
         """
-        self._clockworks[number].crash_after = after
+        self._crash_countdowns[number].crash_after = after
 
     def accept(self, number: int, process: int, requests: Any, reader: Any, node: str) -> Any:
         """Serve one process's requests from the channel ``requests``, and return the channel for the replies."""
         replies = make_channel(reader, node, frame_bytes(self._wiring.scenario.regions()))
-        pause = 0.0 if number >= 0 else PERIOD / 2
+        pause = 0.0 if number >= 0 else HEARTBEAT_PERIOD_S / 2
         self._servers.append(ChannelServer(self._serve(number, process), process, requests, replies, pause))
         return replies
 
@@ -171,14 +171,14 @@ class MemoryHost(PartyHost):
         connection = ShmConnection(self._segments[part], regions, process, 0)
         if part < 0:
             return MemoryService(connection, regions)
-        return CountedService(connection, regions, self._clockworks[number], self._turn)
+        return CountedService(connection, regions, self._crash_countdowns[number], self._operation_lock)
 
     def _relay(self, part: int, process: int, regions: list[Region]) -> MemoryService:
         """Return a service that forwards operations to an RDMA memory on behalf of a process without an RDMA device."""
         from rayrdma.transports.verbs.connection import VerbsConnection
         from rayrdma.transports.verbs.lines import Port
 
-        port = Port(use_device())
+        port = Port(shared_device())
         memory = self._registered[part]
         connection = VerbsConnection(port, memory.address, self._secrets[process], regions, process, self._n)
         service = MemoryService(connection, regions, waits=True)

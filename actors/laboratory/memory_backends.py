@@ -9,7 +9,7 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.transports import SHARED_MEMORY
 
 
-class Placed(Protocol):
+class ActorLocation(Protocol):
     """The facts about an actor's location that the choice of transport depends on.
 
     Attributes:
@@ -21,7 +21,9 @@ class Placed(Protocol):
     no_device: str
 
 
-def carrier_of(wanted: str, memory: Placed, processes: Sequence[Placed], host: str, counts: bool) -> str:
+def choose_memory_transport(
+    wanted: str, memory: ActorLocation, processes: Sequence[ActorLocation], host: str, counts: bool
+) -> str:
     """Return the transport to use for a memory, and check that the cluster supports it.
 
     "auto" selects verbs if the memory and at least one process have an RDMA device. Otherwise it selects shm if all

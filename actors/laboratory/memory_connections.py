@@ -13,7 +13,7 @@ from pathlib import Path
 import ray
 
 from rayrdma.actors.laboratory.devices import why_no_device
-from rayrdma.actors.laboratory.hosted_process import MemoryConnections, Ports
+from rayrdma.actors.laboratory.hosted_process import DevicePorts, MemoryConnections
 from rayrdma.actors.laboratory.wiring import MemoryAddress, Wiring
 from rayrdma.model.regions import Region
 from rayrdma.transports.connection import Connection
@@ -23,7 +23,7 @@ from rayrdma.transports.shm import Segment, ShmConnection
 from rayrdma.transports.tcp import TcpEnd
 
 
-def connect(node: str, process: int, address: MemoryAddress, wiring: Wiring, ports: Ports) -> MemoryConnections:
+def connect(node: str, process: int, address: MemoryAddress, wiring: Wiring, ports: DevicePorts) -> MemoryConnections:
     """Connect a process of this actor, which runs on the Ray node ``node``, to the memory at ``address``."""
     if address.segments is not None:
         return connect_to_segments(process, address.number, address.segments, wiring)

@@ -18,7 +18,7 @@ def host_identity() -> str:
     return f"{boot}/{Path('/dev/shm').stat().st_dev}"
 
 
-class PartyHost:
+class ParticipantHost:
     """The base class of the actors that host a run's processes or memories."""
 
     def whereabouts(self) -> dict[str, Any]:

@@ -18,8 +18,8 @@ import ray
 from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.laboratory.memory import FOREVER, MemoryActor
-from rayrdma.actors.laboratory.memory_backends import carrier_of
+from rayrdma.actors.laboratory.memory import ALL_INSTANCES, MemoryActor
+from rayrdma.actors.laboratory.memory_backends import choose_memory_transport
 from rayrdma.actors.laboratory.participant_actor import host_identity
 from rayrdma.actors.laboratory.process import ProcessActor
 from rayrdma.actors.laboratory.wiring import MemoryAddress, Wiring
@@ -29,11 +29,11 @@ from rayrdma.transports.frames import frame_bytes
 from rayrdma.transports.ray_channel import channel_bytes
 from rayrdma.transports.shm import Segment
 
-SETUP_SECONDS = 120.0
+ACTOR_SETUP_TIMEOUT_S = 120.0
 
 
 @dataclass
-class Party:
+class Participant:
     """One Ray actor of a run, with the processes or memories that it hosts and its location.
 
     Attributes:
@@ -54,7 +54,7 @@ class Party:
     alive: bool = True
 
 
-class Parties:
+class Participants:
     """All process and memory actors of a run.
 
     Args:
@@ -73,8 +73,8 @@ class Parties:
         self._segments: dict[int, list[Segment]] = {}
         self._lock = threading.Lock()
         self._closed = False
-        self.processes: list[Party] = []
-        self.memories: list[Party] = []
+        self.processes: list[Participant] = []
+        self.memories: list[Participant] = []
         self.dead_processes: set[int] = set()
         self.dead_memories: set[int] = set()
 
@@ -91,11 +91,11 @@ class Parties:
             if party.alive and member not in dead
         }
 
-    def process(self, number: int) -> Party:
+    def process(self, number: int) -> Participant:
         """Return the actor that hosts process ``number``."""
         return next(party for party in self.processes if number in party.members)
 
-    def memory(self, number: int) -> Party:
+    def memory(self, number: int) -> Participant:
         """Return the actor that hosts memory ``number``."""
         return next(party for party in self.memories if number in party.members)
 
@@ -109,19 +109,19 @@ class Parties:
         Raises:
             EnvironmentProblem, UsageError: the scenario cannot run on this cluster.
         """
-        self.processes = self._make(ProcessActor, self._placement.processes)
-        self.memories = self._make(MemoryActor, self._placement.memories)
+        self.processes = self._create_actors(ProcessActor, self._placement.processes)
+        self.memories = self._create_actors(MemoryActor, self._placement.memories)
         for party in self.processes + self.memories:
-            (found,) = ask([party.actor.whereabouts.remote()])
+            (found,) = get_setup_results([party.actor.whereabouts.remote()])
             vars(party).update(found, hold=party.actor.hold.remote())
         addresses = self._open_memories()
-        listens = ask([party.actor.listens.remote() for party in self.processes])
+        listens = get_setup_results([party.actor.listens.remote() for party in self.processes])
         inboxes, pulses, keys = (
             {process: what for each in listens for process, what in each[kind].items()}
             for kind in ("inboxes", "pulses", "keys")
         )
         pids = {member: (party.host, party.pid) for party in self.processes for member in party.members}
-        connected = ask(
+        connected = get_setup_results(
             [
                 party.actor.connect.remote(
                     addresses, inboxes, pulses, keys, {id: self._secrets[id] for id in party.members}, pids
@@ -132,23 +132,23 @@ class Parties:
         for address in addresses:
             if address.segments is not None:
                 self._segments[address.number] = [Segment.attach(path) for path in address.segments]
-        ask([party.actor.unlink.remote() for party in self.memories])
+        get_setup_results([party.actor.unlink.remote() for party in self.memories])
         chosen = [pair for each in connected for pair in each]
         return dict(Counter(transport for transport, _ in chosen)), sum(queue_pairs for _, queue_pairs in chosen)
 
-    def _make(self, actor: Any, actors: Sequence[Sequence[int]]) -> list[Party]:
+    def _create_actors(self, actor: Any, actors: Sequence[Sequence[int]]) -> list[Participant]:
         parties = []
         for number, members in enumerate(actors):
             node = self._nodes[self._placement.machine(number)]
             on_node = actor.options(scheduling_strategy=NodeAffinitySchedulingStrategy(node, soft=False))
-            parties.append(Party(on_node.remote(self._wiring, list(members)), members))
+            parties.append(Participant(on_node.remote(self._wiring, list(members)), members))
         return parties
 
     def _open_memories(self) -> list[MemoryAddress]:
         """Choose a transport for each memory actor, open its memories, and return their addresses."""
-        carriers = [self._carrier(party) for party in self.memories]
-        self._check_room(carriers)
-        opened = ask(
+        carriers = [self._choose_transport(party) for party in self.memories]
+        self._check_object_store_capacity(carriers)
+        opened = get_setup_results(
             [
                 party.actor.open.remote(carrier, self._secrets)
                 for party, carrier in zip(self.memories, carriers, strict=True)
@@ -160,14 +160,14 @@ class Parties:
             for number in party.members
         ]
 
-    def _carrier(self, party: Party) -> str:
+    def _choose_transport(self, party: Participant) -> str:
         counts = any(
             isinstance(fault, Crash) and fault.memory in party.members and isinstance(fault.at, After)
             for fault in self._scenario.faults
         )
-        return carrier_of(self._scenario.transport, party, self.processes, self._host, counts)
+        return choose_memory_transport(self._scenario.transport, party, self.processes, self._host, counts)
 
-    def _check_room(self, carriers: list[str]) -> None:
+    def _check_object_store_capacity(self, carriers: list[str]) -> None:
         """Raise `EnvironmentProblem` if the run's Ray channels would not fit into Ray's object store.
 
         Without this check, Ray would allocate each channel's size in private memory and then wait for space.
@@ -213,14 +213,14 @@ class Parties:
         """Record a memory's crash, and mark its segments as crashed because they stay usable after its actor dies."""
         self.dead_memories.add(number)
         for segment in self._segments.get(number, ()):
-            segment.crash(FOREVER)
+            segment.crash(ALL_INSTANCES)
 
-    def _kill(self, party: Party) -> None:
+    def _kill(self, party: Participant) -> None:
         self.signal(party, signal.SIGKILL)
         party.alive = False
         ray.kill(party.actor)
 
-    def signal(self, party: Party, number: signal.Signals) -> None:
+    def signal(self, party: Participant, number: signal.Signals) -> None:
         """Send an OS signal to an actor's process, on this or another host. Do nothing if the actor is dead."""
         if not party.alive:
             return
@@ -230,7 +230,7 @@ class Parties:
             on_node = NodeAffinitySchedulingStrategy(party.node, soft=False)
             ray.get(ray.remote(num_cpus=0)(_signal).options(scheduling_strategy=on_node).remote(party.pid, number))
 
-    def lost(self, party: Party) -> None:
+    def mark_lost(self, party: Participant) -> None:
         """Kill an unresponsive actor and mark its members as crashed, which turns an unknown state into a crash."""
         with self._lock:
             if self._closed:
@@ -253,7 +253,7 @@ class Parties:
                     try:
                         ray.get(hold)
                     except RayActorError:
-                        self.lost(holds[hold])
+                        self.mark_lost(holds[hold])
 
     def close(self, away: Callable[[str], bool]) -> None:
         """Stop all actors, and wait briefly for those on this host to exit.
@@ -279,25 +279,25 @@ class Parties:
                 segment.close()
         deadline = time.monotonic() + 5
         for party in parties:
-            while party.host == self._host and _runs(party.pid) and time.monotonic() < deadline:
+            while party.host == self._host and _is_running(party.pid) and time.monotonic() < deadline:
                 time.sleep(0.01)
 
 
-def ask(calls: list[Any]) -> list[Any]:
+def get_setup_results(calls: list[Any]) -> list[Any]:
     """Return the results of setup calls to actors. A `RayrdmaError` from an actor is re-raised unwrapped.
 
     Raises:
         EnvironmentProblem: an actor did not respond within the setup timeout.
     """
     try:
-        results: list[Any] = ray.get(calls, timeout=SETUP_SECONDS)
+        results: list[Any] = ray.get(calls, timeout=ACTOR_SETUP_TIMEOUT_S)
     except RayTaskError as error:
         if isinstance(error.cause, RayrdmaError):
             raise error.cause from None
         raise
     except GetTimeoutError as error:
         raise EnvironmentProblem(
-            f"an actor did not start within {SETUP_SECONDS:g} s; check that the cluster has free RAM"
+            f"an actor did not start within {ACTOR_SETUP_TIMEOUT_S:g} s; check that the cluster has free RAM"
         ) from error
     return results
 
@@ -307,7 +307,7 @@ def _signal(pid: int, number: signal.Signals) -> None:
         os.kill(pid, number)
 
 
-def _runs(pid: int) -> bool:
+def _is_running(pid: int) -> bool:
     try:
         return "\nState:\tZ" not in Path(f"/proc/{pid}/status").read_text()
     except OSError:

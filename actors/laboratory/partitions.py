@@ -31,26 +31,26 @@ class LiveNetwork(Network):
             self._began = time.monotonic()
 
     @property
-    def passed(self) -> float:
+    def elapsed_s(self) -> float:
         """The seconds since the first round started, or 0 before that."""
         return 0.0 if self._began is None else time.monotonic() - self._began
 
-    def due(self, one: str, other: str) -> float:
+    def arrival_time(self, one: str, other: str) -> float:
         """Return the monotonic time at which traffic sent now from ``one`` reaches ``other``, or 0 if it is not
         delayed.
         """
-        late = 0.0 if self._began is None else self.late(one, other, self.passed)
+        late = 0.0 if self._began is None else self.extra_latency(one, other, self.elapsed_s)
         return time.monotonic() + late if late else 0.0
 
 
-class CutConnection:
+class PartitionedConnection:
     """A connection to a memory that holds back operations and responses until a partition between the two ends."""
 
     def __init__(self, connection: Connection, network: LiveNetwork, process: int, memory: int) -> None:
         self._connection, self._network = connection, network
         self._process, self._memory = f"p{process}", f"m{memory}"
         self._operation: Call | None = None  # an operation that a partition is holding back
-        self._answer: Any | Pending = PENDING  # a response that a partition is holding back
+        self._response: Any | Pending = PENDING  # a response that a partition is holding back
         self._due = 0.0
         self.transport = connection.transport
 
@@ -71,32 +71,32 @@ class CutConnection:
 
     def start(self, instance: int) -> None:
         """Switch to ``instance``, and drop any operation or response that is being held back."""
-        self._operation, self._answer = None, PENDING
+        self._operation, self._response = None, PENDING
         self._connection.start(instance)
 
     def post(self, operation: Call) -> Any | Pending:
         """Issue an operation. Return its response, or `PENDING` if the response is not available yet."""
-        if due := self._network.due(self._process, self._memory):
+        if due := self._network.arrival_time(self._process, self._memory):
             self._operation, self._due = operation, due
             return PENDING
-        return self._take(self._connection.post(operation))
+        return self._delay_response(self._connection.post(operation))
 
     def poll(self) -> Any | Pending:
         """Return the response to the outstanding operation, or `PENDING` if it is not available yet."""
-        if self._operation is None and self._answer is PENDING:
-            return self._take(self._connection.poll())
+        if self._operation is None and self._response is PENDING:
+            return self._delay_response(self._connection.poll())
         if time.monotonic() < self._due:
             return PENDING
         if self._operation is not None:
             operation, self._operation = self._operation, None
-            return self._take(self._connection.post(operation))
-        response, self._answer = self._answer, PENDING
+            return self._delay_response(self._connection.post(operation))
+        response, self._response = self._response, PENDING
         return response
 
-    def _take(self, answer: Any | Pending) -> Any | Pending:
-        if answer is PENDING or not (due := self._network.due(self._memory, self._process)):
+    def _delay_response(self, answer: Any | Pending) -> Any | Pending:
+        if answer is PENDING or not (due := self._network.arrival_time(self._memory, self._process)):
             return answer
-        self._answer, self._due = answer, due
+        self._response, self._due = answer, due
         return PENDING
 
     def close(self) -> None:
@@ -104,7 +104,7 @@ class CutConnection:
         self._connection.close()
 
 
-class CutInbox(Inbox):
+class PartitionedInbox(Inbox):
     """An inbox that holds back messages that cross a partition until the partition ends."""
 
     def __init__(self, endpoint: str, n: int, key: str, network: LiveNetwork, process: int) -> None:
@@ -121,7 +121,7 @@ class CutInbox(Inbox):
     def receive(self) -> Envelope | None:
         """Return the next message of the current instance that is not held back, or None if there is none."""
         while (envelope := super().receive()) is not None:
-            due = self._network.due(f"p{envelope.sender}", self._me)
+            due = self._network.arrival_time(f"p{envelope.sender}", self._me)
             if not due:
                 return envelope
             heappush(self._held, (due, next(self._number), envelope))

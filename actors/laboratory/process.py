@@ -6,16 +6,16 @@ from collections.abc import Mapping
 
 import ray
 
-from rayrdma.actors.laboratory.hosted_process import Ports
-from rayrdma.actors.laboratory.loop import Loop
+from rayrdma.actors.laboratory.hosted_process import DevicePorts
+from rayrdma.actors.laboratory.loop import ProcessLoop
 from rayrdma.actors.laboratory.memory_connections import connect
-from rayrdma.actors.laboratory.participant_actor import PartyHost, host_identity
+from rayrdma.actors.laboratory.participant_actor import ParticipantHost, host_identity
 from rayrdma.actors.laboratory.wiring import MemoryAddress, Wiring
-from rayrdma.model.graph import reach_of
-from rayrdma.transports.ray_channel import forget_semaphores
+from rayrdma.model.graph import reachable_memories
+from rayrdma.transports.ray_channel import unlink_semaphores
 
 
-class ProcessHost(Loop, PartyHost):
+class ProcessHost(ProcessLoop, ParticipantHost):
     """The protocol processes that one actor hosts. `ProcessActor` wraps this class as a Ray actor."""
 
     def __init__(self, wiring: Wiring, ids: list[int]) -> None:
@@ -44,17 +44,21 @@ class ProcessHost(Loop, PartyHost):
             reach.
         """
         node = ray.get_runtime_context().get_node_id()
-        for hosted in self._seats.values():
-            hosted.ports = ports = Ports(secrets[hosted.id])
-            self.dialled(hosted.id, [connect(node, hosted.id, address, self._wiring, ports) for address in memories])
+        for hosted in self._hosted.values():
+            hosted.ports = ports = DevicePorts(secrets[hosted.id])
+            self.set_connections(
+                hosted.id, [connect(node, hosted.id, address, self._wiring, ports) for address in memories]
+            )
         here = host_identity()
-        self.meet(inboxes, pulses, keys, {process: pid for process, (host, pid) in pids.items() if host == here})
-        forget_semaphores()
+        self.connect_peers(
+            inboxes, pulses, keys, {process: pid for process, (host, pid) in pids.items() if host == here}
+        )
+        unlink_semaphores()
         graph = self._scenario.graph
         return [
-            (hosted.dialled[memory].protocol.transport, hosted.dialled[memory].queue_pairs)
-            for hosted in self._seats.values()
-            for memory in reach_of(graph, hosted.id, len(memories))
+            (hosted.connections[memory].protocol.transport, hosted.connections[memory].queue_pairs)
+            for hosted in self._hosted.values()
+            for memory in reachable_memories(graph, hosted.id, len(memories))
         ]
 
 

@@ -13,7 +13,7 @@ import ray
 from ray.exceptions import RayError, RayTaskError
 
 from rayrdma.actors.ray_support.by_value import dump, load
-from rayrdma.actors.ray_support.cluster import lost, ray_session
+from rayrdma.actors.ray_support.cluster import ray_lost_error, ray_session
 from rayrdma.model.errors import RayrdmaError
 from rayrdma.model.protocol import Protocol
 
@@ -27,13 +27,13 @@ class RayWorkers:
 
     def __init__(self, count: int) -> None:
         self.count = count
-        self._begun: dict[Future[Any], tuple[ray.ObjectRef, type[Protocol]]] = {}
+        self._in_flight: dict[Future[Any], tuple[ray.ObjectRef, type[Protocol]]] = {}
 
     def begin(self, call: Callable[..., Any], protocol: type[Protocol], *arguments: Any) -> Future[Any]:
         """Submit ``call(protocol, *arguments)`` as a Ray task. A user-defined protocol class is pickled by value."""
         reference = _task.remote(call, dump(protocol, [protocol]), arguments)
         future: Future[Any] = reference.future()
-        self._begun[future] = reference, protocol
+        self._in_flight[future] = reference, protocol
         return future
 
     def result(self, begun: Future[Any]) -> Any:
@@ -43,7 +43,7 @@ class RayWorkers:
             RayrdmaError: the task raised this error.
             EnvironmentProblem: Ray lost the task and all of its retries.
         """
-        _, protocol = self._begun.pop(begun)
+        _, protocol = self._in_flight.pop(begun)
         try:
             data = begun.result()
         except RayTaskError as error:
@@ -51,12 +51,12 @@ class RayWorkers:
                 raise error.cause from None
             raise  # a bug in the explorer itself: keep the traceback
         except RayError as error:
-            raise lost("a part of the search", error) from error
+            raise ray_lost_error("a part of the search", error) from error
         return _CaseUnpickler(io.BytesIO(data), protocol).load()
 
     def close(self) -> None:
         """Cancel the tasks that are still in flight."""
-        for reference, _ in self._begun.values():
+        for reference, _ in self._in_flight.values():
             with contextlib.suppress(RayError):
                 ray.cancel(reference)
 

@@ -22,9 +22,9 @@ from rayrdma.transports.links import Inbox, Outbox
 from rayrdma.transports.ray_channel import (
     ChannelEnd,
     ChannelServer,
-    forget_semaphores,
     make_channel,
     this_actor,
+    unlink_semaphores,
 )
 from rayrdma.transports.service import MemoryService, as_bytes
 from rayrdma.transports.shm import Segment, ShmConnection
@@ -52,7 +52,7 @@ class RoundTrips(NamedTuple):
     majority_of_calls: list[int]
 
 
-class Answerer:
+class EchoServer:
     """The server actor, which responds to every kind of round trip that `TimedCaller` measures."""
 
     def __init__(self, folder: str) -> None:
@@ -63,7 +63,7 @@ class Answerer:
         self._service = MemoryService(
             ShmConnection(Segment.create(f"{folder}/memory", 1, regions), regions, 0, 0), regions
         )
-        self._kept: list[Any] = []
+        self._keep_alive: list[Any] = []
 
     def where(self) -> str:
         """Return the id of this actor's Ray node."""
@@ -82,19 +82,19 @@ class Answerer:
             while True:
                 replies.write(requests.read())
 
-        self._kept.append(replies)
+        self._keep_alive.append(replies)
         threading.Thread(target=answer, daemon=True).start()
         return replies
 
     def serve(self, requests: Any, reader: Any, node: str) -> Any:
         """Serve memory operations from the channel ``requests``. Return the channel for the replies."""
         replies = make_channel(reader, node, 1024)
-        self._kept.append(ChannelServer(self._service, 0, requests, replies))
+        self._keep_alive.append(ChannelServer(self._service, 0, requests, replies))
         return replies
 
     def pong(self, count: int) -> None:
         """Reply to each of the next ``count`` messages with a `Ping`."""
-        forget_semaphores()
+        unlink_semaphores()
         while count:
             envelope = self._inbox.receive()
             if envelope is None:
@@ -123,7 +123,7 @@ class TimedCaller:
         end.greet()
         requests.write(FRAME)
         replies.read(timeout=30)
-        forget_semaphores()
+        unlink_semaphores()
         connection = FrameConnection(end, [self._region], 0)
         write = Direct(WRITE, Plain(FRAME[:48]))
         bare: list[int] = []
@@ -177,7 +177,7 @@ def time_round_trips(samples: int) -> RoundTrips:
             for i in range(3):
                 os.mkdir(f"{folder}/{i}", 0o700)
             make = ray.remote(num_cpus=0, max_restarts=0, max_concurrency=4)
-            answerers = [make(Answerer).remote(f"{folder}/{i}") for i in range(3)]
+            answerers = [make(EchoServer).remote(f"{folder}/{i}") for i in range(3)]
             caller = make(TimedCaller).remote(f"{folder}/0")
             bare, writes = ray.get(caller.channels.remote(answerers[0], samples))
             messages, calls = ray.get(caller.messages.remote(answerers[0], samples))

@@ -17,20 +17,20 @@ import ray
 from ray.exceptions import GetTimeoutError, ObjectLostError, RayActorError, RayError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.laboratory.node_monitor import MachineWatch
-from rayrdma.actors.ray_support.cluster import lost, ray_session
+from rayrdma.actors.laboratory.node_monitor import NodeMonitor
+from rayrdma.actors.ray_support.cluster import ray_lost_error, ray_session
 from rayrdma.actors.ray_support.nodes import addresses
-from rayrdma.clusters.room import require_bytes
+from rayrdma.clusters.capacity import require_bytes
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.simulator.batch.footprint import machine_bytes, peak_bytes, stored_bytes
+from rayrdma.simulator.batch.footprint import node_peak_bytes, peak_bytes, stored_bytes
 from rayrdma.simulator.batch.population import Population, Votes
 from rayrdma.simulator.batch.rounds import Shards, ShardsLost
 from rayrdma.simulator.batch.shard import Setting, Shard, Summary
 
-SETUP_SECONDS = 120.0
-GLANCE = 1.0
+SHARD_START_TIMEOUT_S = 120.0
+NODE_CHECK_INTERVAL_S = 1.0
 """Seconds between checks of whether all nodes are reachable, while the driver waits for the shards."""
-MISSES = 10
+MAX_MISSED_SHARD_PROBES = 10
 """The number of consecutive failed probes (5 s at most) after which a node counts as permanently lost."""
 
 
@@ -85,7 +85,7 @@ class ShardActors(Shards):
         super().__init__(actors, population, spans)
         known = addresses()
         self.places = {span: (node, known[node]) for node, span in zip(nodes, spans, strict=True)}
-        self._reachable = MachineWatch(nodes)
+        self._node_monitor = NodeMonitor(nodes)
 
     def start(self) -> None:
         """Wait until all shard actors have started, then begin to monitor their nodes.
@@ -94,12 +94,12 @@ class ShardActors(Shards):
             EnvironmentProblem: an actor did not start within the setup timeout.
         """
         try:
-            self._votes = ray.get(self._votes, timeout=SETUP_SECONDS)
+            self._votes = ray.get(self._votes, timeout=SHARD_START_TIMEOUT_S)
         except GetTimeoutError as error:
             raise EnvironmentProblem(
-                f"a shard's actor did not start within {SETUP_SECONDS:g} s; check that the cluster has free RAM"
+                f"a shard's actor did not start within {SHARD_START_TIMEOUT_S:g} s; check that the cluster has free RAM"
             ) from error
-        self._reachable.watch()
+        self._node_monitor.watch()
 
     def call(self, method: str, *arguments: Any) -> list[Any]:
         # Put each large argument into the object store once, instead of once per shard.
@@ -107,9 +107,13 @@ class ShardActors(Shards):
         return [getattr(actor, method).remote(*shared) for actor in self.shards]
 
     def get(self, answers: Sequence[Any]) -> list[Any]:
-        while answers and ray.wait(list(answers), num_returns=len(answers), timeout=GLANCE)[1]:
+        while answers and ray.wait(list(answers), num_returns=len(answers), timeout=NODE_CHECK_INTERVAL_S)[1]:
             # Use our own probes, because Ray takes a minute to report a lost node.
-            away = [at for at, span in enumerate(self.spans) if self._reachable.away(self.places[span][0], MISSES)]
+            away = [
+                at
+                for at, span in enumerate(self.spans)
+                if self._node_monitor.is_unreachable(self.places[span][0], MAX_MISSED_SHARD_PROBES)
+            ]
             if away:
                 raise ShardsLost(away)
         results, dead = [], set()
@@ -126,7 +130,7 @@ class ShardActors(Shards):
 
     def close(self) -> None:
         """Stop monitoring the nodes and kill all shard actors."""
-        self._reachable.close()
+        self._node_monitor.close()
         for actor in self.shards:
             ray.kill(actor)
 
@@ -153,7 +157,7 @@ def shards_on_ray(
         count = min(count or int(sum(cpus.values())) or 1, senders)
         nodes = spread(count, cpus)
         require_bytes(
-            machine_bytes(population, max(map(nodes.count, nodes))),
+            node_peak_bytes(population, max(map(nodes.count, nodes))),
             f"a run of {population.n:,} processes, {senders:,} of them alive, in {count:,} shards",
         )
         shards = ShardActors(setting, population, nodes)
@@ -163,6 +167,6 @@ def shards_on_ray(
         except RayTaskError:
             raise  # a bug in the shard's own code: keep the traceback
         except RayError as error:
-            raise lost("a part of the run", error) from error
+            raise ray_lost_error("a part of the run", error) from error
         finally:
             shards.close()

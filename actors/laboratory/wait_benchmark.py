@@ -19,7 +19,7 @@ from rayrdma.actors.objects.primitives.barriers import Barrier
 from rayrdma.actors.objects.primitives.locks import Lock
 from rayrdma.actors.objects.primitives.queues import Queue
 
-BEGINS = 0.05
+WAITER_BLOCK_DELAY_S = 0.05
 """Seconds that the driver sleeps before it triggers an event, so that the waiter is certain to be blocked."""
 
 
@@ -84,7 +84,7 @@ def awaited_events() -> Iterator[Mapping[str, tuple[AwaitedEvent, AwaitedEvent]]
     """
 
     def ask(actor: Any, method: str) -> Callable[[], object]:
-        return partial(_ask, actor, method)
+        return partial(_call_actor, actor, method)
 
     with ExitStack() as stack:
         plain_queue, queue, lock, barrier = PlainQueue(), Queue(), Lock(), Barrier(2)
@@ -111,7 +111,7 @@ def awaited_events() -> Iterator[Mapping[str, tuple[AwaitedEvent, AwaitedEvent]]
         }
 
 
-def _ask(actor: Any, method: str) -> object:
+def _call_actor(actor: Any, method: str) -> object:
     return ray.get(getattr(actor, method).remote())
 
 
@@ -123,7 +123,7 @@ def time_events(events: tuple[AwaitedEvent, ...], times: int) -> list[list[int]]
         for event, each in zip(events, latencies, strict=True):
             event.before()
             woke = waiter.wait.remote(event)
-            time.sleep(BEGINS)
+            time.sleep(WAITER_BLOCK_DELAY_S)
             start = time.perf_counter_ns()
             event.happen()
             each.append(ray.get(woke) - start)

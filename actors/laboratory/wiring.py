@@ -42,7 +42,7 @@ class Wiring:
         return scenario
 
     @property
-    def beats_in_memory(self) -> bool:
+    def heartbeats_in_memory(self) -> bool:
         """Whether heartbeats are written to memories. If not, they are sent as messages.
 
         On a shared-memory graph they are always messages, because a process cannot reach every memory.
@@ -57,7 +57,7 @@ class Wiring:
         """
         regions, graph = self.scenario.regions(), self.scenario.graph
         parts = {memory: regions if graph is None else graph.regions(memory, regions)}
-        if self.beats_in_memory:
+        if self.heartbeats_in_memory:
             parts[-1 - memory] = [heartbeat_region(self.scenario.n)]
         return parts
 
@@ -66,7 +66,7 @@ class Wiring:
         graph = self.scenario.graph
         return graph is None or process in graph.closed(memory)
 
-    def listen(self, process: int, what: str, address: str) -> str:
+    def inbox_endpoint(self, process: int, what: str, address: str) -> str:
         """Return the endpoint for a process's inbox ``what`` ("messages" or "beats"). ``address`` is its host's IP."""
         return f"tcp://{address}:*" if self.tcp else f"ipc://{self.folder}/{what}-{process}"
 

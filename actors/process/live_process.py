@@ -19,7 +19,7 @@ import msgspec
 from rayrdma.faults.behaviour import Behaviour
 from rayrdma.faults.plan import After, Restart
 from rayrdma.model.graph import Graph
-from rayrdma.model.operations import NAMES, OPERATION_DELAYS, READS, WRITE, Operation
+from rayrdma.model.operations import OPERATION_DELAYS, OPERATION_NAMES, READ_KINDS, WRITE, Operation
 from rayrdma.model.outcomes import ACK, Outcome
 from rayrdma.model.process import Process
 from rayrdma.model.protocol import Protocol as AgreementProtocol
@@ -67,17 +67,17 @@ class WriteAll(Protocol):
         """Decode the code that `write` returned into one response per memory."""
 
 
-MILLISECOND = 0.001
-SHORTEST_PAUSE = 0.00002
+SECONDS_PER_MS = 0.001
+MIN_POLL_INTERVAL_S = 0.00002
 """The first interval, in seconds, between two polls of a memory that a task watches for a change. Each further poll
 that finds nothing new lengthens the interval by this amount.
 """
-LONGEST_PAUSE = 0.01
-FAR_PAUSE = 0.1
+MAX_POLL_INTERVAL_S = 0.01
+REMOTE_POLL_INTERVAL_S = 0.1
 """Seconds between two polls of a watched memory on another node. Polling it rarely is enough, because what is written
 to it is also written to the local memories.
 """
-TOGETHER = 100
+MAX_MESSAGES_PER_STEP = 100
 """The maximum number of messages that one step receives before it runs the ready tasks, so that the tasks can handle
 the requests as a batch. A step runs them earlier if a task is waiting for a message.
 """
@@ -85,7 +85,7 @@ T = TypeVar("T", Sleep, Change)
 DUE = itemgetter(0)
 
 
-class Clockwork:
+class CrashCountdown:
     """An injected crash that fires after a given number of operations, counted across all protocol instances."""
 
     def __init__(self, crash_after: After | None, die: Callable[[], None]) -> None:
@@ -125,10 +125,37 @@ class LiveProcess(Process):
     """
 
     __slots__ = (
-        "_acked", "_changes", "_clockwork", "_connections", "_fans", "_hurried", "_identity", "_incoming", "_kind",
-        "_longest_pause", "_lookers", "_main", "_omega", "_outgoing", "_pause", "_pending", "_seen_leader", "_timers",
-        "decided_ns", "earlier", "epoch_ns", "instance", "instead", "log", "protocol", "refusals", "restarted",
-        "started_ns", "steps", "stopped", "trace",
+        "_acked",
+        "_changes",
+        "_connections",
+        "_crash_countdown",
+        "_fans",
+        "_identity",
+        "_incoming",
+        "_kind",
+        "_longest_pause",
+        "_main",
+        "_omega",
+        "_outgoing",
+        "_pause",
+        "_pending",
+        "_poll_requested",
+        "_pollers",
+        "_seen_leader",
+        "_timers",
+        "decided_ns",
+        "earlier",
+        "epoch_ns",
+        "instance",
+        "instead",
+        "log",
+        "protocol",
+        "refusals",
+        "restarted",
+        "started_ns",
+        "steps",
+        "stopped",
+        "trace",
     )  # fmt: skip
 
     def __init__(
@@ -146,11 +173,11 @@ class LiveProcess(Process):
         outbox: Outbox,
         omega: FailureDetector,
         fans: Mapping[str, WriteAll],
-        clockwork: Clockwork,
+        clockwork: CrashCountdown,
         identity: Identity,
         trace: bool,
         graph: Graph | None = None,
-        pause: float = SHORTEST_PAUSE,
+        pause: float = MIN_POLL_INTERVAL_S,
     ) -> None:
         super().__init__(id, n, regions, len(connections), seed, graph)
         self.instance = instance
@@ -168,7 +195,7 @@ class LiveProcess(Process):
         self._omega = omega
         self._seen_leader = omega.leader
         self._fans = {} if trace or clockwork.crash_after else fans
-        self._clockwork = clockwork
+        self._crash_countdown = clockwork
         self._identity = identity
         self.refusals = 0
         self.restarted: list[Restart] = []
@@ -176,9 +203,9 @@ class LiveProcess(Process):
         self.steps = 0
         self.instead: Behaviour | None = None
         self._timers: list[tuple[float, Sleep, int]] = []
-        self._lookers: list[tuple[float, Change, int]] = []
-        self._hurried = False  # whether every watching task must poll in the next step, even if it is not due
-        self._pause, self._longest_pause = pause, max(pause, LONGEST_PAUSE)
+        self._pollers: list[tuple[float, Change, int]] = []
+        self._poll_requested = False  # whether every watching task must poll in the next step, even if it is not due
+        self._pause, self._longest_pause = pause, max(pause, MAX_POLL_INTERVAL_S)
         self._changes = 0  # counts issued operations that may have changed a memory
         self._acked: Completion[Outcome] = Completion(self)
         self._acked.complete(ACK, 0)
@@ -235,7 +262,7 @@ class LiveProcess(Process):
         self, memories: Iterable[int], answers: Iterable[Any], region: str, register: int, value: Any
     ) -> list[Completion[Outcome]]:
         """Turn the responses to a fan write that not all memories acknowledged into one operation per memory."""
-        self._check(region, register)
+        self._check_register(region, register)
         operations: list[Completion[Outcome]] = []
         for memory, answer in zip(memories, answers, strict=True):
             operation = Operation(self, WRITE, memory, region, register, value, self.current)
@@ -263,10 +290,10 @@ class LiveProcess(Process):
                     operation.argument,
                 )
             )
-        if operation.kind not in READS:
+        if operation.kind not in READ_KINDS:
             self._changes += 1
         response = self._connections[operation.memory].post(operation)
-        self._clockwork.count(NAMES[operation.kind])
+        self._crash_countdown.count(OPERATION_NAMES[operation.kind])
         if response is PENDING:
             self._pending.append(operation.memory)
         else:
@@ -289,10 +316,10 @@ class LiveProcess(Process):
             self._deliver(self.id, message, depth)
         else:
             self._outgoing.send(to, self.instance, depth, message)
-        self._clockwork.count("send")
+        self._crash_countdown.count("send")
 
     def _start_timer(self, sleep: Sleep, duration: float) -> None:
-        self._timers.append((time.monotonic() + duration * MILLISECOND, sleep, self.current.depth))
+        self._timers.append((time.monotonic() + duration * SECONDS_PER_MS, sleep, self.current.depth))
 
     def _make_signatures(self) -> Signatures:
         return self._identity.signatures(self.instance)
@@ -303,9 +330,9 @@ class LiveProcess(Process):
         watch.looks += 1
         pause = min(watch.looks * self._pause, self._longest_pause)
         if watch.memory is not None and self._connections[watch.memory].transport == TCP:
-            pause = FAR_PAUSE
+            pause = REMOTE_POLL_INTERVAL_S
         due = time.monotonic() + pause
-        self._lookers.append((due, change, self.current.depth))
+        self._pollers.append((due, change, self.current.depth))
 
     def note(self, what: str, value: Any) -> None:
         if self.log is not None:
@@ -331,7 +358,7 @@ class LiveProcess(Process):
         self.started_ns = time.perf_counter_ns()
         self._main.step()
 
-    def begin_anew(self, fault: Restart, value: Value) -> None:
+    def crash_and_restart(self, fault: Restart, value: Value) -> None:
         """Simulate a crash and a restart: run the protocol again with what the fault leaves in stable storage."""
         assert self._main is not None
         self.restarted.append(fault)
@@ -339,7 +366,7 @@ class LiveProcess(Process):
         if self.decided:
             self.earlier.append(Decided(self._now(), self.id, self.decision, self.decision_depth, self.slot))
         self.restart(fault.writes)
-        self._timers, self._lookers = [], []
+        self._timers, self._pollers = [], []
         if self.trace is not None:
             self.trace.append(Restarted(self._now(), self.id, len(self.stable.written)))
         self.protocol = self._kind(self)
@@ -365,18 +392,18 @@ class LiveProcess(Process):
         """
         self.steps += 1
         happened = self._poll_memories()
-        for _ in range(TOGETHER):
+        for _ in range(MAX_MESSAGES_PER_STEP):
             if (envelope := self._incoming.receive()) is None:
                 break
             happened = True
             self._take_message(envelope.sender, envelope.payload, envelope.depth)
         if self._timers:
-            self._timers, fired = self._ring(self._timers)
+            self._timers, fired = self._fire_due_timers(self._timers)
             happened |= fired
-        if self._hurried:
-            self._hurried, self._lookers = False, [(0.0, change, depth) for _, change, depth in self._lookers]
-        if self._lookers:
-            self._lookers, fired = self._ring(self._lookers)
+        if self._poll_requested:
+            self._poll_requested, self._pollers = False, [(0.0, change, depth) for _, change, depth in self._pollers]
+        if self._pollers:
+            self._pollers, fired = self._fire_due_timers(self._pollers)
             happened |= fired
         leader = self._omega.leader
         if leader != self._seen_leader:
@@ -393,12 +420,12 @@ class LiveProcess(Process):
         return self._incoming.wait(seconds, others)
 
     @property
-    def asked(self) -> Sequence[int]:
+    def pending_memories(self) -> Sequence[int]:
         """The memories that have an operation of this process in flight."""
         return self._pending
 
     @property
-    def rests(self) -> float:
+    def idle_seconds(self) -> float:
         """Seconds for which the process can sleep unless a message arrives; 0 if a memory must be polled for a
         response.
         """
@@ -407,15 +434,15 @@ class LiveProcess(Process):
         for memory in self._pending:
             if self._connections[memory].transport not in ("shm", TCP):
                 return 0.0
-        first = 0.0 if self._hurried and self._lookers else math.inf
-        for waiting in self._timers, self._lookers:
+        first = 0.0 if self._poll_requested and self._pollers else math.inf
+        for waiting in self._timers, self._pollers:
             for due, _, _ in waiting:
                 first = min(first, due)
         return max(0.0, first - time.monotonic())
 
-    def look_now(self) -> None:
+    def poll_now(self) -> None:
         """Make every task that watches a memory poll it in the next step. Thread-safe, even during a step."""
-        self._hurried = True
+        self._poll_requested = True
 
     def waiting_for(self) -> str:
         """Return a description of what the protocol's main task is waiting for."""
@@ -456,7 +483,7 @@ class LiveProcess(Process):
             self.run_ready()
         self._deliver(sender, message, depth)
 
-    def _ring(self, timers: list[tuple[float, T, int]]) -> tuple[list[tuple[float, T, int]], bool]:
+    def _fire_due_timers(self, timers: list[tuple[float, T, int]]) -> tuple[list[tuple[float, T, int]], bool]:
         """Complete the timers that are due. Return the remaining timers, and whether any was due."""
         now = time.monotonic()
         if min(timers, key=DUE)[0] > now:  # fast path: in most steps no timer is due

@@ -33,34 +33,34 @@ from rayrdma.actors.process.robust_mutex import RobustMutex
 from rayrdma.model.operations import READ_REGION, WRITE, Kind
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.permissions import everyone
-from rayrdma.model.process import LIFE
-from rayrdma.model.regions import UNREADABLE, Record, Region
+from rayrdma.model.process import COUNTS_PER_INCARNATION
+from rayrdma.model.regions import MALFORMED_DATA_ERRORS, Record, Region
 from rayrdma.transports.connection import PENDING, Connection
 from rayrdma.transports.links import Inbox, Outbox
 
 HEARTBEATS = "heartbeats"
-PERIOD = 0.002
-PATIENCE, LITTLE_PATIENCE = 30, 10
+HEARTBEAT_PERIOD_S = 0.002
+SUSPICION_TIMEOUT_STEPS, SHORT_SUSPICION_TIMEOUT_STEPS = 30, 10
 """The initial number of steps without a heartbeat after which a process is suspected. The second value is for detectors
 whose steps are long.
 """
-CALM = 300
+HEARTBEATS_BEFORE_TIMEOUT_DECAY = 300
 """A remote process's timeout is halved after this many consecutive heartbeats that each arrived within a quarter of it.
 """
-NEW = 2
+RESTART_GRACE_STEPS = 2
 """The number of steps after which the other processes can be assumed to have seen a restarted process's heartbeat."""
-HANGS = 10.0
+HANG_TIMEOUT_S = 10.0
 """A process that spends this many seconds in a single step counts as hung, and stops sending heartbeats."""
-DEAD = math.inf
+DEAD_SILENCE_STEPS = math.inf
 """The count of silent steps that is recorded for a process that is known to be dead. It exceeds every timeout."""
 STATE, FLAGS, SIGNALS = 0, 6, 28
 """Indexes into the fields of /proc/PID/stat, counted from the first field after the process name."""
 EXITING, KILLED = 0x4, 0x400
 """The kernel's process flags PF_EXITING and PF_SIGNALED."""
-TO_BE_KILLED = 1 << signal.SIGKILL - 1
+SIGKILL_PENDING = 1 << signal.SIGKILL - 1
 """The bit for SIGKILL in a process's mask of pending signals."""
 
-OPEN = 100
+MAX_OPEN_STAT_FILES = 100
 """The maximum number of /proc/PID/stat files that are kept open. Beyond it, the oldest is closed."""
 
 
@@ -79,7 +79,7 @@ class Board(Protocol):
         """Return the highest heartbeat count that has been seen so far for each process."""
 
 
-class Beating(NamedTuple):
+class HeartbeatOperation(NamedTuple):
     """A memory operation on the heartbeat region. No protocol task waits for it."""
 
     kind: Kind
@@ -88,7 +88,7 @@ class Beating(NamedTuple):
     region: str = HEARTBEATS
 
 
-LOOK = Beating(READ_REGION, 0, None)
+READ_HEARTBEATS = HeartbeatOperation(READ_REGION, 0, None)
 
 
 class MemoryBoard:
@@ -104,7 +104,7 @@ class MemoryBoard:
         everywhere = range(len(connections))
         local = [[memory] for memory in everywhere if connections[memory].transport == "shm"]
         self._looks = cycle(local or [everywhere])
-        self._busy: list[Beating | None] = [None] * len(connections)
+        self._busy: list[HeartbeatOperation | None] = [None] * len(connections)
         self._unread: set[int] = set()  # memories that were due for a read while a write was in flight
         self._seen: dict[int, int] = {}
 
@@ -113,17 +113,19 @@ class MemoryBoard:
         turn.
         """
         for memory in range(len(self._connections)):
-            self._post(memory, LOOK if memory in self._unread else Beating(WRITE, self._owner, count))
+            self._post(
+                memory, READ_HEARTBEATS if memory in self._unread else HeartbeatOperation(WRITE, self._owner, count)
+            )
 
     def look(self) -> Mapping[int, int]:
         """Read the counters from this step's memories if they are idle. Return each process's highest known count."""
         for memory in next(self._looks):
-            if self._busy[memory] is not LOOK:
+            if self._busy[memory] is not READ_HEARTBEATS:
                 self._unread.add(memory)
-            self._post(memory, LOOK)
+            self._post(memory, READ_HEARTBEATS)
         return self._seen
 
-    def _post(self, memory: int, operation: Beating) -> None:
+    def _post(self, memory: int, operation: HeartbeatOperation) -> None:
         """Send an operation to a memory, unless an earlier operation is still in flight there."""
         connection = self._connections[memory]
         if self._busy[memory] is not None:
@@ -170,15 +172,15 @@ class MessageBoard:
     def look(self) -> Mapping[int, int]:
         """Receive all waiting heartbeats, and return each process's highest known count."""
         while (envelope := self._inbox.receive()) is not None:
-            with contextlib.suppress(*UNREADABLE):
+            with contextlib.suppress(*MALFORMED_DATA_ERRORS):
                 count = _decode_beat(envelope.payload).count
                 self._seen[envelope.sender] = max(count, self._seen.get(envelope.sender, -1))
         return self._seen
 
 
-def is_ending(pid: int) -> bool:
+def is_process_dead(pid: int) -> bool:
     """Return whether a process on this host has exited or been killed, even if its threads are not all gone yet."""
-    return _is(pid, "ZX")
+    return _is_dead_or_in_state(pid, "ZX")
 
 
 def pid_namespace() -> str:
@@ -187,15 +189,15 @@ def pid_namespace() -> str:
     return f"{boot}/{os.readlink('/proc/self/ns/pid')}"
 
 
-def goes_on(pid: int) -> bool:
+def is_process_running(pid: int) -> bool:
     """Return whether a process on this host is alive and has not been stopped by a signal or a debugger."""
-    return not _is(pid, "ZXTt")
+    return not _is_dead_or_in_state(pid, "ZXTt")
 
 
-def _is(pid: int, states: str) -> bool:
+def _is_dead_or_in_state(pid: int, states: str) -> bool:
     """Return whether a process is in one of the given kernel states, has been killed, or does not exist."""
     fields = _stat(pid).rpartition(b")")[2].split()
-    if fields and not (int(fields[FLAGS]) & (EXITING | KILLED) or int(fields[SIGNALS]) & TO_BE_KILLED):
+    if fields and not (int(fields[FLAGS]) & (EXITING | KILLED) or int(fields[SIGNALS]) & SIGKILL_PENDING):
         return fields[STATE].decode() in states
     _stats.pop(pid, None)
     return True
@@ -220,7 +222,7 @@ def _stat(pid: int) -> bytes:
     for _ in range(2):
         try:
             stat = _stats.get(pid) or _stats.setdefault(pid, _Stat(pid))
-            if len(_stats) > OPEN:
+            if len(_stats) > MAX_OPEN_STAT_FILES:
                 _stats.pop(next(iter(_stats)), None)
             return os.pread(stat.file, 1000, 0)
         except OSError:  # the process has exited; reopen the file, because its PID may have been reused
@@ -254,12 +256,12 @@ class LiveOmega(threading.Thread):
         process: int,
         n: int,
         board: Board,
-        period: float = PERIOD,
+        period: float = HEARTBEAT_PERIOD_S,
         pid: Callable[[int], int | None] = lambda process: None,
         steps: Callable[[], int | None] = lambda: None,
         life: int = 0,
         changed: Callable[[bool], None] = lambda led: None,
-        patience: int = PATIENCE,
+        patience: int = SUSPICION_TIMEOUT_STEPS,
         mutex: Callable[[int], RobustMutex | None] = lambda process: None,
     ) -> None:
         super().__init__(name=f"omega-p{process}", daemon=True)
@@ -272,14 +274,16 @@ class LiveOmega(threading.Thread):
         self._mutex = mutex
         self._steps = steps
         self._step: int | None = None
-        self._stood = 0.0
-        self._count = life * LIFE
+        self._stuck_seconds = 0.0
+        self._count = life * COUNTS_PER_INCARNATION
         self._last = [-1] * n
         self._silent: list[float] = [0] * n
         self._first_patience, self._patience = patience, [patience] * n
         self._calm = [0] * n
-        self._holds: RobustMutex | None = None  # the mutex that the current leader holds
-        self._new = NEW if life > 1 else 0  # remaining steps during which the others may not have seen this process
+        self._leader_mutex: RobustMutex | None = None  # the mutex that the current leader holds
+        self._new = (
+            RESTART_GRACE_STEPS if life > 1 else 0
+        )  # remaining steps during which the others may not have seen this process
         self._stopped = threading.Event()
 
     def run(self) -> None:
@@ -293,7 +297,7 @@ class LiveOmega(threading.Thread):
                 self._board.show(self._count)
             self.step(self._board.look())
             self._new = max(0, self._new - 1)
-            self._rest()
+            self._wait_for_next_step()
 
     def _next_count(self) -> int:
         return self._count + 1
@@ -302,13 +306,13 @@ class LiveOmega(threading.Thread):
         """Return how many missed heartbeats one more silent step of a process counts as."""
         return 1
 
-    def _rest(self) -> None:
+    def _wait_for_next_step(self) -> None:
         """Sleep until the next step is due, or until the leader dies."""
-        if self.leader != self._process and self._holds is None:
-            self._holds = self._mutex(self.leader)
-        if self.leader != self._process and self._holds is not None:
-            if self._holds.outlives(self._period):
-                self._bury(self.leader)
+        if self.leader != self._process and self._leader_mutex is None:
+            self._leader_mutex = self._mutex(self.leader)
+        if self.leader != self._process and self._leader_mutex is not None:
+            if self._leader_mutex.wait_for_holder_death(self._period):
+                self._mark_dead(self.leader)
                 self._new = 0
         else:
             self._sleep()
@@ -316,11 +320,11 @@ class LiveOmega(threading.Thread):
     def _sleep(self) -> None:
         self._stopped.wait(self._period)
 
-    def _bury(self, process: int) -> None:
+    def _mark_dead(self, process: int) -> None:
         """Mark a process as dead: it stays suspected until a new incarnation of it sends a heartbeat."""
-        self._last[process] |= LIFE - 1  # ignore all further counts of the dead incarnation
-        self._silent[process] = DEAD
-        self._holds = None
+        self._last[process] |= COUNTS_PER_INCARNATION - 1  # ignore all further counts of the dead incarnation
+        self._silent[process] = DEAD_SILENCE_STEPS
+        self._leader_mutex = None
 
     def _hangs(self) -> bool:
         """Return whether the own process has been stuck in one step for so long that another process should lead.
@@ -330,34 +334,34 @@ class LiveOmega(threading.Thread):
         """
         step = self._steps()
         if step is None or step != self._step:
-            self._step, self._stood = step, 0.0
+            self._step, self._stuck_seconds = step, 0.0
             return False
-        self._stood += self._period
-        return self._stood >= HANGS
+        self._stuck_seconds += self._period
+        return self._stuck_seconds >= HANG_TIMEOUT_S
 
     def step(self, counts: Mapping[int, int]) -> None:
         """Update the suspicions and the leader from one reading of the heartbeat counts."""
         for process in range(len(self._last)):
             count = counts.get(process, -1)
             if process == self._process or count > self._last[process]:
-                if self._patience[process] <= self._silent[process] < DEAD:
-                    self._relent(process)
+                if self._patience[process] <= self._silent[process] < DEAD_SILENCE_STEPS:
+                    self._increase_timeout(process)
                 elif self._patience[process] > self._first_patience:
-                    self._forget(process)
+                    self._decay_timeout(process)
                 self._last[process] = count
                 self._silent[process] = 0
             elif self._silent[process] < self._patience[process]:
                 self._silent[process] += self._missed(process)
                 if process == self.leader and self._was_killed(process):
-                    self._bury(process)
-                elif process == self.leader and self._stands_still(process):
+                    self._mark_dead(process)
+                elif process == self.leader and self._is_paused(process):
                     self._silent[process] = self._patience[process]
         leader = self._first_trusted()
         while leader not in (self.leader, self._process) and self._was_killed(leader):
-            self._bury(leader)  # otherwise a process that starts late would need one step per dead former leader
+            self._mark_dead(leader)  # otherwise a process that starts late would need one step per dead former leader
             leader = self._first_trusted()
         if leader != self.leader:
-            led, self.leader, self._holds = self._last[self.leader] >= 0, leader, None
+            led, self.leader, self._leader_mutex = self._last[self.leader] >= 0, leader, None
             self._changed(led)
 
     def _first_trusted(self) -> int:
@@ -372,24 +376,24 @@ class LiveOmega(threading.Thread):
     def _was_killed(self, process: int) -> bool:
         """Return whether the kernel reports the process as killed or gone. Return False if its PID is unknown."""
         pid = self._pid(process)
-        return pid is not None and is_ending(pid)
+        return pid is not None and is_process_dead(pid)
 
-    def _stands_still(self, process: int) -> bool:
+    def _is_paused(self, process: int) -> bool:
         """Return whether the kernel reports that the process is not running, as after SIGSTOP or under a debugger."""
         pid = self._pid(process)
-        return pid is not None and not goes_on(pid)
+        return pid is not None and not is_process_running(pid)
 
-    def _relent(self, process: int) -> None:
+    def _increase_timeout(self, process: int) -> None:
         """Increase the timeout of a process that was wrongly suspected."""
         max_increase = 2 * self._first_patience if self._pid(process) is None else self._patience[process]
         self._patience[process] += min(self._patience[process], max_increase)
         self._calm[process] = 0
 
-    def _forget(self, process: int) -> None:
+    def _decay_timeout(self, process: int) -> None:
         """Halve the increased timeout of a remote process once its heartbeats have been prompt for a long time."""
         quick = 4 * self._silent[process] < self._patience[process]
         self._calm[process] = self._calm[process] + 1 if quick else 0
-        if self._calm[process] == CALM:
+        if self._calm[process] == HEARTBEATS_BEFORE_TIMEOUT_DECAY:
             self._calm[process] = 0
             # A local process keeps its long timeout, because the kernel reports its death anyway.
             if self._pid(process) is None:

@@ -19,7 +19,7 @@ _PROCESS_SHARED = _ROBUST = 1
 _TIMED_OUT = 110
 
 
-class _Until(ctypes.Structure):
+class _Timespec(ctypes.Structure):
     _fields_ = (("seconds", ctypes.c_long), ("nanoseconds", ctypes.c_long))
 
 
@@ -27,7 +27,7 @@ class RobustMutex:
     """A process-shared robust mutex that a thread locks once and holds until the thread exits.
 
     Args:
-        path: the mutex's file. Only the process that created the file with `make` may hold the mutex.
+        path: the mutex's file. Only the process that created the file with `create` may hold the mutex.
 
     Raises:
         OSError: the file does not exist.
@@ -39,7 +39,7 @@ class RobustMutex:
         self._mutex = ctypes.byref(ctypes.c_char.from_buffer(self._memory))
 
     @classmethod
-    def make(cls, path: Path) -> RobustMutex:
+    def create(cls, path: Path) -> RobustMutex:
         """Create a new, unlocked mutex at ``path``, atomically replacing any existing file."""
         new = path.with_suffix(".new-mutex")
         new.write_bytes(bytes(mmap.PAGESIZE))
@@ -56,7 +56,7 @@ class RobustMutex:
         """Lock the mutex. It stays locked until this thread exits or its process is killed."""
         _threads.pthread_mutex_lock(self._mutex)
 
-    def outlives(self, seconds: float) -> bool:
+    def wait_for_holder_death(self, seconds: float) -> bool:
         """Wait up to ``seconds`` for the mutex's holder to die. Return True if it is dead, and False otherwise."""
         deadline = time.monotonic() + seconds
         error = self._lock_until(deadline)
@@ -77,4 +77,4 @@ class RobustMutex:
         else:  # musl, or glibc before 2.30: a jump of the wall clock affects this one wait
             lock = partial(_threads.pthread_mutex_timedlock, self._mutex)
             deadline += time.clock_gettime(time.CLOCK_REALTIME) - time.monotonic()
-        return int(lock(ctypes.byref(_Until(int(deadline), int(deadline % 1 * 1e9)))))
+        return int(lock(ctypes.byref(_Timespec(int(deadline), int(deadline % 1 * 1e9)))))

@@ -31,7 +31,7 @@ PIDFD_OPEN = 434
 """The number of the ``pidfd_open`` system call. Conda's Python has no `os.pidfd_open`."""
 
 
-def make_swept(folder: Path, until: int) -> None:
+def create_swept_directory(folder: Path, until: int) -> None:
     """Create a private directory that is removed when the process with the PID ``until`` exits."""
     folder.mkdir(mode=0o700)
     lock = claim(folder, until)

@@ -27,18 +27,21 @@ from rayrdma.actors.ray_support.fork_server import ForkServer
 from rayrdma.model.errors import EnvironmentProblem
 
 OBJECT_STORE_BYTES = 128 * 2**20
-RETRIES = {"RAY_core_worker_internal_heartbeat_ms": "50", "RAY_task_actor_unavailable_retry_delay_base_ms": "10"}
+FAST_RETRY_ENVIRONMENT = {
+    "RAY_core_worker_internal_heartbeat_ms": "50",
+    "RAY_task_actor_unavailable_retry_delay_base_ms": "10",
+}
 """Settings that make Ray check for calls to retry every 50 ms instead of every second, so that actors are reachable
 again soon after a kill.
 
 They are passed as environment variables, because Ray ignores an unknown variable. An unknown setting passed to
 `ray.init` would be fatal.
 """
-PATIENCE = 5
+MAX_CONNECTION_ATTEMPTS = 5
 """The number of connection attempts, one per second, that Ray makes to a cluster that rejects this process. Ray's
 default is 20.
 """
-RUNNING = "auto"
+AUTO_ADDRESS = "auto"
 """The special address that stands for the Ray cluster that this user has started on this host."""
 
 # The reaper's program. It waits for EOF on its standard input, which comes when the driver closes the pipe or exits for
@@ -86,7 +89,7 @@ class Reaper:
     """
 
     def __init__(self, folder: str) -> None:
-        read_end, self._tell = os.pipe()
+        read_end, self._pipe = os.pipe()
         self._ended, ends = os.pipe()
         try:
             subprocess.run(  # returns at once; the reaper keeps running in the background
@@ -101,13 +104,13 @@ class Reaper:
             os.close(read_end)
             os.close(ends)
 
-    def tell(self, raylet: int) -> None:
+    def set_raylet_pid(self, raylet: int) -> None:
         """Send the raylet's PID to the reaper, so that it also removes the semaphores of that raylet's channels."""
-        os.write(self._tell, str(raylet).encode())
+        os.write(self._pipe, str(raylet).encode())
 
     def close(self) -> None:
         """Start the cleanup and wait until it has finished."""
-        os.close(self._tell)
+        os.close(self._pipe)
         os.read(self._ended, 1)
         os.close(self._ended)
 
@@ -143,22 +146,22 @@ def _connected(address: str | None, object_store_bytes: int) -> Iterator[bool]:
     address = address or os.environ.get("RAY_ADDRESS")
     if address:
         try:
-            knock(found := _current_cluster() if address == RUNNING else address)
-            with ray_private.replaced({ray_private.CONNECTION_TRIES: PATIENCE}):
+            check_listening(found := _current_cluster() if address == AUTO_ADDRESS else address)
+            with ray_private.replaced({ray_private.CONNECTION_TRIES: MAX_CONNECTION_ATTEMPTS}):
                 _connect(address=found)
         except (OSError, RuntimeError, ValueError, RayError) as error:
             if "AuthenticationError" in f"{type(error)} {error.__cause__}":
-                where = "on this host" if address == RUNNING else f"at {address}"
+                where = "on this host" if address == AUTO_ADDRESS else f"at {address}"
                 raise EnvironmentProblem(
                     f"the Ray cluster {where} refuses this process; set RAY_AUTH_MODE=token, and set "
                     "RAY_AUTH_TOKEN_PATH to a file with the cluster's token unless it is in ~/.ray/auth_token"
                 ) from error
-            if address == RUNNING:
+            if address == AUTO_ADDRESS:
                 raise EnvironmentProblem(
                     "you have no Ray cluster running on this host; specify a cluster with --address or RAY_ADDRESS"
                 ) from error
             raise EnvironmentProblem(
-                f"no Ray answers at {address} ({_line(error)}); start one there (ray start --head), or use another "
+                f"no Ray answers at {address} ({_one_line_reason(error)}); start one there (ray start --head), or use another "
                 "address; without --address and RAY_ADDRESS, a run starts a private Ray"
             ) from error
         try:
@@ -166,7 +169,7 @@ def _connected(address: str | None, object_store_bytes: int) -> Iterator[bool]:
         finally:
             ray.shutdown()
         return
-    with _own_ray(max(OBJECT_STORE_BYTES, 2 * object_store_bytes)):
+    with _private_ray(max(OBJECT_STORE_BYTES, 2 * object_store_bytes)):
         yield True
 
 
@@ -184,7 +187,9 @@ def _current_cluster() -> str:
     for file in folder / "ray_current_cluster", *folder.glob("session_latest/gcs_server_port_*"):
         with contextlib.suppress(OSError):
             if file.stat().st_uid == os.getuid() and (content := file.read_text().strip()):
-                knock(address := f"{ray.util.get_node_ip_address()}:{content}" if content.isdecimal() else content)
+                check_listening(
+                    address := f"{ray.util.get_node_ip_address()}:{content}" if content.isdecimal() else content
+                )
                 return address
     raise ConnectionError(f"{folder} records no reachable Ray cluster of this user")
 
@@ -203,7 +208,7 @@ def _connect(**options: Any) -> None:
 
 
 @contextlib.contextmanager
-def _own_ray(object_store_bytes: int) -> Iterator[None]:
+def _private_ray(object_store_bytes: int) -> Iterator[None]:
     try:
         folder = tempfile.mkdtemp(prefix="rayrdma-")
     except OSError as error:
@@ -212,11 +217,11 @@ def _own_ray(object_store_bytes: int) -> Iterator[None]:
         ) from error
     reaper = Reaper(folder)
     server = ForkServer(folder)
-    retries = {name: value for name, value in RETRIES.items() if name not in os.environ}
+    retries = {name: value for name, value in FAST_RETRY_ENVIRONMENT.items() if name not in os.environ}
     os.environ.update(retries)
     ours = [*retries, *_authenticate(folder)]
     try:
-        with _small():
+        with _minimal_ray():
             try:
                 server.start()
                 _connect(
@@ -226,9 +231,9 @@ def _own_ray(object_store_bytes: int) -> Iterator[None]:
                     _temp_dir=folder,
                 )
             except Exception as error:
-                raise EnvironmentProblem(f"Ray could not be started on this host: {_line(error)}") from error
+                raise EnvironmentProblem(f"Ray could not be started on this host: {_one_line_reason(error)}") from error
             if raylet := _raylet(folder):
-                reaper.tell(raylet)
+                reaper.set_raylet_pid(raylet)
             try:
                 yield
             finally:
@@ -250,7 +255,7 @@ def _raylet(folder: str) -> int | None:
     return None
 
 
-def _small() -> contextlib.AbstractContextManager[None]:
+def _minimal_ray() -> contextlib.AbstractContextManager[None]:
     """Return a context that slims down a Ray started inside it, by patches for which Ray has no public options.
 
     Workers are forked from a server. The log monitor, the autoscaler and usage reporting do not run. Serializing the
@@ -258,7 +263,7 @@ def _small() -> contextlib.AbstractContextManager[None]:
     """
     values: dict[str, Any] = {
         ray_private.START_DASHBOARD: lambda *_, **__: ("", None),
-        ray_private.DASHBOARD_LACKS: ImportError,
+        ray_private.DASHBOARD_DEPENDENCY_ERROR: ImportError,
         ray_private.ADD_SERIALIZERS: lambda _: None,
     }
     parameters = ray_private.find(ray_private.NODE_PARAMETERS)
@@ -291,14 +296,14 @@ _TOKEN = secrets.token_hex(32)
 """The authentication token. There is one per process, because Ray caches the first token that it reads."""
 
 
-def knock(address: str) -> None:
+def check_listening(address: str) -> None:
     """Raise OSError if nothing listens at ``host:port``. Ray itself would retry forever."""
     host, _, port = address.rpartition("//")[2].rpartition(":")
     if port.isdecimal():
         socket.create_connection((host.strip("[]"), int(port)), timeout=5).close()
 
 
-def lost(what: str, error: RayError) -> EnvironmentProblem:
+def ray_lost_error(what: str, error: RayError) -> EnvironmentProblem:
     """Return a one-line error that says that Ray lost ``what`` when an actor or a node died, on which node, and why."""
     text = str(error).strip()
     machine = re.search(r"\bip(?: address)?[ :=]+([\da-f]*[.:][\da-f.:]+)", text, re.IGNORECASE)
@@ -308,7 +313,7 @@ def lost(what: str, error: RayError) -> EnvironmentProblem:
     return EnvironmentProblem(f"Ray lost {what}{f' on {machine[1]}' if machine else ''}: {why.split('. ')[0]}")
 
 
-def _line(error: BaseException) -> str:
+def _one_line_reason(error: BaseException) -> str:
     """Return the reason for an error in one line. If Ray's message quotes a log, take the reason from that log."""
     first, *rest = (line.strip() for line in (str(error).strip() or type(error).__name__).splitlines())
     logged = [entry["text"] for line in rest if (entry := _LOGGED_ERROR.match(line))]

@@ -103,7 +103,7 @@ def serve(listener: socket.socket) -> list[str]:
     return list(arguments)
 
 
-def ask(folder: str) -> None:
+def request_fork(folder: str) -> None:
     """Ask the fork server to start a worker in place of this process.
 
     Raises:
@@ -129,6 +129,6 @@ if __name__ == "__main__":
     else:
         (folder,) = (value for name, _, value in (word.partition("=") for word in sys.argv) if name == "--temp-dir")
         try:
-            ask(folder)
+            request_fork(folder)
         except OSError:
             os.execv(sys.executable, [sys.executable, "-P", "-m", PROGRAM, *sys.argv[1:]])

@@ -23,15 +23,15 @@ from ray.util.client import ray as client
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports.endpoints import host_and_port
 
-REFUSED, SILENT = 2.0, 10.0
+HEAD_REFUSED_TIMEOUT_S, HEAD_SILENT_TIMEOUT_S = 2.0, 10.0
 """Seconds after which the head counts as lost: the first if its host refuses connections, the second if it is silent.
 """
-PATIENCE = 0.3
+HEAD_CONNECT_TIMEOUT_S = 0.3
 """Seconds to wait for the head to accept one connection."""
-FRESH, STALE = 0.1, 5.0
+PROBE_SUCCESS_TTL_S, PROBE_FAILURE_TTL_S = 0.1, 5.0
 """Seconds for which the result of a probe stays valid: the first for a successful probe, the second for a failed one.
 """
-LOOK = 1.0
+HEAD_PROBE_INTERVAL_S = 1.0
 """Seconds between two probes of the head while waiting for an actor's result."""
 LOCAL_ERRORS = errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM
 """Errors of a connection attempt that mean that this process or its host has run out of a resource."""
@@ -52,27 +52,30 @@ class Head:
 
     def __init__(self, address: str) -> None:
         self._address = address
-        self._answered = self._missed = self._since = self._told = -math.inf
-        self._patience = SILENT
-        self._comes_back: bool | None = None
+        self._answered = self._missed = self._since = self._logged_at = -math.inf
+        self._patience = HEAD_SILENT_TIMEOUT_S
+        self._fault_tolerant: bool | None = None
 
-    def answers(self) -> bool:
+    def is_reachable(self) -> bool:
         """Probe the head's port once, and return whether the head is reachable."""
         if not self._address:
             return True
         try:
-            socket.create_connection(host_and_port(self._address), PATIENCE).close()
+            socket.create_connection(host_and_port(self._address), HEAD_CONNECT_TIMEOUT_S).close()
         except OSError as error:
             if error.errno in LOCAL_ERRORS:  # the attempt never left this host, so assume that the head is up
                 return True
             now = time.monotonic()
-            if now > self._missed + STALE or self._answered > self._missed:
+            if now > self._missed + PROBE_FAILURE_TTL_S or self._answered > self._missed:
                 self._since = now
-            self._missed, self._patience = now, REFUSED if isinstance(error, ConnectionRefusedError) else SILENT
+            self._missed, self._patience = (
+                now,
+                HEAD_REFUSED_TIMEOUT_S if isinstance(error, ConnectionRefusedError) else HEAD_SILENT_TIMEOUT_S,
+            )
             return False
         self._answered = time.monotonic()
-        if self._comes_back is None:
-            self._comes_back = _is_fault_tolerant()
+        if self._fault_tolerant is None:
+            self._fault_tolerant = _is_fault_tolerant()
         return True
 
     def check(self) -> bool:
@@ -84,24 +87,24 @@ class Head:
         Raises:
             HeadLost: the head has been unreachable for several seconds and cannot recover.
         """
-        if self.answers():
+        if self.is_reachable():
             return True
-        if self._comes_back is not False or self._missed < self._since + self._patience:
+        if self._fault_tolerant is not False or self._missed < self._since + self._patience:
             return False
         lost = HeadLost(
             f"Ray's head at {self._address} has not answered for {self._patience:g} s, and replicated actors without "
             "storage are lost with it; restart Ray, and then this program"
         )
         # Log once per outage, because Ray waits for its head before it prints an uncaught exception.
-        if self._told < self._since:
-            self._told = self._missed
+        if self._logged_at < self._since:
+            self._logged_at = self._missed
             logger.error("%s", lost)
         raise lost
 
-    def expect(self) -> None:
+    def wait_until_reachable(self) -> None:
         """Wait until the head is reachable, or raise HeadLost."""
-        while time.monotonic() > self._answered + FRESH and not self.check():
-            time.sleep(FRESH)
+        while time.monotonic() > self._answered + PROBE_SUCCESS_TTL_S and not self.check():
+            time.sleep(PROBE_SUCCESS_TTL_S)
 
 
 def head() -> Head:
@@ -120,9 +123,9 @@ def _head(address: str, worker: str) -> Head:
 def get(answer: ray.ObjectRef, timeout: float | None = None) -> Any:
     """Call `ray.get`, but raise HeadLost if the head is lost, because nothing would then report the actor's death."""
     deadline = time.monotonic() + (math.inf if timeout is None else timeout)
-    while (left := deadline - time.monotonic()) > LOOK:
+    while (left := deadline - time.monotonic()) > HEAD_PROBE_INTERVAL_S:
         try:
-            return ray.get(answer, timeout=LOOK)
+            return ray.get(answer, timeout=HEAD_PROBE_INTERVAL_S)
         except GetTimeoutError as error:
             # The actor's method raised this error; our own wait did not time out.
             if type(error) is not GetTimeoutError:

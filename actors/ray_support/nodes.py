@@ -24,7 +24,7 @@ from rayrdma.model.errors import EnvironmentProblem
 NAMESPACE = "rayrdma"
 
 
-def this_machine() -> str:
+def this_node_id() -> str:
     """Return the id of the Ray node on which this process runs."""
     return ray.get_runtime_context().get_node_id()  # type: ignore[no-any-return]
 
@@ -53,7 +53,7 @@ def raylet() -> int:
 
 def addresses() -> dict[str, str]:
     """Return the IP address of every live Ray node, by node id."""
-    head().expect()
+    head().wait_until_reachable()
     return {node["NodeID"]: node["NodeManagerAddress"] for node in ray.nodes() if node["Alive"]}
 
 
@@ -62,13 +62,13 @@ def draining() -> set[str]:
     return set((find(DRAINING_NODES) or dict)())
 
 
-def _staying() -> list[Node]:
-    head().expect()
+def _nodes_not_draining() -> list[Node]:
+    head().wait_until_reachable()
     nodes, leaving = ray.nodes(), draining()
     return [node for node in nodes if node["NodeID"] not in leaving]
 
 
-def answers(node: Node, patience: float = 1.5) -> bool:
+def is_node_reachable(node: Node, patience: float = 1.5) -> bool:
     """Return whether a node's Ray port accepts a connection in time. The default timeout tolerates one lost packet."""
     try:
         socket.create_connection((node["NodeManagerAddress"], node["NodeManagerPort"]), patience).close()
@@ -77,23 +77,23 @@ def answers(node: Node, patience: float = 1.5) -> bool:
     return True
 
 
-def machines_with(needs: Needs) -> Iterator[str]:
+def nodes_satisfying(needs: Needs) -> Iterator[str]:
     """Yield the ids of the reachable nodes that satisfy ``needs``: the local node first, then the others by address."""
-    return needs.among(_staying(), this_machine(), answers)
+    return needs.among(_nodes_not_draining(), this_node_id(), is_node_reachable)
 
 
-def first_machines(count: int | None = None, needs: Needs = ANY) -> tuple[str, ...]:
+def first_nodes(count: int | None = None, needs: Needs = ANY) -> tuple[str, ...]:
     """Return the ids of the first ``count`` reachable nodes that satisfy ``needs``, or of all if ``count`` is None.
 
     Raises:
         UsageError: there are fewer than ``count`` such nodes.
     """
-    here = this_machine()  # this call also starts Ray if necessary, which ray.nodes() does not
-    return needs.first(count, _staying(), here, answers)
+    here = this_node_id()  # this call also starts Ray if necessary, which ray.nodes() does not
+    return needs.first(count, _nodes_not_draining(), here, is_node_reachable)
 
 
 @contextlib.contextmanager
-def naming_lost(machines: Collection[str], what: str) -> Iterator[None]:
+def explain_lost_nodes(machines: Collection[str], what: str) -> Iterator[None]:
     """Replace an error in the ``with`` block by a clearer one if one of the given nodes has died.
 
     Raises:
@@ -109,15 +109,15 @@ def naming_lost(machines: Collection[str], what: str) -> Iterator[None]:
         raise
 
 
-def on(machine: str) -> dict[str, Any]:
+def pinned_actor_options(machine: str) -> dict[str, Any]:
     """Return the Ray options for a detached, named actor that may run only on the given node."""
     affinity = NodeAffinitySchedulingStrategy(machine, soft=False)
     return {"namespace": NAMESPACE, "lifetime": "detached", "get_if_exists": True, "scheduling_strategy": affinity}
 
 
-def named() -> set[str]:
+def actor_names() -> set[str]:
     """Return the names of all Ray actors in this package's namespace."""
-    head().expect()
+    head().wait_until_reachable()
     return {actor["name"] for actor in list_named_actors(all_namespaces=True) if actor["namespace"] == NAMESPACE}
 
 
@@ -130,13 +130,13 @@ def actors_of(name: str, parts: str) -> dict[str, Any]:
     """
     pattern = re.compile(re.escape(name) + parts)
     found = {}
-    for actor in sorted(filter(pattern.fullmatch, named())):
+    for actor in sorted(filter(pattern.fullmatch, actor_names())):
         with contextlib.suppress(ValueError):  # the actor died permanently after it was listed
             found[actor] = ray.get_actor(actor, namespace=NAMESPACE)
     return found
 
 
-def was_here() -> bool:
+def was_restarted() -> bool:
     """Return whether Ray has restarted the current actor."""
     with warnings.catch_warnings():
         warnings.simplefilter("ignore")  # Ray warns here about its own internal calls

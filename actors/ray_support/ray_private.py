@@ -29,7 +29,7 @@ WORKER_PROGRAM = "ray._private.workers.default_worker"
 longer to start.
 """
 START_DASHBOARD = "ray._private.services.start_api_server"
-DASHBOARD_LACKS = "ray._private.utils.get_dashboard_dependency_error"
+DASHBOARD_DEPENDENCY_ERROR = "ray._private.utils.get_dashboard_dependency_error"
 """If Ray lacks these two names, a Ray that we start comes up more slowly, because it loads processes and modules for a
 dashboard that is turned off.
 """

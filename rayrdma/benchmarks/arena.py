@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Any
 
-from rayrdma.actors.process.live_process import Clockwork, LiveProcess, WriteAll, kill_this_process
+from rayrdma.actors.process.live_process import CrashCountdown, LiveProcess, WriteAll, kill_this_process
 from rayrdma.model.operations import READ, WRITE
 from rayrdma.model.permissions import everyone
 from rayrdma.model.protocol import Protocol
@@ -24,11 +24,11 @@ from rayrdma.transports.direct import Direct, Plain
 MEMORIES = 3
 PAYLOAD = b"x" * 64
 BURSTS = 300
-SETS = 16
-DECISION = f"Protected Memory Paxos decision, {MEMORIES} shm memories"
+MEMORY_SETS = 16
+DECISION_ROW_NAME = f"Protected Memory Paxos decision, {MEMORIES} shm memories"
 
 
-class Alone:
+class NoPeers:
     """A stub for the inbox, outbox and failure detector of a process that has no peers."""
 
     leader = 0
@@ -57,19 +57,19 @@ def lone_process(
     protocol: type[Protocol] = ProtectedMemoryPaxos,
 ) -> LiveProcess:
     """Return process 0 of ``n``, with stubs in place of its peers, ready to run one protocol instance."""
-    alone: Any = Alone()
+    alone: Any = NoPeers()
     return LiveProcess(
         0, n, {region.name: region for region in regions}, connections, "bench", instance=instance, epoch_ns=0,
         protocol=protocol, inbox=alone, outbox=alone, omega=alone, fans=fans,
-        clockwork=Clockwork(None, kill_this_process), identity=identity, trace=False,
+        clockwork=CrashCountdown(None, kill_this_process), identity=identity, trace=False,
     )  # fmt: skip
 
 
-class Arena:
+class ShmFixture:
     """The fixture of the shm benchmarks.
 
-    It holds `SETS` sets of three memories to decide on, one more memory for single reads and writes, and three raw
-    memory mappings as the baseline.
+    It holds `MEMORY_SETS` sets of three memories to decide on, one more memory for single reads and writes, and three
+    raw memory mappings as the baseline.
     """
 
     def __init__(self, folder: str, protocol: type[Protocol] = ProtectedMemoryPaxos, written: str = SLOTS) -> None:
@@ -82,7 +82,7 @@ class Arena:
         self.signer = Signer(0)
         self.identity = Identity(self.signer, Verifier({0: self.signer.public}))
         self._sets = []
-        for number in range(SETS):
+        for number in range(MEMORY_SETS):
             segments = [
                 Segment.create(f"{folder}/memory-{number}-{i}", self._n, self._regions) for i in range(MEMORIES)
             ]
@@ -112,14 +112,14 @@ class Arena:
 
 
 @contextlib.contextmanager
-def in_arena(*what: Any) -> Iterator[Arena]:
-    """Yield an `Arena` in a temporary shared-memory directory. The arguments are passed on to `Arena`."""
-    with shared_folder() as folder:
-        yield Arena(folder, *what)
+def shm_fixture(*what: Any) -> Iterator[ShmFixture]:
+    """Yield an `ShmFixture` in a temporary shared-memory directory. The arguments are passed on to `ShmFixture`."""
+    with temporary_shm_directory() as folder:
+        yield ShmFixture(folder, *what)
 
 
 @contextlib.contextmanager
-def shared_folder() -> Iterator[str]:
+def temporary_shm_directory() -> Iterator[str]:
     """Yield a temporary shared-memory directory, which is removed on exit and also if this process is killed."""
     from rayrdma.actors.process.sweeper import claim
     from rayrdma.actors.ray_support.cluster import Reaper

@@ -19,23 +19,23 @@ from rayrdma.simulator.kernel import Kernel
 from rayrdma.simulator.schedule import Jitter
 from rayrdma.transports import SHARED_MEMORY
 
-from .arena import BURSTS, DECISION, MEMORIES, PAYLOAD, in_arena
+from .arena import BURSTS, DECISION_ROW_NAME, MEMORIES, PAYLOAD, shm_fixture
 from .explorer import explorer
 from .figures import Bench, Figure, against, figure
 
-Tell = Callable[[str, int, int], None]
+BenchProgress = Callable[[str, int, int], None]
 """A progress callback. Its arguments are the current part's name, the number of finished parts, and the total."""
 PARTS = 7
 
 
-def run_bench(tell: Tell = lambda what, done, parts: None) -> Bench:
+def run_bench(tell: BenchProgress = lambda what, done, parts: None) -> Bench:
     """Run all benchmarks of the suite, and report progress through ``tell``.
 
     Raises:
         EnvironmentProblem: shared memory or Ray is unavailable.
     """
     from .byzantine import backup, fast_path  # imported lazily, because these modules import Ray
-    from .carriers import carriers, direct_call, take_over
+    from .carriers import carriers, direct_call, measure_failover
     from .log import log
 
     tell("simulator", 0, PARTS)
@@ -44,14 +44,14 @@ def run_bench(tell: Tell = lambda what, done, parts: None) -> Bench:
     figures += explorer()
     tell("shared memory", 2, PARTS)
     figures += shared_memory()
-    decision = next(figure for figure in figures if figure.name == DECISION)
+    decision = next(figure for figure in figures if figure.name == DECISION_ROW_NAME)
     figures += signed_decision()
     tell("the log", 3, PARTS)
     figures += log()
     tell("channels, calls and messages", 4, PARTS)
     figures += carriers(decision) + direct_call()
     tell("failover", 5, PARTS)
-    figures.append(take_over())
+    figures.append(measure_failover())
     tell("Byzantine protocols", 6, PARTS)
     figures += fast_path() + backup()
     return Bench(figures, versions())
@@ -88,7 +88,7 @@ def shared_memory(bursts: int = BURSTS) -> list[Figure]:
         raise EnvironmentProblem("the shm transport needs /dev/shm, which does not exist on this host")
     decisions, copies, writes, reads = [], [], [], []
     clock = time.perf_counter_ns
-    with in_arena() as arena:
+    with shm_fixture() as arena:
         for instance in range(1, bursts + 1):
             for process in arena.processes(instance):
                 process.begin("a value of some bytes")
@@ -108,7 +108,7 @@ def shared_memory(bursts: int = BURSTS) -> list[Figure]:
     bare = figure("64 bytes copied into three mappings", copies)
     return [
         bare,
-        against(figure(DECISION, decisions), bare.name, bare),
+        against(figure(DECISION_ROW_NAME, decisions), bare.name, bare),
         figure("shm write, 64 bytes, one memory", writes),
         figure("shm read, 64 bytes, one memory", reads),
     ]
@@ -122,7 +122,7 @@ def signed_decision(bursts: int = BURSTS // 3) -> list[Figure]:
     signed, crash, signatures = [], [], []
     value = "a value of some bytes"
     clock = time.perf_counter_ns
-    with in_arena() as plain, in_arena(CheapQuorum, LEADERS) as byzantine:
+    with shm_fixture() as plain, shm_fixture(CheapQuorum, LEADERS) as byzantine:
         statement = ENCODE(plain.identity.signatures(1).sign(VAL, value))
         for instance in range(1, bursts + 1):
             pairs = zip(plain.processes(instance), byzantine.processes(instance), strict=True)
@@ -136,7 +136,7 @@ def signed_decision(bursts: int = BURSTS // 3) -> list[Figure]:
                 start = clock()
                 plain.signer.sign(statement)
                 signatures.append(clock() - start)
-    signature, paxos = figure("one Ed25519 signature", signatures), figure(DECISION, crash)
+    signature, paxos = figure("one Ed25519 signature", signatures), figure(DECISION_ROW_NAME, crash)
     both = Figure(
         f"two decisions of {ProtectedMemoryPaxos.name} and one signature", 2 * paxos.p50 + signature.p50, None, "us"
     )

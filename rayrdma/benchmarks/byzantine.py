@@ -19,8 +19,8 @@ from .figures import Figure, against, figure
 
 ROUNDS = 150
 BACKUP_ROUNDS = 20
-SIZES = (3, 5, 7)
-SECOND = 1e9
+GROUP_SIZES = (3, 5, 7)
+SECOND_NS = 1e9
 
 
 class OneSignature(Protocol):
@@ -42,7 +42,9 @@ def fast_path(rounds: int = ROUNDS) -> list[Figure]:
     """
     with ray_session():
         paxos, cheap, signature = (
-            figure(f"{what}, on Ray", [_leaders(observation) for observation in _rounds(protocol, 3, rounds)])
+            figure(
+                f"{what}, on Ray", [_leader_decision_ns(observation) for observation in _rounds(protocol, 3, rounds)]
+            )
             for what, protocol in (
                 ("Protected Memory Paxos decision", ProtectedMemoryPaxos),
                 ("Cheap Quorum decision", CheapQuorum),
@@ -54,17 +56,17 @@ def fast_path(rounds: int = ROUNDS) -> list[Figure]:
 
 
 def backup(rounds: int = BACKUP_ROUNDS) -> list[Figure]:
-    """Measure Robust Backup(Paxos) for each group size in `SIZES`.
+    """Measure Robust Backup(Paxos) for each group size in `GROUP_SIZES`.
 
     The time to the first decision and the number of signatures are measured on Ray over shm. The number of messages and
     the bytes written come from the simulator.
     """
     figures = []
     with ray_session():
-        for n in SIZES:
+        for n in GROUP_SIZES:
             observed = _rounds(RobustBackupPaxos, n, rounds)
             name = f"Robust Backup(Paxos), n = {n}:"
-            times = [min(decided.time for decided in observation.decisions) * SECOND for observation in observed]
+            times = [min(decided.time for decided in observation.decisions) * SECOND_NS for observation in observed]
             signatures = [sum(created for created, _ in observation.signatures.values()) for observation in observed]
             messages, written = _simulated(n)
             figures += [
@@ -81,9 +83,9 @@ def _rounds(protocol: type[Protocol], n: int, rounds: int) -> list[Observation]:
         return [coordinator.run_round(instance) for instance in range(1, rounds + 1)]
 
 
-def _leaders(observation: Observation) -> float:
+def _leader_decision_ns(observation: Observation) -> float:
     """Return the time that process 0, the leader, took to decide, in nanoseconds."""
-    return next(decided.time for decided in observation.decisions if decided.process == 0) * SECOND
+    return next(decided.time for decided in observation.decisions if decided.process == 0) * SECOND_NS
 
 
 def _simulated(n: int) -> tuple[int, int]:

@@ -11,25 +11,28 @@ from inspect import iscoroutinefunction
 from itertools import chain
 from typing import Any
 
-from rayrdma.actors.laboratory.call_benchmark import MANY, Contender
+from rayrdma.actors.laboratory.call_benchmark import CONCURRENT_CALLS, Contender
 
 from .figures import Figure, against, figure
 
-CALLERS = 1, 8, 100
-SECONDS = 0.3
+CALLER_COUNTS = 1, 8, 100
+BURST_S = 0.3
 """The length of one burst of calls to one contender, in seconds."""
-TURNS = 4
+BURSTS_PER_CONTENDER = 4
 """The number of bursts per contender. The contenders alternate, because the host's speed varies over time."""
-BEFORE = 0.5
-"""Seconds for which `lose` increments the counter before it kills the leader."""
-AFTER = 1.0
-"""The minimum number of seconds for which `lose` keeps incrementing the counter after the kill."""
-PATIENCE = 30.0
+BEFORE_KILL_S = 0.5
+"""Seconds for which `measure_kill` increments the counter before it kills the leader."""
+AFTER_KILL_S = 1.0
+"""The minimum number of seconds for which `measure_kill` keeps incrementing the counter after the kill."""
+CONTENDER_CALL_TIMEOUT_S = 30.0
 """The timeout for a call to a contender, in seconds."""
 
 
 def time_calls(
-    contenders: Sequence[Contender], runner: asyncio.Runner, callers: Sequence[int] = CALLERS, seconds: float = SECONDS
+    contenders: Sequence[Contender],
+    runner: asyncio.Runner,
+    callers: Sequence[int] = CALLER_COUNTS,
+    seconds: float = BURST_S,
 ) -> list[Figure]:
     """Measure each contender's writes and reads for each number of ``callers``. The first contender is the baseline."""
     for each in contenders:  # warm up, because each caller connects on its first call
@@ -38,14 +41,14 @@ def time_calls(
     for count in callers:
         label = f"{count} caller{'s' * (count > 1)}"
         adds, gets = {each.name: each.add for each in contenders}, {each.name: each.get for each in contenders}
-        figures += by_turns(f"a call, {label}", adds, runner, count, seconds)
-        figures += by_turns(f"a read, {label}", gets, runner, count, seconds)
+        figures += measure_alternately(f"a call, {label}", adds, runner, count, seconds)
+        figures += measure_alternately(f"a read, {label}", gets, runner, count, seconds)
     if many := {each.name: each.add_many for each in contenders if each.add_many is not None}:
-        figures += by_turns(f"{MANY} calls at once", many, runner, 1, seconds, MANY)
+        figures += measure_alternately(f"{CONCURRENT_CALLS} calls at once", many, runner, 1, seconds, CONCURRENT_CALLS)
     return figures
 
 
-def by_turns(
+def measure_alternately(
     what: str,
     asks: Mapping[str, Callable[[], Any]],
     runner: asyncio.Runner,
@@ -64,7 +67,7 @@ def by_turns(
         calls: the number of calls that one invocation of a function makes.
     """
     times: dict[str, list[int]] = {name: [] for name in asks}
-    for _ in range(TURNS):
+    for _ in range(BURSTS_PER_CONTENDER):
         for name, ask in asks.items():
             times[name] += burst(ask, callers, seconds, runner)
     unit, scale = ("us", 1e-3) if calls == 1 else ("ms", 1e-6)
@@ -105,7 +108,7 @@ def burst(ask: Callable[[], Any], callers: int, seconds: float, runner: asyncio.
         return list(chain(*pool.map(call, range(callers))))
 
 
-def lose(one: Contender, runner: asyncio.Runner) -> list[Figure]:
+def measure_kill(one: Contender, runner: asyncio.Runner) -> list[Figure]:
     """Kill a contender's leader while one caller increments the counter.
 
     Returns:
@@ -116,20 +119,20 @@ def lose(one: Contender, runner: asyncio.Runner) -> list[Figure]:
         return runner.run(ask()) if iscoroutinefunction(ask) else ask()
 
     def kill() -> int:
-        time.sleep(BEFORE)
+        time.sleep(BEFORE_KILL_S)
         one.kill()
         return acknowledged
 
     acknowledged: int = wait_for(one.get)
     lost, longest = 0, 0.0
     with ThreadPoolExecutor(1) as pool:
-        killing, deadline = pool.submit(kill), time.perf_counter() + BEFORE + AFTER
+        killing, deadline = pool.submit(kill), time.perf_counter() + BEFORE_KILL_S + AFTER_KILL_S
         while (start := time.perf_counter()) < deadline or not killing.done():
             try:
                 value = wait_for(one.add)
                 acknowledged += 1
             except OSError:
-                value = patiently(lambda: wait_for(one.get))
+                value = retry_until_timeout(lambda: wait_for(one.get))
             longest = max(longest, time.perf_counter() - start)
             lost = max(lost, acknowledged - value)
     lost_calls = Figure(f"answered calls lost by kill -9: {one.name}", lost, None, "")
@@ -139,13 +142,13 @@ def lose(one: Contender, runner: asyncio.Runner) -> list[Figure]:
     ]
 
 
-def patiently(ask: Callable[[], Any]) -> Any:
+def retry_until_timeout(ask: Callable[[], Any]) -> Any:
     """Call ``ask`` and return its result, retrying for as long as it raises OSError.
 
     Raises:
-        OSError: the call still failed after `PATIENCE` seconds.
+        OSError: the call still failed after `CONTENDER_CALL_TIMEOUT_S` seconds.
     """
-    deadline = time.monotonic() + PATIENCE
+    deadline = time.monotonic() + CONTENDER_CALL_TIMEOUT_S
     while True:
         try:
             return ask()

@@ -16,8 +16,8 @@ from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
 from .figures import Figure, against, figure
 
 SAMPLES = 1000
-LEADERS = 8
-TAKE_OVERS = 2
+FAILOVER_PROCESSES = 8
+FAILOVER_RUNS = 2
 
 
 def carriers(decision: Figure, samples: int = SAMPLES) -> list[Figure]:
@@ -47,23 +47,23 @@ def direct_call(calls: int = SAMPLES) -> list[Figure]:
     return [total, *(against(figure(f"direct call, {stage}", stages[stage]), "all of it", total) for stage in stages)]
 
 
-def take_over() -> Figure:
+def measure_failover() -> Figure:
     """Measure failover: the time from killing the leader to the next decision of a surviving process."""
     with ray_session():
-        times = [nanoseconds for _ in range(TAKE_OVERS) for nanoseconds in take_over_times()]
+        times = [nanoseconds for _ in range(FAILOVER_RUNS) for nanoseconds in failover_times()]
     return figure("take-over, from kill -9 of the leader to the next decision", times, "ms", 1e-6)
 
 
-def take_over_times() -> list[int]:
+def failover_times() -> list[int]:
     """Kill successive leaders, and return the nanoseconds from each kill to a survivor's next decision.
 
     The times exclude the actor call that asks the coordinator to start the next round.
     """
-    scenario = Scenario(ProtectedMemoryPaxos, tuple(f"v{id}" for id in range(LEADERS)), 3, transport="shm")
+    scenario = Scenario(ProtectedMemoryPaxos, tuple(f"v{id}" for id in range(FAILOVER_PROCESSES)), 3, transport="shm")
     times = []
     with Coordinator.start(scenario) as coordinator:
         instance = 0
-        for leader in range(LEADERS - 1):
+        for leader in range(FAILOVER_PROCESSES - 1):
             instance += 1
             coordinator.run_round(instance)
             pid = coordinator.pids()[f"p{leader}"]

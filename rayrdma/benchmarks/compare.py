@@ -11,11 +11,17 @@ from pathlib import Path
 
 from rich.console import Console
 
-from rayrdma.actors.laboratory.call_benchmark import PROCESSES, called_actors, joined_actor, time_idle, time_starts
+from rayrdma.actors.laboratory.call_benchmark import (
+    REPLICA_COUNT,
+    actor_contenders,
+    joined_contender,
+    time_idle,
+    time_starts,
+)
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.results.result import versions
 
-from .calls import lose, time_calls
+from .calls import measure_kill, time_calls
 from .figures import Bench, Figure, against, figure
 from .raft import raft
 from .servers import SERVERS, servers
@@ -34,9 +40,9 @@ GUARANTEES = {
     "seconds",
     "etcd of three": "writes three copies of each call, here all to the same disk",
 }
-IDLE = f"of a processor, idle: {PROCESSES} plain Ray actors", "of a processor, idle: a replicated actor"
+IDLE_ROW_NAMES = f"of a processor, idle: {REPLICA_COUNT} plain Ray actors", "of a processor, idle: a replicated actor"
 PARTS = 5
-DISK = "/var/tmp"
+DURABLE_DIRECTORY = "/var/tmp"
 """The directory for durable data. /tmp is not used because it may be in RAM."""
 
 
@@ -50,10 +56,10 @@ def compare(tell: Callable[[str, int, int], None]) -> Bench:
     """
     tell("calls", 0, PARTS)
     with (
-        tempfile.TemporaryDirectory(dir=DISK) as folder,
+        tempfile.TemporaryDirectory(dir=DURABLE_DIRECTORY) as folder,
         ray_session(),
         asyncio.Runner() as runner,
-        called_actors(Path(folder, "objects")) as actors,
+        actor_contenders(Path(folder, "objects")) as actors,
         sqlite(Path(folder)) as lite,
         servers(Path(folder)) as others,
     ):
@@ -61,7 +67,7 @@ def compare(tell: Callable[[str, int, int], None]) -> Bench:
             figures = time_calls([*actors, syncobj, lite, *others], runner)
         tell("calls of joined actors", 1, PARTS)
         for leads in False, True:
-            with joined_actor(leads) as joined:
+            with joined_contender(leads) as joined:
                 figures += time_calls([actors[0], joined], runner, callers=(1,))[1::2]
         tell("starts", 2, PARTS)
         figures += starts()
@@ -70,16 +76,16 @@ def compare(tell: Callable[[str, int, int], None]) -> Bench:
         tell("kill -9", 4, PARTS)
         with raft(led_here=False) as syncobj:
             for each in *actors, syncobj, *others:
-                figures += lose(each, runner)
+                figures += measure_kill(each, runner)
     return Bench(figures, versions() | {"pysyncobj": version("pysyncobj")})
 
 
 def starts() -> list[Figure]:
     """Measure the start time and idle CPU use of a replicated actor, against the same number of plain actors."""
     plain_times, times = time_starts()
-    plain = figure(f"to start: {PROCESSES} plain Ray actors", plain_times, "ms", 1e-6)
-    replicated = figure(f"to start: a replicated actor of {PROCESSES} processes", times, "ms", 1e-6)
-    plain_idle, idle = (Figure(name, share, None, "%") for name, share in zip(IDLE, time_idle(), strict=True))
+    plain = figure(f"to start: {REPLICA_COUNT} plain Ray actors", plain_times, "ms", 1e-6)
+    replicated = figure(f"to start: a replicated actor of {REPLICA_COUNT} processes", times, "ms", 1e-6)
+    plain_idle, idle = (Figure(name, share, None, "%") for name, share in zip(IDLE_ROW_NAMES, time_idle(), strict=True))
     return [
         plain,
         against(replicated, "as many plain actors", plain),

@@ -7,7 +7,7 @@ import time
 from concurrent.futures import ProcessPoolExecutor
 from multiprocessing import get_context
 
-from rayrdma.clusters.room import processors
+from rayrdma.clusters.capacity import processors
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import PROTOCOLS
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
@@ -18,13 +18,13 @@ from rayrdma.simulator.watchdog import Watchdog
 from .figures import Figure, against
 
 STRATEGY = "random"
-TURNS = 9
+SCALING_SAMPLES = 9
 """The number of samples for one core and for two cores."""
-STRETCH = 0.3
+SCALING_SAMPLE_S = 0.3
 """The length of one such sample, in seconds."""
 
 
-def explorer(seconds: float = 0.4, turns: int = TURNS) -> list[Figure]:
+def explorer(seconds: float = 0.4, turns: int = SCALING_SAMPLES) -> list[Figure]:
     """Measure schedules per second for each protocol, for ``seconds`` each, and the speed-up from a second core."""
     each = [
         Figure(f"explorer, {protocol.name}, schedules a second", _rate(protocol, seconds), None, "1/s")
@@ -52,8 +52,8 @@ def _cores(turns: int) -> list[Figure]:
     alone, together = [], []
     with ProcessPoolExecutor(2, get_context("forkserver")) as workers:
         for turn in range(-1, turns):  # turn -1 starts the workers and is not counted
-            one = workers.submit(_stretch, STRETCH).result()
-            two = sum(future.result() for future in [workers.submit(_stretch, STRETCH) for _ in range(2)])
+            one = workers.submit(_worker_rate, SCALING_SAMPLE_S).result()
+            two = sum(future.result() for future in [workers.submit(_worker_rate, SCALING_SAMPLE_S) for _ in range(2)])
             if turn >= 0:
                 alone.append(one)
                 together.append(two)
@@ -62,7 +62,7 @@ def _cores(turns: int) -> list[Figure]:
     return [bare, against(Figure(f"{what} on two", statistics.median(together), None, "1/s"), bare.name, bare)]
 
 
-def _stretch(seconds: float) -> float:
+def _worker_rate(seconds: float) -> float:
     """Explore Protected Memory Paxos for ``seconds`` and return the schedules per second. Runs in a worker."""
     start = time.monotonic()
     schedules = hunt(ProtectedMemoryPaxos, range(10**6), STRATEGY, until=start + seconds).schedules

@@ -9,7 +9,7 @@ from multiprocessing.process import BaseProcess
 from typing import Any
 
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.simulator.explore.workers import live_no_longer_than_parent
+from rayrdma.simulator.explore.workers import exit_with_parent
 
 REPLICAS = 3
 
@@ -31,7 +31,7 @@ def followers(follow: Callable[..., None], *arguments: Any) -> Iterator[Sequence
             follower.join()
 
 
-def ended(processes: Sequence[BaseProcess]) -> bool:
+def all_exited(processes: Sequence[BaseProcess]) -> bool:
     """Return whether all of the processes have exited successfully.
 
     Raises:
@@ -44,5 +44,5 @@ def ended(processes: Sequence[BaseProcess]) -> bool:
 
 
 def _run(follow: Callable[..., None], id: int, *arguments: Any) -> None:
-    live_no_longer_than_parent()
+    exit_with_parent()
     follow(id, *arguments)

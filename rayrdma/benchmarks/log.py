@@ -13,22 +13,22 @@ from typing import Any
 import cloudpickle
 
 from rayrdma.actors.laboratory.call_benchmark import TimedCounter
-from rayrdma.actors.objects.code.bundle import code_of
-from rayrdma.actors.objects.code.importer import USERS
+from rayrdma.actors.objects.code.bundle import bundle_class
+from rayrdma.actors.objects.code.importer import USER_PROCESS_MODULES
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
-from rayrdma.actors.objects.replica.incarnation import NAP, Incarnation
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.actors.objects.replica.incarnation import MIN_FOLLOWER_POLL_S, Incarnation
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.replication.consensus.entries import Command, LogShape, MemorySet, Open
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.serde.calls import pack, unpack
 
-from .arena import BURSTS, DECISION, MEMORIES, in_arena
+from .arena import BURSTS, DECISION_ROW_NAME, MEMORIES, shm_fixture
 from .figures import Figure, against, figure
-from .followers import REPLICAS, ended, followers
+from .followers import REPLICAS, all_exited, followers
 
-BATCH, BATCHES = 200, 2_000
+COMMANDS_PER_BATCH, BATCHES = 200, 2_000
 SHAPE = LogShape(chunks=8)
 ADD, GET = pack((1,)), ReadCall("get", pack(()))
 
@@ -37,27 +37,27 @@ class SteppedReplica:
     """A production replica of a counter that the benchmark steps by hand, together with one client session."""
 
     def __init__(self, folder: LogDirectory, id: int) -> None:
-        first, code = cloudpickle.dumps(TimedCounter()), code_of(TimedCounter, {})
-        spec = ObjectSpec("counter", {}, first, REPLICAS, MEMORIES, SHAPE, (), code=code, present=code)
+        first, code = cloudpickle.dumps(TimedCounter()), bundle_class(TimedCounter, {})
+        spec = ActorSpec("counter", {}, first, REPLICAS, MEMORIES, SHAPE, (), code=code, present=code)
         replica_id = folder.membership.claim_id(process=id)
-        self._incarnation = Incarnation(folder, spec, USERS, (), replica_id, lambda leader, led: None)
+        self._incarnation = Incarnation(folder, spec, USER_PROCESS_MODULES, (), replica_id, lambda leader, led: None)
         self._process, self.replica = self._incarnation.process, self._incarnation.replica
-        self.close = self._incarnation.end
+        self.close = self._incarnation.close
         self.number = self.answered = self.answered_ns = 0
 
     @property
     def count(self) -> int:
         """The number of commands that this replica has applied, which is the counter's value."""
-        applied: int = unpack(self._incarnation.call(GET))
+        applied: int = unpack(self._incarnation.execute_read(GET))
         return applied
 
     def open(self) -> None:
         """Open the client session that the commands use."""
         opened: list[Any] = []
-        self.replica.ask(Open("bench"), opened.append)
+        self.replica.submit(Open("bench"), opened.append)
         self.session = opened[0].session
 
-    def answer(self, answer: Any) -> None:
+    def on_response(self, answer: Any) -> None:
         """Record the response to a command. If the command was rejected, the next one reuses its sequence number."""
         self.answered_ns = time.perf_counter_ns()
         if isinstance(answer, AskAgain):  # another replica suspected this one and was briefly the leader
@@ -65,14 +65,14 @@ class SteppedReplica:
         else:
             self.answered += 1
 
-    def ask(self, commands: int) -> None:
+    def submit_batch(self, commands: int) -> None:
         """Submit the next batch of commands, if all earlier ones are acknowledged.
 
         The log commits a batch as a unit. ``commands`` is the total number of commands to submit over all calls.
         """
         if self.answered == self.number:
-            for left in reversed(range(min(BATCH, commands - self.number))):
-                self.replica.ask(self.command(), self.answer, more=left > 0)
+            for left in reversed(range(min(COMMANDS_PER_BATCH, commands - self.number))):
+                self.replica.submit(self.command(), self.on_response, more=left > 0)
 
     def command(self) -> Command:
         """Return an increment command with the session's next sequence number."""
@@ -81,27 +81,27 @@ class SteppedReplica:
 
     def step(self) -> None:
         """Poll the memories for other replicas' writes and take one step, as a `LocalReplica` does when it wakes up."""
-        self._process.look_now()
+        self._process.poll_now()
         self._process.step()
 
-    def make_room(self) -> None:
+    def free_log_space(self) -> None:
         """If the log is nearly full, step the leader until a snapshot has freed space.
 
         That can take several steps, because the leader first gives the followers time to take the snapshot.
         """
         leader = self.replica.leader
-        while leader is not None and leader.looks:
+        while leader is not None and leader.needs_snapshot:
             self.step()
-            leader.has_room()
+            leader.has_free_slot()
 
     def follow(self) -> None:
         """Take one step, then sleep until the next poll is due, as a `LocalReplica` does."""
         self.step()
-        self._incarnation.socket.wait(min(self._process.rests, NAP))
+        self._incarnation.socket.wait(min(self._process.idle_seconds, MIN_FOLLOWER_POLL_S))
 
 
 @contextmanager
-def log_folder() -> Iterator[LogDirectory]:
+def temporary_log_directory() -> Iterator[LogDirectory]:
     """Yield the shared-memory directory of a new single-node log, and remove it on exit."""
     folder, every = LogDirectory(f"rayrdma-{secrets.token_hex(8)}"), tuple(range(MEMORIES))
     folder.create(SHAPE, REPLICAS, owner_pid=os.getpid())
@@ -121,7 +121,7 @@ def log(bursts: int = BURSTS, batches: int = BATCHES) -> list[Figure]:
     """
     decisions, commands, reads = [], [], []
     clock = time.perf_counter_ns
-    with log_folder() as folder, in_arena() as single, closing(SteppedReplica(folder, 0)) as leader:
+    with temporary_log_directory() as folder, shm_fixture() as single, closing(SteppedReplica(folder, 0)) as leader:
         leader.open()
         for instance in range(1, bursts + 1):
             alone = single.processes(instance)
@@ -131,7 +131,7 @@ def log(bursts: int = BURSTS, batches: int = BATCHES) -> list[Figure]:
             for _ in alone:
                 command = leader.command()
                 start = clock()
-                leader.replica.ask(command, leader.answer)
+                leader.replica.submit(command, leader.on_response)
                 commands.append(leader.answered_ns - start)
             for _ in alone:
                 reading = leader.replica.read()
@@ -141,10 +141,10 @@ def log(bursts: int = BURSTS, batches: int = BATCHES) -> list[Figure]:
                 except StopIteration:
                     reads.append(clock() - start)
             leader.step()
-            leader.make_room()
+            leader.free_log_space()
             if not len(commands) == len(reads) == leader.answered == leader.count:
                 raise AssertionError("a command or a read did not complete immediately, so its timing is invalid")
-    decision = figure(DECISION, decisions)
+    decision = figure(DECISION_ROW_NAME, decisions)
     decided = figure("log: a command decided and applied at the leader", commands)
     return [
         against(decided, decision.name, decision),
@@ -154,24 +154,24 @@ def log(bursts: int = BURSTS, batches: int = BATCHES) -> list[Figure]:
 
 
 @contextmanager
-def followed(commands: int) -> Iterator[tuple[SteppedReplica, Sequence[BaseProcess]]]:
+def leader_with_followers(commands: int) -> Iterator[tuple[SteppedReplica, Sequence[BaseProcess]]]:
     """Yield the leader of a new log and its two follower processes, which exit after applying ``commands`` commands."""
-    with log_folder() as folder, closing(SteppedReplica(folder, 0)) as leader:
+    with temporary_log_directory() as folder, closing(SteppedReplica(folder, 0)) as leader:
         leader.open()
         with followers(_follow, folder.path.name, commands) as processes:
             while len(folder.membership.registered()) < REPLICAS:
-                ended(processes)
+                all_exited(processes)
                 time.sleep(0.01)
             yield leader, processes
 
 
 def throughput(batches: int = BATCHES) -> float:
     """Return commands per second, from the first submission until all three replicas have applied the last command."""
-    commands = batches * BATCH
-    with followed(commands) as (leader, processes):
+    commands = batches * COMMANDS_PER_BATCH
+    with leader_with_followers(commands) as (leader, processes):
         start = time.perf_counter()
-        while not ended(processes):
-            leader.ask(commands)
+        while not all_exited(processes):
+            leader.submit_batch(commands)
             leader.step()
         return commands / (time.perf_counter() - start)
 

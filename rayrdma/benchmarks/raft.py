@@ -12,12 +12,12 @@ from pysyncobj import SyncObj, SyncObjConf, SyncObjException, replicated
 
 from rayrdma.actors.laboratory.call_benchmark import Contender
 
-from .calls import PATIENCE
-from .followers import REPLICAS, ended, followers
+from .calls import CONTENDER_CALL_TIMEOUT_S
+from .followers import REPLICAS, all_exited, followers
 from .servers import HOST, free_ports
 
 
-class Replicated(SyncObj):  # type: ignore[misc]
+class RaftCounter(SyncObj):  # type: ignore[misc]
     """One PySyncObj replica of the counter.
 
     Args:
@@ -48,14 +48,14 @@ class Replicated(SyncObj):  # type: ignore[misc]
         self.value += amount
         return self.value
 
-    def ask(self, amount: int) -> Any:
+    def add_and_wait(self, amount: int) -> Any:
         """Call `add` and wait for its result.
 
         Raises:
             OSError: the call failed, and it is unknown whether it was applied.
         """
         try:
-            return self.add(amount, sync=True, timeout=PATIENCE)
+            return self.add(amount, sync=True, timeout=CONTENDER_CALL_TIMEOUT_S)
         except SyncObjException as error:
             raise ConnectionError(str(error)) from error
 
@@ -65,15 +65,15 @@ def raft(led_here: bool) -> Iterator[Contender]:
     """Start the three replicas, and yield a contender that calls replica 0, which runs in this process."""
     addresses = [f"{HOST}:{port}" for port in free_ports(REPLICAS)]
     with followers(follow, addresses, led_here) as processes:
-        replica = Replicated(0, addresses, led_here)
+        replica = RaftCounter(0, addresses, led_here)
         try:
             while not (replica.isReady() and all(map(replica.isNodeConnected, replica.otherNodes))):
-                ended(processes)
+                all_exited(processes)
                 time.sleep(0.01)
             yield Contender(
                 "PySyncObj",
-                lambda: replica.ask(1),
-                lambda: replica.ask(0),
+                lambda: replica.add_and_wait(1),
+                lambda: replica.add_and_wait(0),
                 lambda: processes[addresses.index(replica._getLeader().address) - 1].kill(),
             )
         finally:
@@ -82,6 +82,6 @@ def raft(led_here: bool) -> Iterator[Contender]:
 
 def follow(id: int, addresses: Sequence[str], led_here: bool) -> None:
     """Run replica ``id`` until it is killed. Runs in a child process."""
-    Replicated(id, addresses, led_here)
+    RaftCounter(id, addresses, led_here)
     while True:
-        time.sleep(PATIENCE)
+        time.sleep(CONTENDER_CALL_TIMEOUT_S)

@@ -19,7 +19,7 @@ from google.protobuf.unknown_fields import UnknownFieldSet
 from rayrdma.actors.laboratory.call_benchmark import Contender
 from rayrdma.model.errors import EnvironmentProblem
 
-from .calls import PATIENCE, patiently
+from .calls import CONTENDER_CALL_TIMEOUT_S, retry_until_timeout
 
 HOST = "127.0.0.1"
 
@@ -44,43 +44,43 @@ class Servers(ABC):
     def __init__(self, commands: Sequence[Sequence[str]], ports: Sequence[int]) -> None:
         self.commands, self.ports, self.leader = commands, ports, 0
         self.processes = [self.start(command) for command in commands]
-        self._free: list[Any] = []
+        self._idle_connections: list[Any] = []
 
     def start(self, command: Sequence[str]) -> subprocess.Popen[bytes]:
         """Start a server that dies with this process. It gets its own process group, so Ctrl-C does not reach it."""
         command = ["setpriv", "--pdeathsig", "KILL", *command]
         return subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, process_group=0)
 
-    def ask(self, *request: Any) -> Any:
+    def request(self, *request: Any) -> Any:
         """Send a request to the leader over a pooled connection and return the response.
 
         Raises:
             OSError: the request failed. The pooled connections are closed, so the next request reconnects.
         """
         try:
-            connection = self._free.pop()
+            connection = self._idle_connections.pop()
         except IndexError:
             connection = self.connect()
         try:
-            response = self.talk(connection, *request)
+            response = self.exchange(connection, *request)
         except (OSError, ValueError, grpc.RpcError) as error:
             self.disconnect(connection)
             raise ConnectionError(str(error)) from error
-        self._free.append(connection)
+        self._idle_connections.append(connection)
         return response
 
     def disconnect(self, *connections: Any) -> None:
         """Close the given connections and all idle connections in the pool."""
-        for each in (*connections, *self._free):
+        for each in (*connections, *self._idle_connections):
             each.close()
-        self._free.clear()
+        self._idle_connections.clear()
 
     @abstractmethod
     def connect(self) -> Any:
         """Return a new connection to the current leader."""
 
     @abstractmethod
-    def talk(self, connection: Any, *request: Any) -> Any:
+    def exchange(self, connection: Any, *request: Any) -> Any:
         """Send a request over ``connection`` and return the response."""
 
     def kill(self) -> None:
@@ -109,14 +109,14 @@ class Redis(Servers):
 
     def connect(self) -> Any:
         if self.processes[self.leader].poll() is not None:
-            self.replace()
+            self.replace_leader()
         return open_lines(self.ports[self.leader])
 
     @abstractmethod
-    def replace(self) -> None:
+    def replace_leader(self) -> None:
         """Restart or replace the leader after it has died."""
 
-    def talk(self, connection: Any, *request: Any) -> int:
+    def exchange(self, connection: Any, *request: Any) -> int:
         """Send the non-empty strings in ``request`` as pipelined inline commands, and return the first one's reply."""
         lines = [line for line in request if line]
         connection.write("".join(f"{line}\r\n" for line in lines).encode())
@@ -125,15 +125,15 @@ class Redis(Servers):
         return response
 
     def add(self) -> int:
-        return self.ask("INCR counter", self.after_change)  # type: ignore[no-any-return]
+        return self.request("INCR counter", self.after_change)  # type: ignore[no-any-return]
 
     def get(self) -> int:
-        return self.ask("GET counter")  # type: ignore[no-any-return]
+        return self.request("GET counter")  # type: ignore[no-any-return]
 
 
 def open_lines(port: int) -> Any:
     """Connect to a local port and return the socket as a binary file."""
-    with socket.create_connection((HOST, port), PATIENCE) as connection:
+    with socket.create_connection((HOST, port), CONTENDER_CALL_TIMEOUT_S) as connection:
         return connection.makefile("rwb")
 
 
@@ -156,7 +156,7 @@ class DurableRedis(Redis):
         (port,) = free_ports(1)
         super().__init__([self.command(folder, port, "--appendonly", "yes", "--appendfsync", "always")], [port])
 
-    def replace(self) -> None:
+    def replace_leader(self) -> None:
         self.processes[0] = self.start(self.commands[0])
 
 
@@ -175,13 +175,13 @@ class ReplicatedRedis(Redis):
         commands = [self.command(folder, port, *(follow if port != ports[0] else follow[2:])) for port in ports]
         super().__init__(commands, ports)
 
-    def replace(self) -> None:
+    def replace_leader(self) -> None:
         with open_lines(self.ports[1]) as one, open_lines(self.ports[2]) as other:
-            counted = [self.talk(lines, "GET counter") for lines in (one, other)]
+            counted = [self.exchange(lines, "GET counter") for lines in (one, other)]
             self.leader = 1 if counted[0] >= counted[1] else 2
             first, second = (one, other) if self.leader == 1 else (other, one)
-            self.talk(first, "REPLICAOF NO ONE")
-            self.talk(second, f"REPLICAOF {HOST} {self.ports[self.leader]}")
+            self.exchange(first, "REPLICAOF NO ONE")
+            self.exchange(second, f"REPLICAOF {HOST} {self.ports[self.leader]}")
 
 
 class Etcd(Servers):
@@ -214,25 +214,27 @@ class Etcd(Servers):
             # A private subchannel pool keeps gRPC's back-off from earlier failures from delaying this channel.
             channel = grpc.insecure_channel(f"{HOST}:{port}", [("grpc.use_local_subchannel_pool", 1)])
             with contextlib.suppress(grpc.RpcError):
-                status = self.talk(channel, "Maintenance/Status")
+                status = self.exchange(channel, "Maintenance/Status")
                 if status.get(LEADER) == fields(status[HEADER])[MEMBER]:
                     self.leader = number
                     return channel
             channel.close()
         raise ConnectionError("the etcd cluster has no leader")
 
-    def talk(self, connection: Any, *request: Any) -> dict[int, Any]:
+    def exchange(self, connection: Any, *request: Any) -> dict[int, Any]:
         what, *texts = request
-        return fields(connection.unary_unary(f"/etcdserverpb.{what}")(message(*texts), timeout=PATIENCE))
+        return fields(
+            connection.unary_unary(f"/etcdserverpb.{what}")(message(*texts), timeout=CONTENDER_CALL_TIMEOUT_S)
+        )
 
     def add(self) -> int:
         """Increment the counter. etcd has no increment operation, so the client counts and writes the new value."""
         self._value += 1
-        self.ask("KV/Put", "counter", str(self._value))
+        self.request("KV/Put", "counter", str(self._value))
         return self._value
 
     def get(self) -> int:
-        found = self.ask("KV/Range", "counter").get(FOUND)
+        found = self.request("KV/Range", "counter").get(FOUND)
         self._value = int(fields(found)[VALUE]) if found else 0
         return self._value
 
@@ -271,7 +273,7 @@ def servers(folder: Path) -> Iterator[list[Contender]]:
             for name, start in configurations.items() if shutil.which(program) else ():
                 server = stack.enter_context(contextlib.closing(start(folder)))
                 try:
-                    patiently(server.add)
+                    retry_until_timeout(server.add)
                 except OSError as error:
                     raise EnvironmentProblem(f"{program} did not start: {error}") from error
                 found.append(Contender(name, server.add, server.get, server.kill))

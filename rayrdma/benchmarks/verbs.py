@@ -26,7 +26,7 @@ from rayrdma.transports.direct import Direct
 from rayrdma.transports.verbs.here import open_device
 
 from .arena import lone_process
-from .bench import Tell
+from .bench import BenchProgress
 from .figures import Bench, Figure, against, figure
 
 if TYPE_CHECKING:
@@ -35,37 +35,37 @@ if TYPE_CHECKING:
 
 MEMORIES = 3
 N = 2
-SETS = 8
-BURST = 20
+MEMORY_SETS = 8
+CALLS_PER_BURST = 20
 BURSTS = 60
 HOST = "127.0.0.1"
 PARTS = 4
 TEXT = "x" * 46
 """The value to write. Together with the register's header and encoding it takes 64 bytes."""
-BYTES = 64
+PAYLOAD_BYTES = 64
 PLAIN = Region("plain", 1, exclusive_writer(0, N), legal_change=exclusive_write_to_caller, register_bytes=48)
 SHARED = Region("shared", 1, everyone(N))
 SECRETS = {"first": 0, "second": 1}
 
 
-def run_verbs_bench(tell: Tell = lambda what, done, parts: None) -> Bench:
+def run_verbs_bench(tell: BenchProgress = lambda what, done, parts: None) -> Bench:
     """Run all verbs benchmarks, and report progress through ``tell``.
 
     Raises:
         EnvironmentProblem: this host has no usable RDMA device.
     """
     tell("set-up", 0, PARTS)
-    with _arena() as arena:
+    with _verbs_fixture() as arena:
         tell("operations", 1, PARTS)
         figures = operations(arena)
         tell("decisions", 2, PARTS)
         figures += decisions(arena)
         tell("permissions", 3, PARTS)
-        figures += changes(arena, figures[0])
+        figures += permission_changes(arena, figures[0])
     return Bench(figures, versions())
 
 
-class Arena:
+class VerbsFixture:
     """The fixture of the verbs benchmarks: the connections of two processes to memories on the RDMA device."""
 
     def __init__(self, endpoints: Sequence[str], hosts: Pipe) -> None:
@@ -88,9 +88,9 @@ class Arena:
         signer = Signer(0)
         self.identity = Identity(signer, Verifier({0: signer.public}))
         self.instance = 0
-        self.next()
+        self.next_instance()
 
-    def next(self) -> None:
+    def next_instance(self) -> None:
         """Reset all memories for the next instance, and wait until every connection is ready for it."""
         self.instance += 1
         self._hosts.send(self.instance)
@@ -111,7 +111,7 @@ class Arena:
         self.device.close()
 
 
-def do(connection: VerbsConnection, operation: Direct) -> Any:
+def run_operation(connection: VerbsConnection, operation: Direct) -> Any:
     """Post an operation, poll until it completes, and return its response."""
     response = connection.post(operation)
     while response is PENDING:
@@ -141,32 +141,32 @@ def _bare(port: Port, posts: Sequence[tuple[Line, Any]]) -> Callable[[], None]:
     return once
 
 
-def _in_turns(one: Callable[[], object], other: Callable[[], object]) -> tuple[list[float], list[float]]:
+def _time_alternately(one: Callable[[], object], other: Callable[[], object]) -> tuple[list[float], list[float]]:
     """Time two functions in alternating bursts. Return each one's mean nanoseconds per call for every burst."""
     times: tuple[list[float], list[float]] = ([], [])
     clock = time.perf_counter_ns
     for _ in range(BURSTS):
         for act, samples in zip((one, other), times, strict=True):
             start = clock()
-            for _ in range(BURST):
+            for _ in range(CALLS_PER_BURST):
                 act()
-            samples.append((clock() - start) / BURST)
+            samples.append((clock() - start) / CALLS_PER_BURST)
     return times
 
 
-def operations(arena: Arena) -> list[Figure]:
+def operations(arena: VerbsFixture) -> list[Figure]:
     """Measure a WRITE, a READ and a compare-and-swap over a connection, each against the raw pyverbs operation."""
     connection = arena.first
     region = "plain"
     write, read = Direct(WRITE, TEXT, region), Direct(READ, None, region)
     swap = Direct(COMPARE_AND_SWAP, (1, 2), "shared")
-    do(connection, write)
-    do(connection, read)
-    do(connection, Direct(COMPARE_AND_SWAP, (None, 0), "shared"))
+    run_operation(connection, write)
+    run_operation(connection, read)
+    run_operation(connection, Direct(COMPARE_AND_SWAP, (None, 0), "shared"))
     plain, shared = connection.side("plain"), connection.side("shared")
-    local = connection.local(connection.room, BYTES)
+    local = connection.local(connection.room, PAYLOAD_BYTES)
     bares = {
-        "WRITE": (plain.line, plain.put(connection.local(0, BYTES), 0, plain.keys.write)[0]),
+        "WRITE": (plain.line, plain.put(connection.local(0, PAYLOAD_BYTES), 0, plain.keys.write)[0]),
         "READ": (connection.reading, plain.get(local, 0, plain.keys.read)[0]),
         "CAS": (
             shared.line,
@@ -175,14 +175,17 @@ def operations(arena: Arena) -> list[Figure]:
     }
     figures = []
     for name, operation in (("WRITE", write), ("READ", read), ("CAS", swap)):
-        size = "8 bytes" if name == "CAS" else f"{BYTES} bytes"
-        times, bare_times = _in_turns(lambda done=operation: do(connection, done), _bare(arena.port, [bares[name]]))  # type: ignore[misc]
+        size = "8 bytes" if name == "CAS" else f"{PAYLOAD_BYTES} bytes"
+        times, bare_times = _time_alternately(
+            lambda done=operation: run_operation(connection, done),  # type: ignore[misc]
+            _bare(arena.port, [bares[name]]),
+        )
         bare = figure(f"bare {name}, {size}", bare_times)
         figures += [bare, against(figure(f"verbs {name}, {size}", times), bare.name, bare)]
     return figures
 
 
-def decisions(arena: Arena) -> list[Figure]:
+def decisions(arena: VerbsFixture) -> list[Figure]:
     """Measure Protected Memory Paxos decisions on three memories, against one raw WRITE to each of three memories."""
     from rayrdma.transports.verbs.fan import VerbsFan
 
@@ -190,7 +193,7 @@ def decisions(arena: Arena) -> list[Figure]:
     bare_times: list[float] = []
     clock = time.perf_counter_ns
     for _ in range(BURSTS):
-        arena.next()
+        arena.next_instance()
         # The decision and the raw writes use different sets of memories, so neither warms the other's caches.
         for deciding, written in zip(arena.sets[::2], arena.sets[1::2], strict=True):
             fans = {SLOTS: VerbsFan(deciding, SLOTS)}
@@ -198,7 +201,7 @@ def decisions(arena: Arena) -> list[Figure]:
             process.begin("a value of some bytes")
             while not process.decided:
                 process.step()
-            while process.rests == 0:
+            while process.idle_seconds == 0:
                 process.step()
             taken.append(process.decided_ns - process.started_ns)
             if process.decision_depth != 2:
@@ -206,17 +209,17 @@ def decisions(arena: Arena) -> list[Figure]:
             sides = [(connection, connection.side(SLOTS)) for connection in written]
             bare = _bare(
                 arena.port,
-                [(side.line, side.put(one.local(0, BYTES), 0, side.keys.write)[0]) for one, side in sides],
+                [(side.line, side.put(one.local(0, PAYLOAD_BYTES), 0, side.keys.write)[0]) for one, side in sides],
             )
             start = clock()
             bare()
             bare_times.append(clock() - start)
-    three = figure(f"bare WRITE to each of {MEMORIES}, {BYTES} bytes", bare_times)
+    three = figure(f"bare WRITE to each of {MEMORIES}, {PAYLOAD_BYTES} bytes", bare_times)
     decision = figure(f"Protected Memory Paxos decision, {MEMORIES} verbs memories", taken)
     return [three, against(decision, three.name, three)]
 
 
-def changes(arena: Arena, write: Figure) -> list[Figure]:
+def permission_changes(arena: VerbsFixture, write: Figure) -> list[Figure]:
     """Measure taking over write permission and reconnecting a queue pair, against the raw WRITE in ``write``."""
     taken, reconnected = [], []
     clock = time.perf_counter_ns
@@ -224,7 +227,7 @@ def changes(arena: Arena, write: Figure) -> list[Figure]:
     for _ in range(BURSTS):
         for connection, operation in zip((arena.second, arena.first), reversed(take), strict=True):
             start = clock()
-            do(connection, operation)
+            run_operation(connection, operation)
             taken.append(clock() - start)
         line = arena.first.side("plain").line
         start = clock()
@@ -247,7 +250,7 @@ def _host(pipe: Pipe) -> None:
         device = open_device()
         from rayrdma.transports.verbs.agent import VerbsMemory
 
-        layouts = [[PLAIN, SHARED], *[ProtectedMemoryPaxos.regions(N)] * (SETS * MEMORIES)]
+        layouts = [[PLAIN, SHARED], *[ProtectedMemoryPaxos.regions(N)] * (MEMORY_SETS * MEMORIES)]
         memories = [VerbsMemory(device, HOST, regions, SECRETS) for regions in layouts]
         pipe.send([memory.address for memory in memories])
         while True:
@@ -262,7 +265,7 @@ def _host(pipe: Pipe) -> None:
 
 
 @contextlib.contextmanager
-def _arena() -> Iterator[Arena]:
+def _verbs_fixture() -> Iterator[VerbsFixture]:
     context = multiprocessing.get_context("fork")  # fork now, before this process opens a device or starts a thread
     ours, theirs = context.Pipe()
     host = context.Process(target=_host, args=(theirs,), daemon=True)
@@ -272,7 +275,7 @@ def _arena() -> Iterator[Arena]:
         endpoints = ours.recv()
         if isinstance(endpoints, EnvironmentProblem):
             raise endpoints
-        arena = Arena(endpoints, ours)
+        arena = VerbsFixture(endpoints, ours)
         try:
             yield arena
         finally:

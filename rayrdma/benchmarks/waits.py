@@ -6,7 +6,7 @@ from rayrdma.actors.laboratory.wait_benchmark import awaited_events, time_events
 
 from .figures import Figure, against, figure
 
-EVENTS = 50
+SAMPLES_PER_EVENT = 50
 """The number of samples for each kind of event."""
 
 
@@ -15,7 +15,7 @@ def waits() -> list[Figure]:
     figures = []
     with awaited_events() as events:
         for what, pair in events.items():
-            plain_times, times = time_events(pair, EVENTS)
+            plain_times, times = time_events(pair, SAMPLES_PER_EVENT)
             plain = figure(f"from {what} to who waits: a plain Ray actor", plain_times)
             figures += [
                 plain,

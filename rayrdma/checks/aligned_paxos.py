@@ -25,7 +25,7 @@ from rayrdma.protocols.paxos import Accepted, Promise
 from rayrdma.protocols.protected_memory_paxos import FIRST_PROPOSAL
 
 from . import paxos
-from .observation import Check, Observation, Violation, events, once
+from .observation import Check, Observation, Violation, cached_per_observation, events
 from .paxos import BallotUse, Chosen, a3_acceptors_keep_promises, decisions, sent
 from .protected_memory_paxos import (
     acks,
@@ -39,7 +39,7 @@ from .protected_memory_paxos import (
 )
 
 
-class Answer(NamedTuple):
+class AgentResponse(NamedTuple):
     """An agent's promise or acceptance of a ballot, with the trace position at which the proposer received it."""
 
     position: int
@@ -48,7 +48,7 @@ class Answer(NamedTuple):
     agent: str
 
 
-class Heard(NamedTuple):
+class RespondingAgents(NamedTuple):
     """The agents ("p0", "m0") that had responded to ballot ``number`` when ``process`` proposed or decided."""
 
     process: int
@@ -112,13 +112,13 @@ def l6_one_round_trip(observation: Observation) -> Violation | None:
     return one_round_trip(observation, "L6")
 
 
-@once
+@cached_per_observation
 def _uses(observation: Observation) -> list[BallotUse]:
     """Return every use of a ballot in a sent message or an issued write, in trace order."""
     return sorted((*paxos.proposed(observation), *uses(observation, Issued)), key=itemgetter(0))
 
 
-@once
+@cached_per_observation
 def _choices(observation: Observation) -> list[Chosen]:
     by_processes = (
         vote._replace(acceptor=f"p{vote.acceptor}")
@@ -128,7 +128,7 @@ def _choices(observation: Observation) -> list[Chosen]:
     return list(paxos.choices(accepted, majority(observation.n + observation.memories)))
 
 
-def _answers(observation: Observation) -> Iterator[Answer]:
+def _agent_responses(observation: Observation) -> Iterator[AgentResponse]:
     """Yield the promises and acceptances that proposers received.
 
     A memory sends no messages. Its promise is the response to a read of its slots that follows the acknowledged
@@ -141,27 +141,27 @@ def _answers(observation: Observation) -> Iterator[Answer]:
     announced: dict[tuple[int, int], int] = {}  # (process, memory) -> the last ballot announced there
     for position, delivery in events(observation, Delivered):
         if isinstance(delivery.message, Promise | Accepted):
-            yield Answer(position, type(delivery.message), delivery.message.ballot, f"p{delivery.sender}")
+            yield AgentResponse(position, type(delivery.message), delivery.message.ballot, f"p{delivery.sender}")
     for position, event in events(observation, Responded):
         if event.response is NAK:
             continue
         here, operation, memory = (event.process, event.memory), (event.process, event.number), f"m{event.memory}"
         slot = slots.get(operation)
         if slot is not None and is_proposal(slot):
-            yield Answer(position, Accepted, slot.accepted_proposal, memory)
+            yield AgentResponse(position, Accepted, slot.accepted_proposal, memory)
         elif slot is not None:
             announced[here] = slot.minimum_proposal
         elif operation in reads and here in announced:
-            yield Answer(position, Promise, announced[here], memory)
+            yield AgentResponse(position, Promise, announced[here], memory)
 
 
-def _quorums(observation: Observation) -> Iterator[Heard]:
+def _quorums(observation: Observation) -> Iterator[RespondingAgents]:
     """Yield the agents that a proposer had heard from when it first proposed in a ballot, and when it decided."""
-    answers = list(_answers(observation))
+    answers = list(_agent_responses(observation))
 
-    def heard(process: int, number: int, kind: type[Record], until: int) -> Heard:
+    def heard(process: int, number: int, kind: type[Record], until: int) -> RespondingAgents:
         agents = (a.agent for a in answers if a.position < until and a.kind is kind and a.number == number)
-        return Heard(process, number, frozenset(agents))
+        return RespondingAgents(process, number, frozenset(agents))
 
     began: dict[tuple[int, int], int] = {}  # (process, ballot) -> trace position of the first proposal
     for position, process, number, proposed, _ in _uses(observation):

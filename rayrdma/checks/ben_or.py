@@ -92,7 +92,7 @@ def h6_more_than_half_are_represented(observation: Observation) -> Violation | N
             elif isinstance(message, Report | Proposal):
                 heard.setdefault((event.process, type(message), message.round), {}).update(message.votes)
         elif type(event) is Sent and isinstance(event.message, Report | Proposal):
-            phase, round = _before(event.message)
+            phase, round = _previous_phase(event.message)
             votes = heard.get((event.process, phase, round), {})
             if round and 2 * len(votes) <= observation.n:
                 what = f"p{event.process} left phase {phase.__name__} of round {round}"
@@ -106,7 +106,7 @@ def h6_more_than_half_are_represented(observation: Observation) -> Violation | N
     return None
 
 
-def _before(message: Report | Proposal) -> tuple[Phase, int]:
+def _previous_phase(message: Report | Proposal) -> tuple[Phase, int]:
     return (Report, message.round) if isinstance(message, Proposal) else (Proposal, message.round - 1)
 
 

@@ -16,7 +16,7 @@ from typing import Any
 from rayrdma.model.operations import WRITE
 from rayrdma.model.regions import ENCODE
 from rayrdma.model.trace import Issued, Noted
-from rayrdma.protocols.broadcast import Attestation, Certificate, Sent, Slot, book_of, digest, tolerated
+from rayrdma.protocols.broadcast import Attestation, Certificate, Sent, Slot, book_of, digest, max_byzantine
 
 from .observation import Check, Observation, Violation, notes
 
@@ -109,7 +109,7 @@ def _is_genuine(certificate: Certificate[Any], origin: int, observation: Observa
         for signed in certificate.attestations
         if signed.value == named and (signed.signer in observation.byzantine or ENCODE(signed) in attestations)
     }
-    return message.signer == origin and len(signers & set(range(observation.n))) > tolerated(observation.n)
+    return message.signer == origin and len(signers & set(range(observation.n))) > max_byzantine(observation.n)
 
 
 def i5_all_deliver_the_same(observation: Observation) -> Violation | None:
@@ -130,11 +130,11 @@ def i5_all_deliver_the_same(observation: Observation) -> Violation | None:
     return None
 
 
-COPIES: tuple[Check, ...] = (
+COMMON_BROADCAST_CHECKS: tuple[Check, ...] = (
     i1_one_message_a_number,
     i2_numbers_without_a_gap,
     i3_what_is_delivered_was_broadcast,
 )
 """The invariants shared by both variants of the broadcast, with and without certificates."""
-BROADCAST: tuple[Check, ...] = (*COPIES, i4_one_certificate_a_number, i5_all_deliver_the_same)
+BROADCAST: tuple[Check, ...] = (*COMMON_BROADCAST_CHECKS, i4_one_certificate_a_number, i5_all_deliver_the_same)
 """The invariants of the broadcast with certificates."""

@@ -18,7 +18,7 @@ from rayrdma.model.trace import Decided, Issued, Noted, Responded, TookEffect
 from rayrdma.protocols.cheap_quorum import LEADER, LEADERS, Copy, Evidence, Proof
 
 from .model import replay
-from .observation import Check, Observation, Violation, notes, once
+from .observation import Check, Observation, Violation, cached_per_observation, notes
 
 
 def aborts(observation: Observation) -> Iterator[tuple[int, Value, Evidence]]:
@@ -27,7 +27,7 @@ def aborts(observation: Observation) -> Iterator[tuple[int, Value, Evidence]]:
         yield (event.process, *event.value)
 
 
-@once
+@cached_per_observation
 def fast_decisions(observation: Observation) -> list[Decided]:
     """Return the decisions that correct processes made in Cheap Quorum itself.
 
@@ -63,7 +63,7 @@ def who_aborts_after_a_follower_decided_has_a_proof(observation: Observation) ->
     written = {ENCODE(event.argument.signed) for event in _writes(observation) if isinstance(event.argument, Copy)}
     decided = ENCODE(followers[0].value)
     for process, _, evidence in aborts(observation):
-        if evidence.proof is None or _genuine(evidence.proof, observation, written) != decided:
+        if evidence.proof is None or _proven_value(evidence.proof, observation, written) != decided:
             return Violation("A3", f"p{followers[0].process} decided, and p{process} aborted without a proof of it")
     return None
 
@@ -82,14 +82,14 @@ def proofs_are_of_one_value(observation: Observation) -> Violation | None:
         if isinstance(event.argument, Copy) and event.argument.signed.signer == event.process:
             written.add(ENCODE(event.argument.signed))
         elif isinstance(event.argument, Proof):
-            value = _genuine(event.argument, observation, written)
+            value = _proven_value(event.argument, observation, written)
             if value is not None and proved is not None and value != proved:
                 return Violation("A4", f"p{event.process} wrote a proof whose value differs from an earlier proof's")
             proved = proved if value is None else value
     return None
 
 
-def _genuine(proof: Proof, observation: Observation, written: set[bytes]) -> bytes | None:
+def _proven_value(proof: Proof, observation: Observation, written: set[bytes]) -> bytes | None:
     """Return the encoded value that a unanimity proof is for, or None if the proof is not genuine.
 
     A genuine proof has one copy of the same value from each of the n processes, and every copy attributed to a correct

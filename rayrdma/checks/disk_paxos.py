@@ -19,7 +19,7 @@ from rayrdma.model.trace import TookEffect
 from rayrdma.protocols.disk_paxos import BLOCKS, Block
 
 from . import paxos
-from .observation import Check, Observation, Violation, events, once
+from .observation import Check, Observation, Violation, cached_per_observation, events
 from .paxos import Acceptance, BallotUse, Chosen, decisions
 
 
@@ -77,7 +77,7 @@ def _uses(observation: Observation) -> Iterator[BallotUse]:
         yield BallotUse(position, event.process, block.mbal, block.bal, block.inp)
 
 
-@once
+@cached_per_observation
 def _choices(observation: Observation) -> list[Chosen]:
     return list(paxos.choices(_accepted(observation), majority(observation.memories)))
 

@@ -82,19 +82,19 @@ def counterexample(initial: Any, all_steps: Sequence[Step]) -> tuple[int, list[A
         The line of that response, and the values that a read in that operation's place could have returned.
     """
     lines = sorted(int(step.ends) for step in all_steps if step.ends != NEVER)
-    if not lines or explicable(initial, all_steps, lines[-1]):
+    if not lines or is_linearizable_until(initial, all_steps, lines[-1]):
         return None
-    line = lines[bisect_left(lines, True, key=lambda until: not explicable(initial, all_steps, until))]
+    line = lines[bisect_left(lines, True, key=lambda until: not is_linearizable_until(initial, all_steps, until))]
     due = next(step for step in all_steps if step.ends == line)
     others = [step for step in all_steps if step is not due and step.invoked < line]
     writers = [Step(0, 0, leaves=initial), *(step for step in others if step.leaves is not NOTHING)]
     overwritten = max(step.invoked for step in writers if step.ends < due.invoked)
     candidates = [step.leaves for step in writers if step.ends >= overwritten]
     reads = ((value, Step(due.invoked, line, finds=value)) for value in candidates)
-    return line, [value for value, read in reads if explicable(initial, [*others, read], line)]
+    return line, [value for value, read in reads if is_linearizable_until(initial, [*others, read], line)]
 
 
-def explicable(initial: Any, all_steps: Iterable[Step], until: int) -> bool:
+def is_linearizable_until(initial: Any, all_steps: Iterable[Step], until: int) -> bool:
     """Return whether the history is linearizable up to and including line ``until``."""
     begun = [step for step in all_steps if step.invoked < until]
     writers = {step.leaves: step for step in begun if step.leaves is not NOTHING}
@@ -129,10 +129,10 @@ def explicable(initial: Any, all_steps: Iterable[Step], until: int) -> bool:
         zones.append((first, last))
     # Swaps outside every block form a cycle: each observed a value that only another one of them stored.
     every_swap_in_a_block = linked == len(zones) + len(swaps)
-    return every_swap_in_a_block and _in_some_order(zones)
+    return every_swap_in_a_block and _blocks_can_be_ordered(zones)
 
 
-def _in_some_order(zones: list[tuple[float, int]]) -> bool:
+def _blocks_can_be_ordered(zones: list[tuple[float, int]]) -> bool:
     """Return whether the blocks can be ordered, given each block's (first response, last invocation).
 
     If the first response precedes the last invocation, the block must span the interval between them. Otherwise it can

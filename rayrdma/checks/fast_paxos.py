@@ -9,7 +9,7 @@ from __future__ import annotations
 from rayrdma.protocols.fast_paxos import FAST_ROUND, Voted, classic_quorum, fast_quorum
 
 from . import paxos
-from .observation import Check, Observation, Violation, once
+from .observation import Check, Observation, Violation, cached_per_observation
 from .paxos import Acceptance, Chosen, decisions, sent
 
 
@@ -41,7 +41,7 @@ def f5_decisions_were_chosen(observation: Observation) -> Violation | None:
     return paxos.decisions_were_chosen("F5", _choices(observation), decisions(observation))
 
 
-@once
+@cached_per_observation
 def _choices(observation: Observation) -> list[Chosen]:
     fast: int = getattr(observation.protocol, "fast", 0)
     votes = [

@@ -29,7 +29,7 @@ TOOK_OVER = "a process decides after a take-over"
 ADOPTED = "who decides first decides another's value"
 OUTLIVED = "what a process wrote takes effect after its death"
 LEADER_CHANGED = "Omega names another leader before the first decision"
-NOT_BELIEVED = "a process is not believed"
+PROCESS_REJECTED = "a process is not believed"
 
 Writes = set[tuple[int, str, bytes]]
 """A set of writes, each as (process, region, encoded value)."""
@@ -58,17 +58,17 @@ def goals_of(protocol: type[Protocol]) -> list[str]:
     fast_path_alone = issubclass(protocol, CheapQuorum) and not issubclass(protocol, FastAndRobust)
     # Cheap Quorum alone panics without recording that it rejected a process.
     if protocol.byzantine and not fast_path_alone:
-        goals.append(NOT_BELIEVED)
+        goals.append(PROCESS_REJECTED)
     return goals
 
 
-def met(observation: Observation) -> set[str]:
+def goals_met(observation: Observation) -> set[str]:
     """Return the goals that a traced run meets."""
-    goals = set(_met(observation))
+    goals = set(_goals_in_trace(observation))
     return goals | replicated_log.replay_log(observation).goals if observation.protocol.clients else goals
 
 
-def _met(observation: Observation) -> Iterator[str]:
+def _goals_in_trace(observation: Observation) -> Iterator[str]:
     written: Writes = set()
     refused: Writes = set()
     writing: dict[tuple[int, int], str] = {}  # (process, memory) -> the region of the write in flight
@@ -111,7 +111,7 @@ def _met(observation: Observation) -> Iterator[str]:
         elif type(event) is LeaderChanged and not decided:
             yield LEADER_CHANGED
         elif type(event) is Refused:
-            yield NOT_BELIEVED
+            yield PROCESS_REJECTED
         elif type(event) is Decided:
             if event.process in took:
                 yield TOOK_OVER

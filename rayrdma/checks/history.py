@@ -50,14 +50,14 @@ import msgspec
 
 from rayrdma.inputs.text import read_text
 from rayrdma.model.errors import UsageError
-from rayrdma.model.regions import UNREADABLE
+from rayrdma.model.regions import MALFORMED_DATA_ERRORS
 
 from .specifications import SPECIFICATIONS, Specification
 
 FORMAT = "rayrdma-history"
 VERSION = 1
-DEPTH = 100
-LONG = 60
+MAX_VALUE_DEPTH = 100
+MAX_SHOWN_CHARACTERS = 60
 """The maximum number of characters of a value that a message shows."""
 
 Name = str | int
@@ -93,8 +93,8 @@ class HistoryOperation(msgspec.Struct, frozen=True):
     responded: int | None = None
 
     def __str__(self) -> str:
-        argument = "" if self.argument is None else f" {text_of(self.argument)}"
-        outcome = f"-> {text_of(self.response)}" if self.outcome is OK else f"({self.outcome.value})"
+        argument = "" if self.argument is None else f" {format_history_value(self.argument)}"
+        outcome = f"-> {format_history_value(self.response)}" if self.outcome is OK else f"({self.outcome.value})"
         return f"{self.client} {self.operation}{argument} {outcome}"
 
     @property
@@ -117,7 +117,7 @@ class History:
         self.specification = specification
         self.operations: list[HistoryOperation] = []
         self._line = 1
-        self._under_way: dict[Name, int] = {}
+        self._in_flight: dict[Name, int] = {}
 
     def invoke(self, client: Name, key: Name, operation: str, argument: Any = None) -> None:
         """Record that a client invokes an operation.
@@ -126,8 +126,8 @@ class History:
             UsageError: the client already has an operation in flight, or the specification does not allow this
                 operation or argument.
         """
-        if client in self._under_way:
-            other = self.operations[self._under_way[client]]
+        if client in self._in_flight:
+            other = self.operations[self._in_flight[client]]
             raise UsageError(
                 f"client {client!r} invokes {operation}, but its {other.operation} of line {other.invoked} is still "
                 f"in flight; record its outcome first (ok, fail or unknown)"
@@ -138,9 +138,11 @@ class History:
         try:
             argument = hashable(msgspec.convert(argument, known[operation]))
         except msgspec.ValidationError as error:
-            raise UsageError(f"{operation} does not take the argument {text_of(argument)}: {error}") from error
+            raise UsageError(
+                f"{operation} does not take the argument {format_history_value(argument)}: {error}"
+            ) from error
         self._line += 1
-        self._under_way[client] = len(self.operations)
+        self._in_flight[client] = len(self.operations)
         self.operations.append(HistoryOperation(client, key, operation, argument, self._line))
 
     def ok(self, client: Name, response: Any = None) -> None:
@@ -156,10 +158,10 @@ class History:
         self._respond(client, UNKNOWN)
 
     def _respond(self, client: Name, outcome: HistoryOutcome, response: Any = None) -> None:
-        if client not in self._under_way:
+        if client not in self._in_flight:
             raise UsageError(f"client {client!r} has no operation in flight to mark {outcome.value}; invoke one first")
         self._line += 1
-        number = self._under_way.pop(client)
+        number = self._in_flight.pop(client)
         self.operations[number] = msgspec.structs.replace(
             self.operations[number], outcome=outcome, response=response, responded=self._line
         )
@@ -233,13 +235,15 @@ def _lines(history: History) -> Iterator[msgspec.Struct]:
     for each in history.operations:
         events.append((each.invoked, Invoke(each.client, each.key, each.operation, each.argument)))
         if each.responded is not None:
-            outcome = Ok(each.client, each.response) if each.outcome is OK else _CAME[each.outcome](each.client)
+            outcome = (
+                Ok(each.client, each.response) if each.outcome is OK else _OUTCOME_EVENTS[each.outcome](each.client)
+            )
             events.append((each.responded, outcome))
     yield from (event for _, event in sorted(events, key=lambda event: event[0]))
     yield End(len(events))
 
 
-_CAME: dict[HistoryOutcome, Callable[[Name], msgspec.Struct]] = {FAIL: Fail, UNKNOWN: Unknown}
+_OUTCOME_EVENTS: dict[HistoryOutcome, Callable[[Name], msgspec.Struct]] = {FAIL: Fail, UNKNOWN: Unknown}
 
 
 def read_history(path: Path, own: Sequence[Specification] = ()) -> History:
@@ -252,38 +256,38 @@ def read_history(path: Path, own: Sequence[Specification] = ()) -> History:
         UsageError: the file cannot be read or is not a valid history of this version. The message names the faulty line
             and the problem.
     """
-    text = read_text(path, f"give a history file ({_FIRST})").split("\n")
+    text = read_text(path, f"give a history file ({_HEADER_HINT})").split("\n")
     (number, head), *lines = [(number, line) for number, line in enumerate(text, 1) if line.strip()] or [(1, "")]
     try:
         history = History(_specification(head, own))
         for before, (number, line) in enumerate(lines):  # noqa: B007 - errors name the line
             event = _event(line)
             if isinstance(event, End):
-                _end(event, before, len(lines) - before - 1)
+                _check_end_line(event, before, len(lines) - before - 1)
                 return history
             _record(history, event)
     except UsageError as error:
         raise UsageError(f"{path}, line {number}: {error}") from error
-    raise UsageError(f"{path}, line {number}: the file is truncated after this line; it must end with {_LAST}")
+    raise UsageError(f"{path}, line {number}: the file is truncated after this line; it must end with {_END_LINE_HINT}")
 
 
-_FIRST = f'its first line is {{"format": "{FORMAT}", "version": {VERSION}, "object": "{SPECIFICATIONS[0].name}"}}'
-_LAST = '{"event": "end", "events": ...}'
+_HEADER_HINT = f'its first line is {{"format": "{FORMAT}", "version": {VERSION}, "object": "{SPECIFICATIONS[0].name}"}}'
+_END_LINE_HINT = '{"event": "end", "events": ...}'
 
 
 def _specification(line: str, own: Sequence[Specification]) -> Specification:
     try:
         heading = msgspec.json.decode(line, type=FormatVersion)
-    except UNREADABLE as error:
-        raise UsageError(f"this is not a history file; {_FIRST}") from error
+    except MALFORMED_DATA_ERRORS as error:
+        raise UsageError(f"this is not a history file; {_HEADER_HINT}") from error
     if heading.format != FORMAT:
-        raise UsageError(f"this is a {heading.format!r} file, not a {FORMAT!r} one; {_FIRST}")
+        raise UsageError(f"this is a {heading.format!r} file, not a {FORMAT!r} one; {_HEADER_HINT}")
     if heading.version != VERSION:
         raise UsageError(f"the format's version is {heading.version}, but this rayrdma reads version {VERSION}")
     try:
         header = msgspec.json.decode(line, type=Header)
     except msgspec.MsgspecError as error:
-        raise UsageError(f"invalid header: {error}; {_FIRST}") from error
+        raise UsageError(f"invalid header: {error}; {_HEADER_HINT}") from error
     known = {each.name: each for each in (*SPECIFICATIONS, *own)}
     if header.object not in known:
         raise UsageError(f"unknown object {header.object!r}; choose one of {', '.join(known)}")
@@ -294,7 +298,7 @@ def _event(line: str) -> Invoke | Ok | Fail | Unknown | End:
     try:
         event: Invoke | Ok | Fail | Unknown | End = _decode(line)
         return event
-    except UNREADABLE as error:
+    except MALFORMED_DATA_ERRORS as error:
         raise UsageError(
             f"invalid event: {error}; an event is invoke (with client, key, operation, argument), "
             f"ok (client, response), fail (client), unknown (client) or end (events)"
@@ -312,7 +316,7 @@ def _record(history: History, event: Invoke | Ok | Fail | Unknown) -> None:
         history.unknown(event.client)
 
 
-def _end(event: End, before: int, after: int) -> None:
+def _check_end_line(event: End, before: int, after: int) -> None:
     if event.events != before:
         raise UsageError(
             f"the end line counts {event.events} events, but {before} precede it; lines were lost or added"
@@ -328,8 +332,8 @@ def hashable(value: Any, depth: int = 0) -> Any:
         UsageError: the value contains something else that is unhashable, or is nested too deeply.
     """
     if isinstance(value, list | tuple):
-        if depth == DEPTH:
-            raise UsageError(f"a value is nested more than {DEPTH} lists deep; flatten it")
+        if depth == MAX_VALUE_DEPTH:
+            raise UsageError(f"a value is nested more than {MAX_VALUE_DEPTH} lists deep; flatten it")
         return tuple(hashable(each, depth + 1) for each in value)
     try:
         hash(value)
@@ -340,7 +344,7 @@ def hashable(value: Any, depth: int = 0) -> Any:
     return value
 
 
-def text_of(value: Any) -> str:
+def format_history_value(value: Any) -> str:
     """Return a value as JSON text for a message, truncated if it is long."""
     text = _encode(value).decode()
-    return text if len(text) <= LONG else f"{text[:LONG]}..."
+    return text if len(text) <= MAX_SHOWN_CHARACTERS else f"{text[:MAX_SHOWN_CHARACTERS]}..."

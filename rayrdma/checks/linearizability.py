@@ -18,13 +18,13 @@ from typing import Any
 import msgspec
 
 from . import distinct, search
-from .history import FAIL, OK, UNKNOWN, History, HistoryOperation, Name, text_of
+from .history import FAIL, OK, UNKNOWN, History, HistoryOperation, Name, format_history_value
 from .specifications import SPECIFICATIONS, Specification
 
-SHOWN = 8
+MAX_SHOWN_ITEMS = 8
 """The maximum number of concurrent operations, states or keys that a report lists."""
 
-SLICE = 100
+STEPS_PER_KEY_TURN = 100
 """The number of search steps spent on one key before moving on to the next."""
 
 
@@ -41,18 +41,18 @@ class Counterexample(msgspec.Struct, frozen=True):
     concurrent: list[HistoryOperation]
 
     def __str__(self) -> str:
-        states = [text_of(state) for state in self.states]
+        states = [format_history_value(state) for state in self.states]
         lines = [
-            f"key {text_of(self.operation.key)}: {_tell(self.operation)} cannot be linearized",
-            f"  states that were possible: {', '.join(states[:SHOWN])}{_more(len(states))}",
+            f"key {format_history_value(self.operation.key)}: {_describe_operation(self.operation)} cannot be linearized",
+            f"  states that were possible: {', '.join(states[:MAX_SHOWN_ITEMS])}{_and_more_suffix(len(states))}",
             f"  concurrent operations:{'' if self.concurrent else ' none'}",
-            *(f"    {_tell(other)}" for other in self.concurrent[:SHOWN]),
-            *([f"   {_more(len(self.concurrent))}"] if len(self.concurrent) > SHOWN else []),
+            *(f"    {_describe_operation(other)}" for other in self.concurrent[:MAX_SHOWN_ITEMS]),
+            *([f"   {_and_more_suffix(len(self.concurrent))}"] if len(self.concurrent) > MAX_SHOWN_ITEMS else []),
         ]
         return "\n".join(lines)
 
 
-Look = Generator[None, None, Counterexample | None]
+KeySearch = Generator[None, None, Counterexample | None]
 
 
 class HistoryVerdict(msgspec.Struct, frozen=True):
@@ -90,8 +90,10 @@ class HistoryVerdict(msgspec.Struct, frozen=True):
         if len(self.counterexamples) > 1:
             lines.append(f"other keys that are not linearizable: {len(self.counterexamples) - 1:,}")
         if self.undecided:
-            keys = ", ".join(map(text_of, self.undecided[:SHOWN]))
-            lines.append(f"the search ended before these keys were decided: {keys}{_more(len(self.undecided))}")
+            keys = ", ".join(map(format_history_value, self.undecided[:MAX_SHOWN_ITEMS]))
+            lines.append(
+                f"the search ended before these keys were decided: {keys}{_and_more_suffix(len(self.undecided))}"
+            )
         return "\n".join(lines)
 
 
@@ -107,13 +109,13 @@ def check_linearizability(history: History, seconds: float = float("inf"), steps
     keys: dict[Name, list[HistoryOperation]] = {}
     for operation in operations:
         keys.setdefault(operation.key, []).append(operation)
-    searches = {key: _look(history.specification, own) for key, own in keys.items()}
+    searches = {key: _search_key(history.specification, own) for key, own in keys.items()}
     counterexamples: list[Counterexample] = []
     while searches and not counterexamples and steps > 0 and time.monotonic() < deadline:
         for key, key_search in list(searches.items()):
             taken = 0
             try:
-                while taken < min(SLICE, steps):
+                while taken < min(STEPS_PER_KEY_TURN, steps):
                     taken += 1
                     next(key_search)
             except StopIteration as ended:
@@ -135,7 +137,7 @@ def check_linearizability(history: History, seconds: float = float("inf"), steps
     )
 
 
-def _look(specification: Specification, operations: Sequence[HistoryOperation]) -> Look:
+def _search_key(specification: Specification, operations: Sequence[HistoryOperation]) -> KeySearch:
     """Search one key's history for a counterexample, yielding after each step."""
     present = [operation for operation in operations if operation.outcome is not FAIL]
     # A user-defined specification may give the same operation names other semantics.
@@ -154,10 +156,10 @@ def _look(specification: Specification, operations: Sequence[HistoryOperation]) 
     return Counterexample(due, states, concurrent)
 
 
-def _tell(operation: HistoryOperation) -> str:
+def _describe_operation(operation: HistoryOperation) -> str:
     first, last = operation.invoked, operation.responded
     return f"{operation} ({f'lines {first} to {last}' if operation.outcome is OK else f'from line {first} on'})"
 
 
-def _more(count: int) -> str:
-    return f" and {count - SHOWN} more" if count > SHOWN else ""
+def _and_more_suffix(count: int) -> str:
+    return f" and {count - MAX_SHOWN_ITEMS} more" if count > MAX_SHOWN_ITEMS else ""

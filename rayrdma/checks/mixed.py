@@ -36,7 +36,7 @@ def r2_one_value_of_a_number(observation: Observation) -> Violation | None:
     """Check R2: each version of a register has one content, which the register's owner sent or wrote first."""
     values: dict[tuple[int, int], Content] = {(owner, 0): () for owner in range(observation.n)}
     last: Copies | None = None
-    for process, copies in _named(observation):
+    for process, copies in _published_copies(observation):
         if copies is last:  # the same message, sent to another receiver
             continue
         last = copies
@@ -148,7 +148,7 @@ def _writes(observation: Observation) -> Iterator[TookEffect]:
     return filter(_is_write, observation.trace or ())
 
 
-def _named(observation: Observation) -> Iterator[tuple[int, Copies]]:
+def _published_copies(observation: Observation) -> Iterator[tuple[int, Copies]]:
     """Yield (process, copies) for each set of copies that a process sent or wrote, in trace order."""
     for event in observation.trace or ():
         if type(event) is Sent and type(event.message) in (Store, Collected):

@@ -16,9 +16,9 @@ from rayrdma.model.graph import Graph
 from rayrdma.model.operations import (
     CHANGE_PERMISSION,
     COMPARE_AND_SWAP,
-    LOCAL,
-    NAMES,
+    LOCAL_STEP_KINDS,
     OPERATION_DELAYS,
+    OPERATION_NAMES,
     READ,
     READ_RANGE,
     READ_REGION,
@@ -41,10 +41,10 @@ from rayrdma.model.trace import (
     TookEffect,
 )
 
-from .observation import Check, Observation, Violation, once
+from .observation import Check, Observation, Violation, cached_per_observation
 
-RANGES = READ_RANGE, WRITE_RANGE
-OF_PROCESSES = Issued | Responded | Sent | Delivered | Decided
+RANGE_OPERATIONS = READ_RANGE, WRITE_RANGE
+PROCESS_STEP_EVENTS = Issued | Responded | Sent | Delivered | Decided
 """The event types that represent a step taken by a process."""
 
 
@@ -66,7 +66,7 @@ class Effect(NamedTuple):
     legal: bool
 
 
-@once
+@cached_per_observation
 def replay(observation: Observation) -> list[Effect]:
     """Replay the trace's memory operations in order, and return each with its expected result."""
     return list(_replay(observation))
@@ -93,7 +93,7 @@ def _replay(observation: Observation) -> Iterator[Effect]:
             elif (
                 reachable
                 and kind is READ_REGION
-                and all(_reads(process, permissions, memory, regions[c]) for c in region.covers)
+                and all(_may_read(process, permissions, memory, regions[c]) for c in region.covers)
             ):
                 response = tuple(
                     registers.get((memory, covered, register))
@@ -138,7 +138,7 @@ def _reaches(graph: Graph | None, process: int, memory: int) -> bool:
     return graph is None or process == memory or process in graph.neighbours[memory]
 
 
-def _reads(process: int, permissions: dict[tuple[int, str], Permission], memory: int, region: Region) -> bool:
+def _may_read(process: int, permissions: dict[tuple[int, str], Permission], memory: int, region: Region) -> bool:
     permission = permissions.get((memory, region.name), region.permission)
     return process in permission.read or process in permission.readwrite
 
@@ -204,11 +204,11 @@ def one_outstanding_operation(observation: Observation) -> Violation | None:
         elif type(event) is TookEffect:
             key = event.process, event.memory
             issued = outstanding.get(key)
-            if issued is not None and issued.operation in RANGES:
-                event = _joined(done.get(key), event)
+            if issued is not None and issued.operation in RANGE_OPERATIONS:
+                event = _merge_range_parts(done.get(key), event)
             elif key in done:
                 issued = None
-            if issued is None or not _is_due(issued, event):
+            if issued is None or not _matches_issued(issued, event):
                 return Violation(
                     "one outstanding operation", f"{_describe(event)} took effect, but was not outstanding"
                 )
@@ -240,7 +240,7 @@ def silent_after_crash(observation: Observation) -> Violation | None:
             stopped.add(event.process)
         elif type(event) is Resumed:
             stopped.discard(event.process)
-        elif stopped and isinstance(event, OF_PROCESSES) and event.process in stopped:
+        elif stopped and isinstance(event, PROCESS_STEP_EVENTS) and event.process in stopped:
             return Violation(
                 "silent after crash",
                 f"p{event.process} took a step at {event.time:g} ({type(event).__name__}), but it had stopped",
@@ -277,7 +277,7 @@ def delays(observation: Observation) -> Violation | None:
         if start is None:
             start = event.time
         if type(event) is Issued:
-            local = steps_locally and event.process == event.memory and event.operation in LOCAL
+            local = steps_locally and event.process == event.memory and event.operation in LOCAL_STEP_KINDS
             issued[event.process, event.memory] = -math.inf if local else event.time
         elif type(event) is TookEffect:
             key = event.process, event.memory
@@ -307,7 +307,7 @@ def _overlap(permission: Permission) -> bool:
     return len(frozenset[int]().union(*sets)) != sum(map(len, sets))
 
 
-def _is_due(issued: Issued, event: TookEffect) -> bool:
+def _matches_issued(issued: Issued, event: TookEffect) -> bool:
     """Return whether ``event`` is the effect of the issued operation or, for a range, of a prefix of it."""
     requested, done = issued.argument, event.argument
     if issued.operation is READ_RANGE:
@@ -323,7 +323,7 @@ def _is_due(issued: Issued, event: TookEffect) -> bool:
     )
 
 
-def _joined(before: TookEffect | None, event: TookEffect) -> TookEffect:
+def _merge_range_parts(before: TookEffect | None, event: TookEffect) -> TookEffect:
     """Merge two consecutive parts of a range operation into one event.
 
     For a successful read, the responses are concatenated. Otherwise the second part's response is used.
@@ -343,7 +343,7 @@ def _joined(before: TookEffect | None, event: TookEffect) -> TookEffect:
 
 def _describe(event: Event) -> str:
     assert isinstance(event, Issued | TookEffect)
-    return f"{NAMES[event.operation]} {event.number} of p{event.process} on m{event.memory} at {event.time:g}"
+    return f"{OPERATION_NAMES[event.operation]} {event.number} of p{event.process} on m{event.memory} at {event.time:g}"
 
 
 MODEL: tuple[Check, ...] = (

@@ -40,7 +40,7 @@ class Observation:
         refused_by_devices: the number of operations that the memories' devices refused, for each process, correct or
             Byzantine, that had any refused.
         log: the events that processes observed in a live run, if they recorded them. Effects on memories are missing.
-        derived: the cached results of functions decorated with `once`.
+        derived: the cached results of functions decorated with `cached_per_observation`.
     """
 
     protocol: type[Protocol]
@@ -62,7 +62,7 @@ class Observation:
     derived: dict[Any, Any] = field(default_factory=dict, repr=False, compare=False)
 
 
-def once(work: Callable[[Observation], T]) -> Callable[[Observation], T]:
+def cached_per_observation(work: Callable[[Observation], T]) -> Callable[[Observation], T]:
     """Cache a function's result on the observation, so that all checks share one computation."""
 
     @wraps(work)
@@ -82,7 +82,7 @@ def events(observation: Observation, kind: type[E]) -> list[tuple[int, E]]:
     return found
 
 
-@once
+@cached_per_observation
 def _by_kind(observation: Observation) -> dict[type[Event], list[tuple[int, Any]]]:
     found: dict[type[Event], list[tuple[int, Any]]] = {}
     for position, event in enumerate(observation.trace or ()):
@@ -95,7 +95,7 @@ def notes(observation: Observation, what: str) -> list[tuple[int, Noted]]:
     return _notes(observation).get(what, [])
 
 
-@once
+@cached_per_observation
 def _notes(observation: Observation) -> dict[str, list[tuple[int, Noted]]]:
     noted: dict[str, list[tuple[int, Noted]]] = {}
     for position, event in events(observation, Noted):

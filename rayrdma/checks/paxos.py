@@ -16,7 +16,7 @@ from rayrdma.model.trace import Decided, Sent
 from rayrdma.protocols.fast_paxos import Voted
 from rayrdma.protocols.paxos import Accept, Accepted, Prepare, Promise, Refused
 
-from .observation import Check, Observation, Violation, events, once
+from .observation import Check, Observation, Violation, cached_per_observation, events
 
 
 class TracedMessage(NamedTuple):
@@ -144,19 +144,19 @@ def choices(acceptances: Iterable[Acceptance], quorum: int) -> Iterator[Chosen]:
                 yield Chosen(position, ballot, value)
 
 
-@once
+@cached_per_observation
 def sent(observation: Observation) -> list[TracedMessage]:
     """Return all messages sent in the run, in trace order."""
     return [TracedMessage(position, event.process, event.message) for position, event in events(observation, Sent)]
 
 
-@once
+@cached_per_observation
 def decisions(observation: Observation) -> list[tuple[int, int, Value]]:
     """Return (trace position, process, value) for each decision."""
     return [(position, event.process, event.value) for position, event in events(observation, Decided)]
 
 
-@once
+@cached_per_observation
 def proposed(observation: Observation) -> list[BallotUse]:
     """Return the uses of ballots in all `Prepare` and `Accept` messages of the run."""
     return uses(sent(observation))
@@ -190,7 +190,7 @@ def accepted(messages: Iterable[TracedMessage], uses: Iterable[BallotUse]) -> It
             yield Acceptance(position, process, message.ballot, carried[message.ballot])
 
 
-@once
+@cached_per_observation
 def _choices(observation: Observation) -> list[Chosen]:
     return list(choices(accepted(sent(observation), proposed(observation)), majority(observation.n)))
 

@@ -14,13 +14,13 @@ from rayrdma.model.operations import WRITE
 from rayrdma.model.regions import ENCODE, Value
 from rayrdma.model.signatures import Signed
 from rayrdma.model.trace import Issued, Noted
-from rayrdma.protocols.broadcast import tolerated
+from rayrdma.protocols.broadcast import max_byzantine
 from rayrdma.protocols.cheap_quorum import LEADER, LEADERS, Copy, Proof, own_region
 from rayrdma.protocols.preferential_paxos import BOTTOM, MIDDLE, TOP, Preference, SetUp
 
 from .cheap_quorum import fast_decisions
 from .observation import Check, Observation, Violation, notes
-from .robust_backup import brought_back, received
+from .robust_backup import backup_decisions, received
 
 
 def p1_one_input_a_process(observation: Observation) -> Violation | None:
@@ -43,13 +43,13 @@ def p2_adopted_is_among_the_best(observation: Observation) -> Violation | None:
     if not adopted:
         return None
     inputs = [message.preference for _, _, message in received(observation) if isinstance(message, SetUp)]
-    shown = _Shown(observation)
+    shown = _KnownSignatures(observation)
     at_least = [shown.classes(preference)[0] for preference in inputs]
     for process, preference in adopted:
         if ENCODE(preference) not in {ENCODE(input) for input in inputs}:
             return Violation("P2", f"p{process} adopted {preference.value!r}, which was nobody's input")
         better = sum(lowest > shown.classes(preference)[1] for lowest in at_least)
-        if better > tolerated(observation.n):
+        if better > max_byzantine(observation.n):
             return Violation("P2", f"p{process} adopted {preference.value!r}, but {better} inputs have better evidence")
     return None
 
@@ -59,7 +59,7 @@ def p3_the_backup_keeps_what_was_decided(observation: Observation) -> Violation 
     decided = fast_decisions(observation)
     if not decided:
         return None
-    for process, what, value in _backups(observation):
+    for process, what, value in _backup_values(observation):
         if ENCODE(value) != ENCODE(decided[0].value):
             return Violation(
                 "P3", f"p{decided[0].process} decided {decided[0].value!r}, but p{process} {what} {value!r}"
@@ -70,7 +70,7 @@ def p3_the_backup_keeps_what_was_decided(observation: Observation) -> Violation 
 def p4_decisions_of_both_are_equal(observation: Observation) -> Violation | None:
     """Check P4: correct processes all decide the same value, whether on the fast path or in the backup."""
     decisions = [(event.process, event.value) for event in observation.decisions]
-    decisions += [(process, value) for _, process, value in brought_back(observation)]
+    decisions += [(process, value) for _, process, value in backup_decisions(observation)]
     for process, value in decisions[1:]:
         if ENCODE(value) != ENCODE(decisions[0][1]):
             return Violation("P4", f"p{decisions[0][0]} decided {decisions[0][1]!r}, and p{process} {value!r}")
@@ -82,7 +82,7 @@ def _adopted(observation: Observation) -> Iterator[tuple[int, Preference]]:
         yield event.process, event.value
 
 
-def _backups(observation: Observation) -> Iterator[tuple[int, str, Value]]:
+def _backup_values(observation: Observation) -> Iterator[tuple[int, str, Value]]:
     """Yield (process, verb, value) whenever a correct process proposes, adopts or decides a value in the backup."""
     for event in observation.trace or ():
         if not isinstance(event, Noted) or event.process in observation.byzantine:
@@ -95,7 +95,7 @@ def _backups(observation: Observation) -> Iterator[tuple[int, str, Value]]:
             yield event.process, "decided there", event.value
 
 
-class _Shown:
+class _KnownSignatures:
     """Infers from the trace, without keys, which signatures are genuine.
 
     A correct process signed exactly what it wrote to its own region. A Byzantine process's signature is genuine if a
@@ -123,7 +123,7 @@ class _Shown:
             for copy in copies:
                 self._known |= {ENCODE(copy), ENCODE(copy.value)}
 
-    def _signed(self, signed: Signed[Any], doubt: bool) -> bool:
+    def _is_genuine(self, signed: Signed[Any], doubt: bool) -> bool:
         """Return whether a signature is genuine, or ``doubt`` if the trace does not settle the question."""
         return ENCODE(signed) in self._known or (signed.signer in self._observation.byzantine and doubt)
 
@@ -139,12 +139,12 @@ class _Shown:
         leaders = {
             ENCODE(found)
             for found in signed
-            if found.signer == LEADER and ENCODE(found.value) == value and self._signed(found, doubt)
+            if found.signer == LEADER and ENCODE(found.value) == value and self._is_genuine(found, doubt)
         }
         if not leaders:
             return BOTTOM
         unanimous = [copy.signer for copy in copies] == list(range(self._observation.n)) and all(
-            ENCODE(copy.value) in leaders and self._signed(copy, doubt) for copy in copies
+            ENCODE(copy.value) in leaders and self._is_genuine(copy, doubt) for copy in copies
         )
         return TOP if unanimous else MIDDLE
 

@@ -17,7 +17,7 @@ from rayrdma.protocols.protected_memory_paxos import FIRST_LEADER, FIRST_PROPOSA
 
 from . import paxos
 from .model import replay
-from .observation import Check, Observation, Violation, events, once
+from .observation import Check, Observation, Violation, cached_per_observation, events
 from .paxos import Acceptance, BallotUse, Chosen, decisions
 
 FIRST_DECISION_DELAYS = 2
@@ -146,7 +146,7 @@ def is_proposal(slot: Slot) -> bool:
     return 0 < slot.accepted_proposal == slot.minimum_proposal
 
 
-@once
+@cached_per_observation
 def _choices(observation: Observation) -> list[Chosen]:
     return list(paxos.choices(acks(observation), majority(observation.memories)))
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.protocol import Protocol
-from rayrdma.model.tasks import describe
+from rayrdma.model.tasks import describe_protocol_error
 from rayrdma.protocols.aligned_paxos import AlignedPaxos
 from rayrdma.protocols.ben_or import BenOr
 from rayrdma.protocols.cheap_quorum import CheapQuorum
@@ -100,11 +100,11 @@ def check(observation: Observation, model: bool = True) -> list[Violation]:
     Raises:
         ProtocolError: a check raised an exception or returned an invalid result.
     """
-    checks = [check for check in _apply(observation) if model or check not in MODEL]
-    return [violation for check in checks if (violation := ask(check, observation)) is not None]
+    checks = [check for check in _applicable_checks(observation) if model or check not in MODEL]
+    return [violation for check in checks if (violation := run_check(check, observation)) is not None]
 
 
-def ask(check: Check, observation: Observation) -> Violation | None:
+def run_check(check: Check, observation: Observation) -> Violation | None:
     """Run one check and return its violation, or None if it passed.
 
     Raises:
@@ -114,7 +114,9 @@ def ask(check: Check, observation: Observation) -> Violation | None:
     try:
         violation = check(observation)
     except Exception as error:
-        raise ProtocolError(f"the check {check.__name__} of {protocol.name} raised {describe(error)}") from error
+        raise ProtocolError(
+            f"the check {check.__name__} of {protocol.name} raised {describe_protocol_error(error)}"
+        ) from error
     if violation is not None and not isinstance(violation, Violation):
         raise ProtocolError(
             f"the check {check.__name__} of {protocol.name} returned {violation!r}; return a rayrdma.Violation, or None"
@@ -127,10 +129,10 @@ def ask(check: Check, observation: Observation) -> Violation | None:
 
 def check_names(observation: Observation) -> list[str]:
     """Return the names of the checks that `check` applies to this run."""
-    return [check.__name__.replace("_", " ") for check in _apply(observation)]
+    return [check.__name__.replace("_", " ") for check in _applicable_checks(observation)]
 
 
-def _apply(observation: Observation) -> tuple[Check, ...]:
+def _applicable_checks(observation: Observation) -> tuple[Check, ...]:
     if observation.trace is None:
         return (*OUTCOME, *CLIENTS) if observation.protocol.clients else OUTCOME
     if observation.byzantine and not observation.protocol.byzantine:

@@ -17,45 +17,45 @@ from rayrdma.model.quorums import majority
 from rayrdma.model.regions import ENCODE
 from rayrdma.model.trace import Crashed, Decided, Noted, Sent, TookEffect
 from rayrdma.replication.consensus.entries import (
-    FIRST_HALF,
     LOG,
     NOTES,
-    NOTES_EACH,
+    NOTES_PER_PROCESS,
+    SNAPSHOT_HEADERS_OFFSET,
     Command,
     Configure,
     Entry,
     SnapshotHeader,
     read_batch,
-    snapshot_of,
+    snapshot_region,
 )
 from rayrdma.replication.consensus.serving import READ_AGAIN
 from rayrdma.replication.harness.reconfiguration import Named
-from rayrdma.replication.harness.replicated_log import ASKED, DIVERGED, EXECUTED, READ, REFUSED, TOLD
+from rayrdma.replication.harness.replicated_log import DIVERGED, EXECUTED, READ, REFUSED, REQUEST_NOTE, RESULT_NOTE
 
 from .history import History
 from .linearizability import check_linearizability
-from .observation import Check, Observation, Violation, once
+from .observation import Check, Observation, Violation, cached_per_observation
 from .specifications import COMPARE_AND_SWAP, CompareAndSwapRegister
 from .specifications import WRITE as WRITES
 
 ADOPTED = "what a deposed leader wrote at a minority is adopted and decided"
-AGAIN = "the ring is used again"
+RING_REUSED = "the ring is used again"
 GAP = "a memory is joined with a gap beyond the ring"
 INSTALLED = "a snapshot is installed"
 BEHIND = "who is behind by more than the ring is elected"
-TWICE = "a command that came twice is carried out once"
-EARLY = "a later command comes first"
-GOALS = (ADOPTED, AGAIN, GAP, INSTALLED, BEHIND, TWICE, EARLY)
+DUPLICATE_COMMAND = "a command that came twice is carried out once"
+REORDERED_COMMAND = "a later command comes first"
+GOALS = (ADOPTED, RING_REUSED, GAP, INSTALLED, BEHIND, DUPLICATE_COMMAND, REORDERED_COMMAND)
 """Coverage goals: situations that must occur at least once in a suite of runs (see the module `goals`)."""
 MOVED = "the log moves to other memories"
-UNNAMED = "a leader dies before the new memories are named"
-FOUND = "who was left behind finds the new memories"
-ASKED_AGAIN = "a read is made again on the next set"
-MOVING_GOALS = (MOVED, UNNAMED, FOUND, ASKED_AGAIN)
+DIED_BEFORE_ANNOUNCING = "a leader dies before the new memories are named"
+NEW_SET_FOUND = "who was left behind finds the new memories"
+READ_RETRIED = "a read is made again on the next set"
+MOVING_GOALS = (MOVED, DIED_BEFORE_ANNOUNCING, NEW_SET_FOUND, READ_RETRIED)
 """Additional coverage goals for a log that moves between several sets of memories."""
 
 
-class Log:
+class ReplayedMemory:
     """The replayed contents of one memory.
 
     Attributes:
@@ -73,10 +73,10 @@ class Log:
         self.entries: dict[int, Entry] = {}
         self.snapshots: dict[tuple[int, int], int] = {}
         self.chunks: dict[tuple[int, int], int] = {}
-        self.says = self.last = 0
+        self.commit_index = self.last = 0
 
     @property
-    def covers(self) -> int:
+    def snapshot_slot(self) -> int:
         """The last slot included in the newest complete snapshot, or 0 if there is no snapshot."""
         return max(self.snapshots.values(), default=0)
 
@@ -93,12 +93,12 @@ class LogReplay:
         self.n = observation.n
         registers = {region.name: region.registers for region in observation.regions}
         self.ring = registers[LOG] - observation.n
-        self.chunks = registers[snapshot_of(0)] // 2
+        self.chunks = registers[snapshot_region(0)] // 2
         size = observation.memories // observation.protocol.sets
         self.majority = majority(size)
-        self.logs = [Log(memory // size) for memory in range(observation.memories)]
+        self.logs = [ReplayedMemory(memory // size) for memory in range(observation.memories)]
         self.bases = {0: 0}  # set -> the slot just before that set's first slot
-        self.named = 0  # the base slot of the newest set that the directory has published
+        self.published_base = 0  # the base slot of the newest set that the directory has published
         self.leader = 0  # the process that wrote the last entry
         self.written: dict[tuple[int, int], dict[int, bytes]] = {}  # (set, slot) -> ballot -> batch
         # (set, slot, ballot) -> the memories that acknowledged that entry.
@@ -109,7 +109,7 @@ class LogReplay:
         self.applied = [0] * observation.n
         self.numbers: dict[int, int] = {}  # session -> the sequence number of its last applied command
         self.goals: set[str] = set()
-        self.wrong = next(self.violations(observation), None)
+        self.first_violation = next(self.violations(observation), None)
 
     def violations(self, observation: Observation) -> Iterator[Violation]:
         for event in observation.trace or ():
@@ -118,62 +118,62 @@ class LogReplay:
                     self.goals.add(BEHIND)
                 log = self.logs[event.memory]
                 if event.operation is READ_RANGE and self.applied[event.process] < self.bases.get(log.number, 0):
-                    self.goals.add(FOUND)  # a lagging process is reading a snapshot from a newer set
+                    self.goals.add(NEW_SET_FOUND)  # a lagging process is reading a snapshot from a newer set
                 if event.response is NAK or event.operation not in (WRITE, WRITE_RANGE):
                     continue
                 if event.region == NOTES:
                     if isinstance(event.argument, SnapshotHeader):
-                        yield from self._header(event, log)
+                        yield from self._check_snapshot_header(event, log)
                     else:
-                        yield from self._says(event.memory, log, event.argument)
+                        yield from self._check_commit_index(event.memory, log, event.argument)
                 elif event.region == LOG and event.operation is WRITE_RANGE:
                     for register, entry in enumerate(event.argument, event.register):
-                        yield from self._entry(event, log, register, entry)
+                        yield from self._check_entry(event, log, register, entry)
                 elif event.region == LOG and event.register < self.n:
                     if event.argument < log.promises.get(event.register, 0):
                         yield Violation("L1", f"the promise of p{event.process} on m{event.memory} decreased")
                     log.promises[event.register] = event.argument
                 elif event.region == LOG:
-                    yield from self._entry(event, log, event.register, event.argument)
+                    yield from self._check_entry(event, log, event.register, event.argument)
                 else:
-                    yield from self._chunk(event, log)
+                    yield from self._check_snapshot_chunks(event, log)
             elif type(event) is Decided:
                 decided = self.decided.get(event.slot)
                 if decided is None or decided[1] != ENCODE(event.value):
                     yield Violation("L9", f"p{event.process} applied {event.value!r} as slot {event.slot}, not decided")
-                self._applied(event)
+                self._record_applied(event)
             elif type(event) is Sent and type(event.message) is Named:
-                yield from self._named(event)
+                yield from self._check_announced_set(event)
             elif type(event) is Crashed and event.what == "process":
-                if event.number == self.leader and self.named < max(self.bases.values()):
-                    self.goals.add(UNNAMED)
+                if event.number == self.leader and self.published_base < max(self.bases.values()):
+                    self.goals.add(DIED_BEFORE_ANNOUNCING)
             elif type(event) is Noted and event.what == READ_AGAIN:
-                self.goals.add(ASKED_AGAIN)
+                self.goals.add(READ_RETRIED)
             elif type(event) is Noted and event.what == DIVERGED:
                 yield Violation("L9", f"before slot {event.value} p{event.process} diverged from the leader's state")
 
-    def _header(self, event: TookEffect, log: Log) -> Iterator[Violation]:
+    def _check_snapshot_header(self, event: TookEffect, log: ReplayedMemory) -> Iterator[Violation]:
         """Record a snapshot header, and check L7: the snapshot's chunks are written before its header."""
-        slot, half = event.argument.slot, event.register % NOTES_EACH - FIRST_HALF
+        slot, half = event.argument.slot, event.register % NOTES_PER_PROCESS - SNAPSHOT_HEADERS_OFFSET
         registers = range(half * self.chunks, half * self.chunks + event.argument.chunks)
         if max(log.chunks.get((event.process, register), math.inf) for register in registers) != slot:
             yield Violation("L7", f"p{event.process} named a snapshot of slot {slot} that m{event.memory} lacks")
         log.snapshots[event.process, half] = slot
 
-    def _chunk(self, event: TookEffect, log: Log) -> Iterator[Violation]:
+    def _check_snapshot_chunks(self, event: TookEffect, log: ReplayedMemory) -> Iterator[Violation]:
         for register, chunk in enumerate(event.argument, event.register):
             log.chunks[event.process, register] = chunk.slot
         half, first = divmod(event.register, self.chunks)
         if first > 0:  # later chunks extend the snapshot in this half instead of replacing it
             return
         before = log.snapshots.pop((event.process, half), 0)
-        if before > log.covers:
+        if before > log.snapshot_slot:
             yield Violation("L7", f"p{event.process} wrote over its newest snapshot on m{event.memory}")
         # A reader of the old snapshot could then mistake chunks of both for a single snapshot.
         if before >= event.argument[0].slot:
             yield Violation("L7", f"p{event.process} wrote an older state over a snapshot on m{event.memory}")
 
-    def _named(self, event: Sent) -> Iterator[Violation]:
+    def _check_announced_set(self, event: Sent) -> Iterator[Violation]:
         """Check L8: a set is announced only once a majority of it holds a snapshot of all earlier slots.
 
         The older sets may no longer exist when a process follows the announcement.
@@ -188,11 +188,11 @@ class LogReplay:
                 "L8", f"p{event.process} named the memories after slot {memories.base}, which lack that slot"
             )
         if event.process == self.n - 1:  # the last process is the directory
-            if memories.base < self.named:
-                yield Violation("L8", f"the directory named older memories than those after slot {self.named}")
-            self.named = memories.base
+            if memories.base < self.published_base:
+                yield Violation("L8", f"the directory named older memories than those after slot {self.published_base}")
+            self.published_base = memories.base
 
-    def _applied(self, event: Decided) -> None:
+    def _record_applied(self, event: Decided) -> None:
         if event.slot > self.applied[event.process] + 1:
             self.goals.add(INSTALLED)
         if event.slot > max(self.applied):
@@ -202,10 +202,10 @@ class LogReplay:
                     if request.number == last + 1:
                         self.numbers[request.session] = request.number
                     else:
-                        self.goals.add(TWICE if request.number <= last else EARLY)
+                        self.goals.add(DUPLICATE_COMMAND if request.number <= last else REORDERED_COMMAND)
         self.applied[event.process] = event.slot
 
-    def _entry(self, event: TookEffect, log: Log, register: int, entry: Entry) -> Iterator[Violation]:
+    def _check_entry(self, event: TookEffect, log: ReplayedMemory, register: int, entry: Entry) -> Iterator[Violation]:
         slot, number, batch = entry.index, entry.number, entry.batch
         where = f"slot {slot} with number {number} on m{event.memory}"
         before = log.entries.get(register)
@@ -221,10 +221,10 @@ class LogReplay:
         if slot in self.decided and number > self.decided[slot][0] and batch != self.decided[slot][1]:
             yield Violation("L3", f"{where} is not what was decided with {self.decided[slot][0]}")
         ours = (other for other in self.logs if other.number == log.number)
-        if slot - self.ring > base and sum(other.covers >= slot - self.ring for other in ours) < self.majority:
+        if slot - self.ring > base and sum(other.snapshot_slot >= slot - self.ring for other in ours) < self.majority:
             yield Violation("L7", f"{where} was written while slot {slot - self.ring} was not covered")
         if slot > self.ring:
-            self.goals.add(AGAIN)
+            self.goals.add(RING_REUSED)
         if slot > max(log.last, base) + 1:
             self.goals.add(GAP)
         log.last = max(log.last, slot)
@@ -244,7 +244,7 @@ class LogReplay:
                 yield Violation(
                     "L3", f"slot {slot} was decided with {number}, but has another batch with a higher number"
                 )
-        yield from self._says(event.memory, log, entry.commit)
+        yield from self._check_commit_index(event.memory, log, entry.commit)
 
     def _configure(self, slot: int) -> None:
         """Record the base slot of the next set of memories, if this slot contains a reconfiguration."""
@@ -253,22 +253,24 @@ class LogReplay:
                 self.bases[self.logs[request.memories[0]].number] = slot
                 self.goals.add(MOVED)
 
-    def _says(self, memory: int, log: Log, commit: int) -> Iterator[Violation]:
+    def _check_commit_index(self, memory: int, log: ReplayedMemory, commit: int) -> Iterator[Violation]:
         if commit > self.prefix:
             yield Violation("L4", f"m{memory} says that slot {commit} is decided, but only {self.prefix} are")
             return
-        log.says = max(log.says, commit)
-        for slot in range(max(self.bases[log.number], log.says - self.ring) + 1, log.says + 1):
+        log.commit_index = max(log.commit_index, commit)
+        for slot in range(max(self.bases[log.number], log.commit_index - self.ring) + 1, log.commit_index + 1):
             entry = log.entries.get(self.n + slot % self.ring)
             if entry is None or entry.index < slot:
-                yield Violation("L5", f"m{memory} says that slot {log.says} is decided, but it lacks slot {slot}")
+                yield Violation(
+                    "L5", f"m{memory} says that slot {log.commit_index} is decided, but it lacks slot {slot}"
+                )
             elif entry.index == slot and entry.batch != self.decided[slot][1]:
                 yield Violation(
-                    "L6", f"m{memory} says that slot {log.says} is decided, but slot {slot} is another batch"
+                    "L6", f"m{memory} says that slot {log.commit_index} is decided, but slot {slot} is another batch"
                 )
 
 
-@once
+@cached_per_observation
 def replay_log(observation: Observation) -> LogReplay:
     """Replay the run's memory writes, and return the first violation and the goals met."""
     return LogReplay(observation)
@@ -276,7 +278,7 @@ def replay_log(observation: Observation) -> LogReplay:
 
 def memories(observation: Observation) -> Violation | None:
     """Check L1 to L9: the memories hold a consistent log, and replicas apply only what was decided."""
-    return replay_log(observation).wrong
+    return replay_log(observation).first_violation
 
 
 def executed_once(observation: Observation) -> Violation | None:
@@ -298,18 +300,20 @@ def linearizable(observation: Observation) -> Violation | None:
 
 def history(observation: Observation) -> History:
     """Return the history of the clients' operations on the replicated register."""
-    responses = {(event.process, event.value[0]): event.value[1] for event in _noted(observation) if event.what == TOLD}
+    responses = {
+        (event.process, event.value[0]): event.value[1] for event in _noted(observation) if event.what == RESULT_NOTE
+    }
     refused = {(event.process, event.value) for event in _noted(observation) if event.what == REFUSED}
     history = History(CompareAndSwapRegister())
     for event in _noted(observation):
-        if event.what not in (ASKED, TOLD):
+        if event.what not in (REQUEST_NOTE, RESULT_NOTE):
             continue
         number, what = event.value
         # Omit a refused write, so that any read of its value is reported as a violation.
         if (event.process, number) in refused:
             continue
         client = f"p{event.process}/{number}"
-        if event.what == TOLD:
+        if event.what == RESULT_NOTE:
             history.ok(client, what)
         elif what == READ:
             history.invoke(client, 0, READ)
@@ -326,7 +330,7 @@ CLIENTS: tuple[Check, ...] = (executed_once, linearizable)
 REPLICATED_LOG: tuple[Check, ...] = (memories, *CLIENTS)
 
 
-@once
+@cached_per_observation
 def _noted(observation: Observation) -> list[Noted]:
     """Return all notes that processes recorded, in time order."""
     events = observation.log if observation.trace is None else observation.trace

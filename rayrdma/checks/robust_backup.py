@@ -27,7 +27,7 @@ def received(observation: Observation) -> Iterator[TracedMessage]:
             yield TracedMessage(position, sender, body)
 
 
-def brought_back(observation: Observation) -> Iterator[tuple[int, int, Any]]:
+def backup_decisions(observation: Observation) -> Iterator[tuple[int, int, Any]]:
     """Yield (trace position, process, value) for each decision of the wrapped protocol at a correct process."""
     for position, event in notes(observation, "backup"):
         yield position, event.process, event.value
@@ -57,7 +57,7 @@ def i7_what_was_received_is_a_run_of_paxos(observation: Observation) -> Violatio
         paxos.one_value_a_ballot("A1", uses)
         or paxos.chosen_value_stays("A2", uses, chosen)
         or paxos.acceptors_keep_promises("A3", messages, uses)
-        or (paxos.decisions_were_chosen("A4", chosen, brought_back(observation)) if paxos.values(uses) else None)
+        or (paxos.decisions_were_chosen("A4", chosen, backup_decisions(observation)) if paxos.values(uses) else None)
     )
     return None if found is None else Violation("I7", str(found))
 

@@ -39,7 +39,7 @@ from typing import Any
 from .history import OK, HistoryOperation
 from .specifications import UNSEEN, Specification
 
-STEPS = 2
+EXPLORED_PER_PASSED_ON = 2
 """The average number of configurations explored for each one that is passed on to the next response."""
 
 State = Any
@@ -164,7 +164,7 @@ class _Search:
         self.specification = specification
         self.sight = specification.sight([(each.operation, each.argument, each.response) for each in operations])
         # Read-only operations in flight: (operation, argument) -> response -> bit set.
-        self.looking: dict[tuple[str, Any], dict[Any, int]] = {}
+        self.read_only: dict[tuple[str, Any], dict[Any, int]] = {}
         # Operations in flight that modify the state, by (operation, argument), in the order of their responses.
         self.changing: dict[tuple[str, Any], list[_Pending]] = {}
         # Operations in flight that overwrite the state, by (operation, argument), in the order of their responses.
@@ -204,7 +204,7 @@ class _Search:
 
     def begin(self, pending: _Pending) -> None:
         if pending.looks:
-            bits = self.looking.setdefault(pending.what, {})
+            bits = self.read_only.setdefault(pending.what, {})
             bits[pending.operation.response] = bits.get(pending.operation.response, 0) | pending.bit
         else:
             insort((self.overwriting if pending.overwrites else self.changing).setdefault(pending.what, []), pending)
@@ -218,10 +218,10 @@ class _Search:
 
     def end(self, pending: _Pending) -> None:
         if pending.looks:
-            bits = self.looking[pending.what]
+            bits = self.read_only[pending.what]
             bits[pending.operation.response] &= ~pending.bit
             if not any(bits.values()):
-                del self.looking[pending.what]
+                del self.read_only[pending.what]
         else:
             group = self.overwriting if pending.overwrites else self.changing
             group[pending.what].remove(pending)
@@ -233,7 +233,7 @@ class _Search:
     def arrive(self, frame: _Frame, state: State, used: int, settled: int) -> None:
         """Try a configuration that explains all earlier responses on this frame's response."""
         seen = self.sight(state)
-        settled |= self.answered_in(state) | (self.unseen if seen is UNSEEN else 0)
+        settled |= self.reads_matching(state) | (self.unseen if seen is UNSEEN else 0)
         if frame.before.add(seen, state, used, settled):
             if settled & frame.due.bit:
                 done = frame.due.looks or bool(used & frame.due.bit)
@@ -243,26 +243,26 @@ class _Search:
                 self.explained(frame, seen, after, used, settled)
                 if done:
                     return
-            heappush(frame.to_explore, (self.doubts(used), next(self.number), seen, state, used, settled, False))
+            heappush(frame.to_explore, (self.count_unknown(used), next(self.number), seen, state, used, settled, False))
 
     def explained(self, frame: _Frame, seen: Hashable, state: State, used: int, settled: int) -> None:
         """Record a configuration that explains this frame's response, and queue it for the next frame."""
         used, settled = used & ~frame.due.bit, settled & ~frame.due.bit
         if frame.after.add(seen, state, used, settled):
-            entry = self.doubts(used), -settled.bit_count(), next(self.number), state, used, settled
+            entry = self.count_unknown(used), -settled.bit_count(), next(self.number), state, used, settled
             heappush(frame.to_pass_on, entry)
 
     def explain(self, frame: _Frame, width: int) -> Generator[None, None, list[tuple[State, int, int]]]:
         """Return up to ``width`` configurations that explain this response and were not yet tried on the next one."""
         due, steps = frame.due, 0
         while frame.to_explore and not (
-            frame.to_pass_on and (len(frame.to_pass_on) >= width or steps >= STEPS * width)
+            frame.to_pass_on and (len(frame.to_pass_on) >= width or steps >= EXPLORED_PER_PASSED_ON * width)
         ):
             yield
             steps += 1
             _, _, seen, state, used, settled, vain = heappop(frame.to_explore)
-            for pending, after in self.possible(seen, state, used, settled, vain):
-                now_used, now_settled = used | pending.bit, settled | self.answered_in(after)
+            for pending, after in self.next_operations(seen, state, used, settled, vain):
+                now_used, now_settled = used | pending.bit, settled | self.reads_matching(after)
                 now_seen, answers = self.sight(after), now_settled != settled
                 if now_seen is UNSEEN and pending.hides and not answers and pending is not due:
                     continue  # its effect is unobservable, so it can be linearized later
@@ -277,11 +277,19 @@ class _Search:
                 elif frame.before.add(now_seen, after, now_used, now_settled):
                     # No read observed this write, so overwriting it next would equal overwriting the previous state.
                     now_vain = pending.overwrites and not answers
-                    entry = self.doubts(now_used), next(self.number), now_seen, after, now_used, now_settled, now_vain
+                    entry = (
+                        self.count_unknown(now_used),
+                        next(self.number),
+                        now_seen,
+                        after,
+                        now_used,
+                        now_settled,
+                        now_vain,
+                    )
                     heappush(frame.to_explore, entry)
         return [heappop(frame.to_pass_on)[3:] for _ in range(min(width, len(frame.to_pass_on)))]
 
-    def possible(
+    def next_operations(
         self, seen: Hashable, state: State, used: int, settled: int, vain: bool
     ) -> Iterator[tuple[_Pending, State]]:
         """Yield each modifying operation that can be linearized next, with the resulting state.
@@ -303,14 +311,14 @@ class _Search:
                             yield pending, after
                             spared = True
 
-    def answered_in(self, state: State) -> int:
+    def reads_matching(self, state: State) -> int:
         """Return the bit set of the in-flight read-only operations whose responses match this state."""
         bits = 0
-        for what, responses in self.looking.items():
+        for what, responses in self.read_only.items():
             bits |= responses.get(self.specification.apply(state, *what)[1], 0)
         return bits
 
-    def doubts(self, used: int) -> int:
+    def count_unknown(self, used: int) -> int:
         """Return how many operations with unknown outcomes are in the bit set ``used``."""
         return (used & self.unknown).bit_count()
 
@@ -323,5 +331,5 @@ class _Search:
                 states |= {state: None for group in other.before.of.values() for state, *_ in group}
         for seen, group in frame.before.of.items():
             for configuration in group:
-                states |= {after: None for _, after in self.possible(seen, *configuration, False)}
+                states |= {after: None for _, after in self.next_operations(seen, *configuration, False)}
         return frame.line, list(states)

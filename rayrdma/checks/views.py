@@ -10,7 +10,7 @@ from rayrdma.model.signatures import Signed
 from rayrdma.protocols.views import Ballot, ViewProtocol, Vote
 
 from . import paxos
-from .observation import Check, Observation, Violation, once
+from .observation import Check, Observation, Violation, cached_per_observation
 from .paxos import Acceptance, BallotUse, Chosen, decisions, sent
 
 
@@ -56,7 +56,7 @@ def _protocol(observation: Observation) -> type[ViewProtocol]:
     return observation.protocol
 
 
-@once
+@cached_per_observation
 def _votes(observation: Observation) -> list[tuple[int, Signed[Ballot]]]:
     """Return (trace position, vote) for each vote that was sent by its own signer."""
     return [

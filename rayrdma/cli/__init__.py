@@ -16,18 +16,18 @@ import warnings
 
 import typer
 
-from rayrdma.inputs.text import expect_text
+from rayrdma.cli.actors import resume, status
+from rayrdma.cli.host import bench, compare, doctor
+from rayrdma.cli.output import Interrupted, warn
+from rayrdma.inputs.text import check_utf8
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, RayrdmaError, UsageError
 
-from .codes import EXPLAINED, INTERRUPTED
+from .codes import EXIT_CODES_HELP, INTERRUPTED
 from .graphs import scale, topology, tradeoff
-from .machine import bench, compare, doctor
-from .objects import resume, status
 from .runs import play, replay, run, table
 from .searches import explore, impossibility, linearizable, mutants
 from .storage import accept_replay, backup, ls, restore
-from .streams import take_streams
-from .working import Interrupted, warn
+from .streams import wrap_standard_streams
 
 COMMANDS = (
     *(run, replay, play, explore, mutants, impossibility, linearizable),
@@ -42,7 +42,7 @@ _TyperUsageError: type[Exception] = typer.BadParameter.__bases__[0]
 app = typer.Typer(
     name="rayrdma",
     help="Operate replicated Ray actors, and run consensus protocols in a deterministic simulator or on Ray.",
-    epilog=EXPLAINED,
+    epilog=EXIT_CODES_HELP,
     add_completion=False,
     rich_markup_mode="rich",
     pretty_exceptions_enable=False,
@@ -64,9 +64,9 @@ def main(arguments: list[str] | None = None) -> int:
     gc.set_threshold(50_000, 20, 50)
     try:
         if arguments is None:
-            take_streams()
+            wrap_standard_streams()
             signal.signal(signal.SIGTERM, signal.default_int_handler)  # handle SIGTERM like Ctrl-C
-        _look_at(sys.argv[1:] if arguments is None else arguments)
+        _check_arguments(sys.argv[1:] if arguments is None else arguments)
         code = app(arguments, prog_name="rayrdma", standalone_mode=False)
         sys.stdout.flush()
         if code == INTERRUPTED:  # Typer caught a Ctrl-C that arrived outside a `working` block
@@ -75,35 +75,36 @@ def main(arguments: list[str] | None = None) -> int:
     except (Interrupted, KeyboardInterrupt) as error:
         # An interrupt leaves coroutines that were created but never started. Do not warn about each of them.
         warnings.filterwarnings("ignore", message="coroutine .* was never awaited")
-        return _fail(INTERRUPTED, f"interrupted{_notes(error.__cause__ or error)}")
+        return _fail(INTERRUPTED, f"interrupted{_format_notes(error.__cause__ or error)}")
     except RayrdmaError as error:
         return _fail(error.exit_code, error)
     except _TyperUsageError as error:
-        return _fail(UsageError.exit_code, _explain(error))
+        return _fail(UsageError.exit_code, _format_usage_error(error))
     except MemoryError as error:
-        return _fail(EnvironmentProblem.exit_code, f"out of memory{_notes(error)}")
+        return _fail(EnvironmentProblem.exit_code, f"out of memory{_format_notes(error)}")
     except (Exception, SystemExit) as error:
         if isinstance(error, ModuleNotFoundError) and error.name in _EXTRAS:
             extra = f"rayrdma[{_EXTRAS[error.name]}]"
             return _fail(EnvironmentProblem.exit_code, f"this command needs {error.name}: pip install '{extra}'")
-        if isinstance(error, OSError) and error.errno in _NO_ROOM:
+        if isinstance(error, OSError) and error.errno in _UNWRITABLE_ERRNOS:
             return _fail(NotWritten.exit_code, f"cannot write {error.filename or 'a file'}: {error.strerror}")
         # Typer turns every broken pipe into SystemExit(1), even a pipe between actors. Report the original error.
         return _fail(
-            RayrdmaError.exit_code, _admit(error.__context__ or error if isinstance(error, SystemExit) else error)
+            RayrdmaError.exit_code,
+            _report_internal_error(error.__context__ or error if isinstance(error, SystemExit) else error),
         )
 
 
-_LISTS = {"--byzantine": ",", "--crash": ",", "--inputs": ",", "--partition": ";", "--pause": ","}
+_LIST_OPTION_SEPARATORS = {"--byzantine": ",", "--crash": ",", "--inputs": ",", "--partition": ";", "--pause": ","}
 """Maps each option that takes a list of values to the separator between the values."""
 
 
-def _look_at(arguments: list[str]) -> None:
+def _check_arguments(arguments: list[str]) -> None:
     """Reject arguments that are not UTF-8, and warn if a list option is repeated, since only its last value is used."""
     for argument in arguments:
-        expect_text(argument, "the argument")
+        check_utf8(argument, "the argument")
     given = [argument.partition("=")[0] for argument in arguments]
-    for option, separator in _LISTS.items():
+    for option, separator in _LIST_OPTION_SEPARATORS.items():
         if given.count(option) > 1:
             warn(f"only the last {option} is used; pass it once, and separate the values with {separator!r}")
 
@@ -112,10 +113,10 @@ _EXTRAS = dict.fromkeys(("matplotlib", "networkx", "pyarrow", "scipy"), "lab") |
     ("grpc", "google", "pysyncobj"), "compare"
 )
 """Maps each optional dependency's module name to the pip extra that installs it."""
-_NO_ROOM = {errno.ENOSPC, errno.EDQUOT, errno.EROFS}
+_UNWRITABLE_ERRNOS = {errno.ENOSPC, errno.EDQUOT, errno.EROFS}
 
 
-def _admit(error: BaseException) -> str:
+def _report_internal_error(error: BaseException) -> str:
     """Save the traceback of an unexpected exception to a temporary file, and return the message for the user."""
     what = traceback.format_exception_only(error)[-1].strip()
     try:
@@ -128,15 +129,15 @@ def _admit(error: BaseException) -> str:
 
 def _fail(code: int, error: object) -> int:
     line = " ".join(str(error).split())
-    sys.stderr.write(f"rayrdma: {line}{_notes(error)}\n")
+    sys.stderr.write(f"rayrdma: {line}{_format_notes(error)}\n")
     return code
 
 
-def _notes(error: object) -> str:
+def _format_notes(error: object) -> str:
     return "".join(f"; {note}" for note in getattr(error, "__notes__", ()))
 
 
-def _explain(error: Exception) -> str:
+def _format_usage_error(error: Exception) -> str:
     message: str = error.format_message() if hasattr(error, "format_message") else str(error)
     context = getattr(error, "ctx", None)
     return f"{message.rstrip('.')}; see {context.command_path if context else 'rayrdma'} --help"

@@ -8,10 +8,11 @@ from typing import Annotated, Any
 
 import typer
 
+from rayrdma.cli.output import print_command_result, progress_reporter, warn_unused
+from rayrdma.clusters.capacity import format_byte_count
 from rayrdma.clusters.nic import NicCache
-from rayrdma.clusters.room import tell_bytes
 from rayrdma.clusters.tolerance import analyse
-from rayrdma.inputs.scenario import choose
+from rayrdma.inputs.scenario import check_choice
 from rayrdma.model.errors import UsageError
 from rayrdma.protocols.hybrid_ben_or import HybridBenOr
 from rayrdma.protocols.mm_paxos import MMPaxos
@@ -19,8 +20,19 @@ from rayrdma.studies.scale.result import show_scale
 from rayrdma.studies.topology import show_tolerance
 
 from .codes import VIOLATED
-from .options import Address, AsJson, Columns, Degree, GraphFile, Offsets, Out, Seed, Sizes, read_numbers, read_topology
-from .working import put, warn_unused, working
+from .options import (
+    Address,
+    AsJson,
+    Columns,
+    Degree,
+    GraphFile,
+    Offsets,
+    Out,
+    Seed,
+    Sizes,
+    parse_integers,
+    read_topology,
+)
 
 
 def topology(
@@ -42,11 +54,11 @@ def topology(
     """Show how many crashes and Byzantine processes a shared-memory graph tolerates."""
     if not seconds >= 0:
         raise UsageError(f"--seconds must be 0 or more, not {seconds:g}")
-    with working(lines=False):
+    with progress_reporter(lines=False):
         tolerance = analyse(
             read_topology(name, processes, degree, offsets, sizes, file, columns, seed), seconds=seconds, seed=seed
         )
-    put(tolerance, as_json, show_tolerance)
+    print_command_result(tolerance, as_json, show_tolerance)
     return 0
 
 
@@ -84,7 +96,7 @@ def scale(
     from rayrdma.studies.scale.ballots import run_ballots, show_ballots  # imported late: loads compiled kernels
     from rayrdma.studies.scale.run import ScaleConfig, run_scale
 
-    choose("protocol", protocol, (HybridBenOr.name, MMPaxos.name))
+    check_choice("protocol", protocol, (HybridBenOr.name, MMPaxos.name))
     warn_unused(engine, {"--address": address})
 
     reported_at = 0.0
@@ -95,10 +107,10 @@ def scale(
         if stage.decided == 0 and time.monotonic() < reported_at + 1:
             return
         reported_at = time.monotonic()
-        what = f"round {stage.round}, phase {stage.phase}, {tell_bytes(stage.exchanged)} exchanged"
+        what = f"round {stage.round}, phase {stage.phase}, {format_byte_count(stage.exchanged)} exchanged"
         report(f"{what}, {stage.decided:,} of {stage.live:,} decided", stage.decided, stage.live)
 
-    with working(lines=not as_json) as report:
+    with progress_reporter(lines=not as_json) as report:
         graph = read_topology(topology, processes, degree, offsets, sizes, file, columns, seed)
         config = ScaleConfig(
             graph,
@@ -118,10 +130,10 @@ def scale(
             report("searching for the worst set of crashes", 0, 1)
         if protocol == MMPaxos.name:
             decided = run_ballots(config)
-            put(decided, as_json, show_ballots)
+            print_command_result(decided, as_json, show_ballots)
             return decided.exit_code
         result = run_scale(config, show)
-    put(result, as_json, show_scale)
+    print_command_result(result, as_json, show_scale)
     return result.exit_code
 
 
@@ -150,8 +162,8 @@ def tradeoff(
     from rayrdma.studies.tradeoff.terminal import show
 
     nic = NicCache(nic_cache_entries, nic_hit_ns, nic_miss_ns)
-    sizes, connections = read_numbers("--processes", processes), read_numbers("--degrees", degrees)
-    with working(lines=not as_json) as report:
+    sizes, connections = parse_integers("--processes", processes), parse_integers("--degrees", degrees)
+    with progress_reporter(lines=not as_json) as report:
         swept = sweep(sizes, connections, seed, nic, out, report)
-    put(swept, as_json, show)
+    print_command_result(swept, as_json, show)
     return 0 if swept.holds else VIOLATED

@@ -10,10 +10,9 @@ from typing import Annotated
 
 import typer
 
+from rayrdma.cli.output import warn
 from rayrdma.clusters.topology import TOPOLOGIES, Topology, make_topology
 from rayrdma.model.errors import UsageError
-
-from .working import warn
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print one JSON object instead of the summary.")]
 Address = Annotated[str | None, typer.Option(help="Address of a running Ray cluster, for --engine ray.")]
@@ -57,10 +56,10 @@ def read_topology(
             name,
             processes=processes,
             degree=degree,
-            offsets=None if offsets is None else read_numbers("--offsets", offsets),
-            sizes=None if sizes is None else read_numbers("--sizes", sizes),
+            offsets=None if offsets is None else parse_integers("--offsets", offsets),
+            sizes=None if sizes is None else parse_integers("--sizes", sizes),
             file=file,
-            columns=None if columns is None else _cells(columns),
+            columns=None if columns is None else _parse_column_names(columns),
             seed=seed,
         )
     for warning in caught:
@@ -76,12 +75,12 @@ def _is_graph_path(name: str) -> bool:
     return name != "file" and name not in TOPOLOGIES and bool(Path(name).suffix or os.sep in name)
 
 
-def _cells(text: str) -> list[str]:
+def _parse_column_names(text: str) -> list[str]:
     """Split a comma-separated list of column names. A name that contains a comma must be quoted, as in CSV."""
     return [cell.strip() for cell in next(csv.reader([" ".join(text.split())], skipinitialspace=True))]
 
 
-def read_numbers(option: str, text: str) -> list[int]:
+def parse_integers(option: str, text: str) -> list[int]:
     """Parse the value of ``option`` as comma-separated integers, such as ``4,4``.
 
     Raises:

@@ -9,16 +9,17 @@ from typing import Annotated, Any
 import typer
 
 from rayrdma import experiment
+from rayrdma.cli.output import print_command_result, progress_reporter, warn, warn_unused
 from rayrdma.clusters.topology import Topology
 from rayrdma.experiment import Experiment, RunConfig, ScalingConfig
 from rayrdma.faults.plan import parse_crashes, parse_partitions, parse_pauses
 from rayrdma.inputs.reference import parse_byzantine
-from rayrdma.inputs.scenario import choose
+from rayrdma.inputs.scenario import check_choice
 from rayrdma.inputs.text import read_text
 from rayrdma.model.errors import ProtocolError, UsageError
 from rayrdma.results import terminal
-from rayrdma.results.finding import keep
-from rayrdma.results.told import tell_course
+from rayrdma.results.finding import record_finding
+from rayrdma.results.transcript import format_course
 from rayrdma.simulator.explore.hunt import Finding
 from rayrdma.simulator.explore.play import read_play
 from rayrdma.studies.claims.cells import ENGINES
@@ -27,9 +28,8 @@ from rayrdma.studies.claims.terminal import draw_table, show_table
 
 from .codes import VIOLATED
 from .options import Address, AsJson, Columns, Degree, GraphFile, Offsets, Out, Seed, Sizes, read_topology
-from .working import put, warn, warn_unused, working
 
-TIMES = "Times are delays in the simulator, and seconds on Ray."
+TIME_UNITS_HELP = "Times are delays in the simulator, and seconds on Ray."
 
 
 def run(
@@ -52,17 +52,17 @@ def run(
         str,
         typer.Option(
             help="Crashes to inject: p0@write:2 (process 0, after its 2nd write), m2@0 (memory 2, at time 0), "
-            f"node1@3 (a whole node), ... {TIMES}"
+            f"node1@3 (a whole node), ... {TIME_UNITS_HELP}"
         ),
     ] = "",
     pause: Annotated[
-        str, typer.Option(help=f"Pauses to inject: p1@3-9 pauses process 1 from time 3 to 9. {TIMES}")
+        str, typer.Option(help=f"Pauses to inject: p1@3-9 pauses process 1 from time 3 to 9. {TIME_UNITS_HELP}")
     ] = "",
     partition: Annotated[
         str,
         typer.Option(
             help="Partitions to inject: p0,m0|p1,p2,m1,m2@1-4 or node0|node1,node2@1-4 separates the two sides "
-            f"from time 1 to 4. Use > instead of | to cut one direction. {TIMES}"
+            f"from time 1 to 4. Use > instead of | to cut one direction. {TIME_UNITS_HELP}"
         ),
     ] = "",
     byzantine: Annotated[
@@ -113,7 +113,7 @@ def run(
             memories,
             processes_per_actor,
             address,
-            _graph_of_run(
+            _optional_topology(
                 topology, processes, seed, degree=degree, offsets=offsets, sizes=sizes, file=file, columns=columns
             ),
             machines,
@@ -122,9 +122,9 @@ def run(
         run=RunConfig(engine, transport, schedule, seed, rounds, timeout, register_bytes, out, trace),
         faults=[*parse_crashes(crash), *parse_pauses(pause), *parse_partitions(partition), *parse_byzantine(byzantine)],
     )
-    with working(lines=False) as report:
+    with progress_reporter(lines=False) as report:
         result = planned.run(lambda done, rounds: report("rounds", done, rounds))
-    put(result, as_json, terminal.show_result)
+    print_command_result(result, as_json, terminal.show_result)
     defaults = RunConfig()
     ray_options = {
         "--address": address,
@@ -153,7 +153,7 @@ def replay(
     result = experiment.replay(file, out if trace else None)
     if not as_json:
         terminal.console().print(f"replayed {file}: the same trace, byte for byte", soft_wrap=True)
-    put(result, as_json, terminal.show_result)
+    print_command_result(result, as_json, terminal.show_result)
     return result.exit_code
 
 
@@ -168,12 +168,12 @@ def play(
     if course.observation is None:
         experiment.refuse_byzantine_log(script.case.scenario, course.wrong[0].what)
     if not as_json:
-        print(*tell_course(course), "", sep="\n")
+        print(*format_course(course), "", sep="\n")
     finding = Finding.of(script.case, course)
-    result = keep(finding, out)
+    result = record_finding(finding, out)
     if result is None:
         raise ProtocolError(finding.wrong[0].what)
-    put(result, as_json, terminal.show_result)
+    print_command_result(result, as_json, terminal.show_result)
     return result.exit_code
 
 
@@ -186,18 +186,18 @@ def table(
     out: Out = Path("runs"),
 ) -> int:
     """Measure the protocols to reproduce the talk's comparison table."""
-    choose("engine", engine, ENGINES)
+    check_choice("engine", engine, ENGINES)
     so_far: list[Table] = []
-    with working(lines=not as_json, above=lambda: draw_table(so_far[-1]) if so_far else "") as report:
+    with progress_reporter(lines=not as_json, above=lambda: draw_table(so_far[-1]) if so_far else "") as report:
         report("loading the simulator", 0, 1)
         from rayrdma.studies.claims.measure import measure_table
 
         measured = measure_table(engine, out, report, so_far.append, thorough=thorough)
-    put(measured, as_json, show_table)
+    print_command_result(measured, as_json, show_table)
     return 0 if measured.holds else VIOLATED
 
 
-def _graph_of_run(name: str | None, processes: int | None, seed: int, **described: Any) -> Topology | None:
+def _optional_topology(name: str | None, processes: int | None, seed: int, **described: Any) -> Topology | None:
     if name is not None:
         return read_topology(name, processes, seed=seed, **described)
     for option, value in described.items():

@@ -11,19 +11,24 @@ import typer
 
 from rayrdma.checks.history import read_history
 from rayrdma.checks.linearizability import check_linearizability
+from rayrdma.cli.output import print_command_result, progress_reporter, warn_unused
 from rayrdma.model.errors import UsageError
-from rayrdma.simulator.explore.draw import KINDS
+from rayrdma.simulator.explore.draw import EXPLORED_FAULT_KINDS
 from rayrdma.simulator.explore.exhaustive.system import Bounds
-from rayrdma.simulator.explore.search import FOR_EVER, Budget
+from rayrdma.simulator.explore.search import UNLIMITED, Budget
 from rayrdma.studies.exploration import exploration
 from rayrdma.studies.exploration.exhaustion import explore_all
-from rayrdma.studies.exploration.terminal import show_exhaustion, show_exploration, tell_rate, tell_states
+from rayrdma.studies.exploration.terminal import (
+    format_exhaustive_progress,
+    format_search_progress,
+    show_exhaustion,
+    show_exploration,
+)
 from rayrdma.studies.impossibility.demonstration import EXAMPLES, demonstrate, show_impossibility
 from rayrdma.studies.mutation_score.score import score, show_score
 
 from .codes import VIOLATED
 from .options import Address, AsJson, Out, Seed
-from .working import put, warn_unused, working
 
 EXHAUSTIVE = "exhaustive"
 
@@ -35,8 +40,8 @@ def explore(
     ] = "60s",
     strategy: Annotated[str, typer.Option(help="Search strategy: swarm, random or exhaustive.")] = "swarm",
     faults: Annotated[
-        str, typer.Option(help=f"Fault types to inject: {', '.join(KINDS)}.", show_default="all")
-    ] = ",".join(KINDS),
+        str, typer.Option(help=f"Fault types to inject: {', '.join(EXPLORED_FAULT_KINDS)}.", show_default="all")
+    ] = ",".join(EXPLORED_FAULT_KINDS),
     byzantine: Annotated[
         str, typer.Option(help="Use only these Byzantine behaviours: equivocate,file.py:MyAttack")
     ] = "",
@@ -71,9 +76,9 @@ def explore(
             "--processes, --memories, --elections, --preemptions and --no-reduction need --strategy exhaustive; "
             f"{strategy} chooses these at random"
         )
-    max_violations = FOR_EVER if go_on else 1
+    max_violations = UNLIMITED if go_on else 1
     if exhaustive:
-        with working(lines=False) as report:
+        with progress_reporter(lines=False) as report:
             explored = explore_all(
                 protocol,
                 budget,
@@ -84,12 +89,14 @@ def explore(
                 reduce=reduction,
                 enough=max_violations,
                 storage=out,
-                progress=lambda so_far, seconds: report(tell_states(so_far, seconds), so_far.states, so_far.states),
+                progress=lambda so_far, seconds: report(
+                    format_exhaustive_progress(so_far, seconds), so_far.states, so_far.states
+                ),
             )
-        put(explored, as_json, show_exhaustion)
+        print_command_result(explored, as_json, show_exhaustion)
         return VIOLATED if explored.violations else 0
     warn_unused(engine, {"--address": address})
-    with working(lines=False) as report:
+    with progress_reporter(lines=False) as report:
         found = exploration.explore(
             protocol,
             budget,
@@ -102,18 +109,20 @@ def explore(
             address=address,
             enough=max_violations,
             storage=out,
-            progress=lambda tally, seconds: report(tell_rate(tally, seconds), tally.schedules, tally.schedules),
+            progress=lambda tally, seconds: report(
+                format_search_progress(tally, seconds), tally.schedules, tally.schedules
+            ),
             found=lambda wrong: (
                 None
                 if as_json
-                else _tell_found(wrong, "continuing the search" if go_on else "searching for a smaller run")
+                else _print_violation(wrong, "continuing the search" if go_on else "searching for a smaller run")
             ),
         )
-    put(found, as_json, show_exploration)
+    print_command_result(found, as_json, show_exploration)
     return VIOLATED if found.violations else 0
 
 
-def _tell_found(wrong: exploration.Wrong, next: str) -> None:
+def _print_violation(wrong: exploration.Wrong, next: str) -> None:
     """Print a violation as soon as it is found, because the next stage is slow and the user may not want to wait."""
     folder = wrong.result and wrong.result.folder
     again = f"; rayrdma replay {folder}/replay.json reproduces it" if folder else ""
@@ -133,9 +142,9 @@ def mutants(
     as_json: AsJson = False,
 ) -> int:
     """Verify that the checks catch every mutant: a protocol with a known bug inserted."""
-    with working(lines=False) as report:
+    with progress_reporter(lines=False) as report:
         scored = score(protocols or (), budget, jobs=jobs, progress=report)
-    put(scored, as_json, show_score)
+    print_command_result(scored, as_json, show_score)
     return 0 if scored.holds else VIOLATED
 
 
@@ -149,9 +158,9 @@ def impossibility(
     out: Out = Path("runs"),
 ) -> int:
     """Demonstrate that consensus cannot decide in two delays if permissions never change."""
-    with working(lines=False):
+    with progress_reporter(lines=False):
         shown = [demonstrate(name, processes, memories, out) for name in ([protocol] if protocol else EXAMPLES)]
-    put(shown, as_json, show_impossibility)
+    print_command_result(shown, as_json, show_impossibility)
     violated = any(each.disagreements for each in shown) if protocol else not all(each.as_proved for each in shown)
     return VIOLATED if violated else 0
 
@@ -163,7 +172,7 @@ def linearizable(
 ) -> int:
     """Check whether a history of operations on registers or strings is linearizable."""
     limit = Budget.parse(budget)
-    with working(lines=False):
+    with progress_reporter(lines=False):
         verdict = check_linearizability(read_history(file), limit.seconds, limit.schedules)
     sys.stdout.write(msgspec.json.encode(verdict).decode() + "\n" if as_json else f"{verdict}\n")
     return verdict.exit_code

@@ -10,24 +10,28 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from rich.console import Console
 
+from rayrdma.cli.output import print_command_result
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.results.terminal import grid
 
 from .options import AsJson
-from .working import put
 
 if TYPE_CHECKING:
-    from rayrdma.actors.objects.persistence.backups import StoredObject
+    from rayrdma.actors.objects.persistence.backups import StoredActor
 
-VARIABLE = "RAYRDMA_STORAGE_PATH"
-ROWS = 200
+STORAGE_PATH_ENV = "RAYRDMA_STORAGE_PATH"
+MAX_LISTED_ACTORS = 200
 """``ls`` lists at most this many actors, plus every actor that cannot be opened."""
-StoragePath = Annotated[str, typer.Option(envvar=VARIABLE, help="The storage path: a directory or a bucket URI.")]
+StoragePath = Annotated[
+    str, typer.Option(envvar=STORAGE_PATH_ENV, help="The storage path: a directory or a bucket URI.")
+]
 Name = Annotated[str, typer.Argument(help="Name of the actor, as `rayrdma ls` shows it.")]
 
 
 def ls(
-    path: Annotated[str, typer.Argument(envvar=VARIABLE, help="The storage path: a directory or a bucket URI.")],
+    path: Annotated[
+        str, typer.Argument(envvar=STORAGE_PATH_ENV, help="The storage path: a directory or a bucket URI.")
+    ],
     as_json: AsJson = False,
     check: Annotated[bool, typer.Option("--check", help="Exit with code 69 if an actor cannot be opened.")] = False,
 ) -> int:
@@ -35,24 +39,24 @@ def ls(
 
     This replays the stored calls, so it runs the actors' code. Like backup, restore and accept-replay, it needs no Ray.
     """
-    from rayrdma.actors.objects.persistence.backups import stored_objects  # imported late: slow to import
-    from rayrdma.storage.paths import without_keys
+    from rayrdma.actors.objects.persistence.backups import list_stored_actors  # imported late: slow to import
+    from rayrdma.storage.paths import display_path
 
-    def show(console: Console, found: list[StoredObject]) -> None:
+    def show(console: Console, found: list[StoredActor]) -> None:
         if not found:
-            console.print(f"no actor is stored in {without_keys(path)}")
+            console.print(f"no actor is stored in {display_path(path)}")
             return
         table = grid("actor", "class", "last alive")
         table.columns[0].overflow = "fold"  # wrap long names instead of truncating them, so users can copy them
-        for stored in found[:ROWS] + [stored for stored in found[ROWS:] if stored.trouble]:
+        for stored in found[:MAX_LISTED_ACTORS] + [stored for stored in found[MAX_LISTED_ACTORS:] if stored.trouble]:
             seen = f"{time.strftime('%F %T', time.localtime(stored.seen))} on {stored.host}" if stored.seen else ""
             name = stored.name if stored.name.isprintable() else repr(stored.name)
             table.add_row(name, stored.kind, stored.trouble or seen)
         console.print(table)
-        if len(found) > ROWS:
+        if len(found) > MAX_LISTED_ACTORS:
             console.print(f"{len(found):,} actors in total; use --json to list them all")
 
-    put(found := stored_objects(path), as_json, show)
+    print_command_result(found := list_stored_actors(path), as_json, show)
     return EnvironmentProblem.exit_code if check and any(stored.trouble for stored in found) else 0
 
 

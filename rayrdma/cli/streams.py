@@ -23,21 +23,21 @@ class _Stream(io.FileIO):
 
     def __init__(self, descriptor: int, answer: bool) -> None:
         super().__init__(descriptor, "w", closefd=False)
-        self._answer = answer
-        self._lost = False
+        self._carries_result = answer
+        self._failed = False
 
     def write(self, data: Any) -> int:
-        if not self._lost:
+        if not self._failed:
             try:
                 return super().write(data)
             except OSError as error:
-                self._lost = True
-                if self._answer and not isinstance(error, BrokenPipeError):
+                self._failed = True
+                if self._carries_result and not isinstance(error, BrokenPipeError):
                     raise NotWritten(f"cannot write to standard output: {error.strerror}") from error
         return len(data)
 
 
-def take_streams() -> None:
+def wrap_standard_streams() -> None:
     """Replace ``sys.stdout`` and ``sys.stderr`` with `_Stream` wrappers that escape unencodable characters.
 
     Raises:
@@ -46,15 +46,15 @@ def take_streams() -> None:
     if sys.stderr is None:
         # Standard error is closed. Occupy descriptor 2, or the next file opened would get it.
         os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
-        sys.stderr = _text(2, "utf-8", answer=False)
+        sys.stderr = _open_text_stream(2, "utf-8", answer=False)
     else:
-        sys.stderr = _text(2, sys.stderr.encoding, answer=False)
+        sys.stderr = _open_text_stream(2, sys.stderr.encoding, answer=False)
     if sys.stdout is None:
         raise NotWritten("standard output is closed; redirect it to /dev/null to discard the output")
-    sys.stdout = _text(1, sys.stdout.encoding, answer=True)
+    sys.stdout = _open_text_stream(1, sys.stdout.encoding, answer=True)
 
 
-def _text(descriptor: int, encoding: str, answer: bool) -> io.TextIOWrapper:
+def _open_text_stream(descriptor: int, encoding: str, answer: bool) -> io.TextIOWrapper:
     stream = _Stream(descriptor, answer)
     binary = io.BufferedWriter(stream)
     return io.TextIOWrapper(binary, encoding, "backslashreplace", line_buffering=not answer or stream.isatty())

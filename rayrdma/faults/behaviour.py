@@ -24,7 +24,7 @@ from rayrdma.model.waits import Change, Quorum, Sleep, Watch
 from .misfit import can_misfit, raise_if_misfit
 
 
-class Plan:
+class CollusionPlan:
     """The shared state and randomness through which Byzantine processes collude without exchanging messages.
 
     Attributes:
@@ -33,7 +33,7 @@ class Plan:
             share this list.
     """
 
-    KEPT = 1000
+    MAX_KEPT = 1000
 
     def __init__(self, members: Iterable[int], seed: str) -> None:
         self.members = tuple(members)
@@ -52,8 +52,8 @@ class Plan:
         return self._halves[n, what]
 
     def keep(self, message: Any) -> None:
-        """Save a message or a register value for later reuse, unless `KEPT` items are already saved."""
-        if len(self.kept) < self.KEPT:
+        """Save a message or a register value for later reuse, unless `MAX_KEPT` items are already saved."""
+        if len(self.kept) < self.MAX_KEPT:
             self.kept.append(message)
 
 
@@ -73,7 +73,7 @@ class Behaviour(ABC):
     attacks: ClassVar[tuple[type[Protocol], ...]] = ()
     leads: ClassVar[bool | None] = None
 
-    def __init__(self, process: Process, protocol: type[Protocol], plan: Plan) -> None:
+    def __init__(self, process: Process, protocol: type[Protocol], plan: CollusionPlan) -> None:
         self.process = process
         self.protocol = protocol
         self.plan = plan

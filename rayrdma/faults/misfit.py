@@ -10,7 +10,7 @@ import traceback
 
 from rayrdma.model.errors import ProtocolError, RayrdmaError, UsageError, ValueTooLarge
 from rayrdma.model.protocol import Protocol
-from rayrdma.model.tasks import Task, describe
+from rayrdma.model.tasks import Task, describe_protocol_error
 
 FACADE_PACKAGE = "rayrdma.faults."
 LIBRARY_PACKAGE = "rayrdma.faults.byzantine."
@@ -38,7 +38,7 @@ def can_misfit(behaviour: type, protocol: type[Protocol]) -> bool:
 def raise_if_misfit(behaviour: str, protocol: str, error: BaseException) -> None:
     """Raise BehaviourMisfit if an error in a Byzantine process was caused by its behaviour."""
     if not isinstance(error, BehaviourMisfit) and _caused_by_behaviour(error):
-        raise BehaviourMisfit(behaviour, protocol, " ".join(describe(error).split())) from error
+        raise BehaviourMisfit(behaviour, protocol, " ".join(describe_protocol_error(error).split())) from error
 
 
 def _caused_by_behaviour(error: BaseException) -> bool:

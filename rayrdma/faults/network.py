@@ -20,7 +20,7 @@ class Network:
     def __bool__(self) -> bool:
         return bool(self.partitions)
 
-    def late(self, one: str, other: str, now: float) -> float:
+    def extra_latency(self, one: str, other: str, now: float) -> float:
         """Return the extra latency of a message sent from ``one`` to ``other`` at time ``now``."""
         return max((cut.late(now) for cut in self.partitions if cut.parts(one, other)), default=0.0)
 

@@ -333,7 +333,7 @@ def parse_partitions(text: str) -> list[Partition]:
     return partitions
 
 
-def on_parties(faults: Iterable[Fault | MachineCrash], machines: Sequence[Sequence[str]]) -> Iterator[Fault]:
+def expand_node_faults(faults: Iterable[Fault | MachineCrash], machines: Sequence[Sequence[str]]) -> Iterator[Fault]:
     """Yield the faults, with each node replaced by the processes and memories on it.
 
     Args:
@@ -371,7 +371,7 @@ def check_faults(faults: Iterable[Fault], processes: int, memories: int) -> None
     known: set[str] = set()
     paused: dict[int, list[Pause]] = {}
     for fault in faults:
-        for kind, number, count in _named(fault, processes, memories):
+        for kind, number, count in _named_parties(fault, processes, memories):
             if not 0 <= number < count:
                 available = f"{kind[0]}0 to {kind[0]}{count - 1}" if count else "none"
                 raise UsageError(f"fault {fault} names {kind} {number}, but the run has {available}")
@@ -398,7 +398,7 @@ def check_faults(faults: Iterable[Fault], processes: int, memories: int) -> None
         known.add(duplicate_error)
 
 
-def _named(fault: Fault, processes: int, memories: int) -> Iterator[tuple[str, int, int]]:
+def _named_parties(fault: Fault, processes: int, memories: int) -> Iterator[tuple[str, int, int]]:
     """Yield (type, id, number of parties of that type in the run) for each party that a fault names."""
     if isinstance(fault, Partition):
         for party in (party for side in fault.sides for party in side):

@@ -22,11 +22,11 @@ import msgspec
 from rayrdma.faults.behaviour import Behaviour
 from rayrdma.faults.byzantine import BEHAVIOURS, find_behaviour
 from rayrdma.faults.plan import Byzantine
-from rayrdma.inputs.text import expect_text
+from rayrdma.inputs.text import check_utf8
 from rayrdma.model.errors import ProtocolError, UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Record
-from rayrdma.model.tasks import describe
+from rayrdma.model.tasks import describe_protocol_error
 from rayrdma.protocols import NAMED, PROTOCOLS
 from rayrdma.replication.harness.reconfiguration import MovingLog
 from rayrdma.replication.harness.replicated_log import ReplicatedLog
@@ -93,7 +93,7 @@ class _WithParameters(ABCMeta):
     """
 
 
-copyreg.pickle(_WithParameters, lambda protocol: (resolve, (refer(protocol),)))  # type: ignore
+copyreg.pickle(_WithParameters, lambda protocol: (resolve, (reference_to(protocol),)))  # type: ignore
 
 
 def _is_parameter(name: str, value: object) -> bool:
@@ -139,7 +139,7 @@ def parse_byzantine(text: str) -> list[Byzantine]:
     return faults
 
 
-def refer(named: type[Protocol] | type[Behaviour]) -> str:
+def reference_to(named: type[Protocol] | type[Behaviour]) -> str:
     """Return the reference string that resolves to this class, for as long as the class's file exists."""
     if (NAMED | LOGS).get(named.name) is named or BEHAVIOURS.get(named.name) is named:
         return named.name
@@ -182,7 +182,7 @@ def check_protocol(protocol: object) -> type[Protocol]:
 def _load(path: Path) -> ModuleType:
     """Import a Python file as a module. The file is executed only once; later calls return the same module."""
     path = path.resolve()
-    expect_text(str(path), "the path")  # the path is written to results and replay files, so it must be valid UTF-8
+    check_utf8(str(path), "the path")  # the path is written to results and replay files, so it must be valid UTF-8
     # Hash the path, so that the module name is stable for this file and cannot collide with another module.
     name = f"{path.stem}_{hashlib.sha256(str(path).encode()).hexdigest()[:8]}"
     if name in sys.modules:
@@ -204,7 +204,7 @@ def _load(path: Path) -> ModuleType:
     imported = sys.modules.get(path.stem)
     if getattr(imported, "__file__", None) == str(path):
         return sys.modules.setdefault(name, sys.modules[path.stem])
-    names = {name} if imported is not None or _is_imported_as(path.stem) != path else {name, path.stem}
+    names = {name} if imported is not None or _find_module_file(path.stem) != path else {name, path.stem}
     module = importlib.util.module_from_spec(spec)
     # Register the module before executing it, because its classes resolve their annotations through sys.modules.
     sys.modules.update(dict.fromkeys(names, module))
@@ -213,11 +213,11 @@ def _load(path: Path) -> ModuleType:
     except (Exception, SystemExit) as error:
         for name in names:
             del sys.modules[name]
-        raise ProtocolError(f"{path} cannot be loaded: {describe(error)}") from error
+        raise ProtocolError(f"{path} cannot be loaded: {describe_protocol_error(error)}") from error
     return module
 
 
-def _is_imported_as(name: str) -> Path | None:
+def _find_module_file(name: str) -> Path | None:
     """Return the file that ``import name`` would load, or None if there is none."""
     found = importlib.util.find_spec(name) if name.isidentifier() else None
     return Path(found.origin) if found is not None and found.origin is not None else None

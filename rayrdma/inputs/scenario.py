@@ -9,9 +9,9 @@ from dataclasses import dataclass
 from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.clusters.placement import Placement
 from rayrdma.faults.behaviour import Behaviour
-from rayrdma.faults.byzantine import fits
+from rayrdma.faults.byzantine import check_behaviour_fits
 from rayrdma.faults.plan import Byzantine, Fault, check_faults
-from rayrdma.inputs.text import expect_text
+from rayrdma.inputs.text import check_utf8
 from rayrdma.model.errors import UsageError
 from rayrdma.model.graph import Graph
 from rayrdma.model.protocol import Protocol, regions_of
@@ -20,9 +20,9 @@ from rayrdma.model.regions import Region, Value
 ENGINES = ("sim", "ray")
 TRANSPORTS = ("auto", "verbs", "shm", "ray-channel")
 SCHEDULES = ("constant", "jitter", "adversary")
-MOST = 100_000
+MAX_PARTIES_PER_RUN = 100_000
 """The maximum number of processes in a run, and also of memories."""
-NAME = 100
+MAX_CLIENT_NAME_CHARACTERS = 100
 """The maximum length of a client's name, in characters."""
 
 
@@ -88,10 +88,12 @@ class Scenario:
                 f"evenly; use a multiple of {sets} (--memories {3 * sets})"
             )
         client_names = self.inputs[-self.protocol.clients :] if self.protocol.clients else ()
-        if len(set(client_names)) < len(client_names) or any(len(str(value)) > NAME for value in client_names):
+        if len(set(client_names)) < len(client_names) or any(
+            len(str(value)) > MAX_CLIENT_NAME_CHARACTERS for value in client_names
+        ):
             raise UsageError(
                 f"the last {len(client_names)} processes of {self.protocol.name} are clients, named by their inputs; "
-                f"give each a distinct input of at most {NAME} characters"
+                f"give each a distinct input of at most {MAX_CLIENT_NAME_CHARACTERS} characters"
             )
         if self.rounds < 1:
             raise UsageError(f"a run cannot have {self.rounds} rounds; use at least 1")
@@ -103,11 +105,11 @@ class Scenario:
             )
         if self.processes_per_actor is not None and self.processes_per_actor < 1:
             raise UsageError("each actor must host at least one process (--processes-per-actor 1)")
-        choose("schedule", self.schedule, SCHEDULES)
-        choose("transport", self.transport, TRANSPORTS)
+        check_choice("schedule", self.schedule, SCHEDULES)
+        check_choice("transport", self.transport, TRANSPORTS)
         check_faults(self.faults, self.n, self.memories)
         for behaviour in self.byzantine().values():
-            fits(behaviour, self.protocol)
+            check_behaviour_fits(behaviour, self.protocol)
         self.regions()
 
     @property
@@ -140,7 +142,7 @@ def _check_input(value: object) -> None:
     """Raise UsageError unless ``value`` fits in registers, messages and results, and equals itself (unlike NaN)."""
     match value:
         case str():
-            expect_text(value, "the input")
+            check_utf8(value, "the input")
         case int() if not -(2**63) <= value < 2**64:
             raise UsageError(f"the input {value} has more than 64 bits; pass it as a string")
         case float() if not math.isfinite(value):
@@ -153,11 +155,13 @@ def _check_input(value: object) -> None:
 
 def check_size(processes: int, memories: int) -> None:
     """Raise UsageError if there are too many processes or memories. Call this before creating any of them."""
-    if max(processes, memories) > MOST:
-        raise UsageError(f"{max(processes, memories):,} processes or memories are too many; the limit is {MOST:,}")
+    if max(processes, memories) > MAX_PARTIES_PER_RUN:
+        raise UsageError(
+            f"{max(processes, memories):,} processes or memories are too many; the limit is {MAX_PARTIES_PER_RUN:,}"
+        )
 
 
-def choose(what: str, value: str, known: tuple[str, ...]) -> None:
+def check_choice(what: str, value: str, known: tuple[str, ...]) -> None:
     """Raise UsageError unless ``value`` is one of ``known``."""
     if value not in known:
         raise UsageError(f"there is no {what} {value!r}; choose one of {', '.join(known)}")

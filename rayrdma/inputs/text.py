@@ -8,10 +8,10 @@ from pathlib import Path
 
 from rayrdma.model.errors import UsageError
 
-SHOWN = 20
+ERROR_CONTEXT_BYTES = 20
 """The number of bytes of context that a decoding error shows on each side of the invalid byte."""
 
-_MARKED = {  # UTF-32 comes before UTF-16, because its little-endian byte order mark starts with UTF-16's.
+_BOM_ENCODINGS = {  # UTF-32 comes before UTF-16, because its little-endian byte order mark starts with UTF-16's.
     codecs.BOM_UTF8: "UTF-8",
     codecs.BOM_UTF32_LE: "UTF-32",
     codecs.BOM_UTF32_BE: "UTF-32",
@@ -45,12 +45,16 @@ def read_text(file: Path, hint: str) -> str:
         UsageError: the file cannot be read, or is not text.
     """
     content = read_bytes(file, hint)
-    encoding = next((name for mark, name in _MARKED.items() if content.startswith(mark)), "UTF-8")
+    encoding = next((name for mark, name in _BOM_ENCODINGS.items() if content.startswith(mark)), "UTF-8")
     try:
         text = content.decode(encoding)
     except UnicodeDecodeError as error:
         begin = content.rfind(b"\n", 0, error.start) + 1
-        excerpt = content[max(begin, error.start - SHOWN) : error.end + SHOWN].split(b"\n")[0].rstrip()
+        excerpt = (
+            content[max(begin, error.start - ERROR_CONTEXT_BYTES) : error.end + ERROR_CONTEXT_BYTES]
+            .split(b"\n")[0]
+            .rstrip()
+        )
         raise UsageError(
             f"line {content[:begin].count(10) + 1} of {file} is not valid {encoding}: "
             f"'{excerpt.decode('UTF-8', 'backslashreplace')}'; save the file as UTF-8"
@@ -61,7 +65,7 @@ def read_text(file: Path, hint: str) -> str:
     return re.sub("^\ufeff+", "", text.replace("\r\n", "\n").replace("\r", "\n"), flags=re.MULTILINE)
 
 
-def expect_text(text: str, what: str) -> None:
+def check_utf8(text: str, what: str) -> None:
     """Raise UsageError if ``text`` cannot be encoded as UTF-8. ``what`` names the text in the message.
 
     Python keeps the bytes of a command-line argument that are not UTF-8 as surrogates, which cannot be encoded.

@@ -32,7 +32,7 @@ class UsageError(RayrdmaError, ValueError):
     exit_code = 64
 
 
-def whole(number: Any, what: str, least: int | None = None) -> int:
+def require_integer(number: Any, what: str, least: int | None = None) -> int:
     """Validate an integer argument and return it as an `int`. NumPy integers are accepted.
 
     Args:

@@ -66,7 +66,9 @@ class Graph:
         reach = frozenset(self.closed(memory))
         return [
             dataclasses.replace(
-                region, permission=_within(region.permission, reach), legal_change=Within(region.legal_change, reach)
+                region,
+                permission=_limit_to_reach(region.permission, reach),
+                legal_change=ReachLimitedPolicy(region.legal_change, reach),
             )
             for region in regions
         ]
@@ -77,7 +79,7 @@ def complete(n: int) -> Graph:
     return Graph(tuple(tuple(q for q in range(n) if q != p) for p in range(n)), "complete", n - 1)
 
 
-def joined(n: int, edges: Iterable[tuple[int, int]]) -> Graph:
+def graph_from_edges(n: int, edges: Iterable[tuple[int, int]]) -> Graph:
     """Return the graph on ``n`` processes with the given edges.
 
     Its resilience is set to a minority of the processes, a lower bound that holds on every graph.
@@ -95,7 +97,7 @@ def joined(n: int, edges: Iterable[tuple[int, int]]) -> Graph:
 
 
 @dataclass(frozen=True)
-class Within:
+class ReachLimitedPolicy:
     """A wrapper for a legal-change policy that rejects changes requested by, or granting access to, processes outside
     ``reach``.
     """
@@ -113,10 +115,10 @@ class Within:
         return inside and self.policy(process, region, old, new)
 
 
-def _within(permission: Permission, reach: frozenset[int]) -> Permission:
+def _limit_to_reach(permission: Permission, reach: frozenset[int]) -> Permission:
     return Permission(*(members & reach for members in (permission.read, permission.write, permission.readwrite)))
 
 
-def reach_of(graph: Graph | None, process: int, memories: int) -> Sequence[int]:
+def reachable_memories(graph: Graph | None, process: int, memories: int) -> Sequence[int]:
     """Return the memories that ``process`` may access. Without a graph, it may access all of them."""
     return range(memories) if graph is None else graph.closed(process)

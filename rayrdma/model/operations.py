@@ -22,7 +22,7 @@ class Kind(enum.IntEnum):
 
 READ, WRITE, READ_REGION, CHANGE_PERMISSION, COMPARE_AND_SWAP, READ_RANGE, WRITE_RANGE = Kind
 
-NAMES = {
+OPERATION_NAMES = {
     READ: "read",
     WRITE: "write",
     READ_REGION: "read",
@@ -33,10 +33,10 @@ NAMES = {
 }
 """The name of each operation type in fault plans and traces. Single-register and multi-register forms share a name."""
 
-READS = frozenset((READ, READ_REGION, READ_RANGE))
+READ_KINDS = frozenset((READ, READ_REGION, READ_RANGE))
 """The operation types that do not modify a memory."""
 
-LOCAL = READS | {WRITE, WRITE_RANGE}
+LOCAL_STEP_KINDS = READ_KINDS | {WRITE, WRITE_RANGE}
 """The operation types that a process may run on its own memory in a shared-memory graph as local steps, with no delay.
 
 The other types go through the NIC even for the process's own memory, because NIC atomics and CPU atomics are generally

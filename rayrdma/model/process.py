@@ -16,11 +16,11 @@ from typing import Any
 from rayrdma.model.cached import cached_property
 
 from .errors import NoSuchRegister, ProtocolError, ValueTooLarge
-from .graph import Graph, reach_of
+from .graph import Graph, reachable_memories
 from .operations import (
     CHANGE_PERMISSION,
     COMPARE_AND_SWAP,
-    LOCAL,
+    LOCAL_STEP_KINDS,
     OPERATION_DELAYS,
     READ,
     READ_RANGE,
@@ -35,9 +35,9 @@ from .regions import Record, Region, Value
 from .signatures import Signatures, Signed, T
 from .stable import Stable
 from .tasks import Completion, Event, First, Nursery, Signal, Task, Winner
-from .waits import Deposition, Leadership, Quorum, Receive, Sleep, Waiting, Watch
+from .waits import Deposition, Leadership, Quorum, Receive, Sleep, WaitContext, Watch
 
-LIFE = 1 << 40
+COUNTS_PER_INCARNATION = 1 << 40
 """The range of counter values reserved for each incarnation of a process.
 
 A process that restarts without its state counts from its incarnation number times this value, which is higher than any
@@ -45,7 +45,7 @@ number that it used before.
 """
 
 
-class Process(Waiting):
+class Process(WaitContext):
     """One process, as seen by the protocol that runs on it.
 
     Attributes:
@@ -74,7 +74,7 @@ class Process(Waiting):
         self.n = n
         self.memories = range(memories)
         self.graph = graph
-        self.reach = reach_of(graph, id, memories)
+        self.reach = reachable_memories(graph, id, memories)
         self.regions = regions
         self._seed = seed
         self.decided = False
@@ -163,12 +163,12 @@ class Process(Waiting):
 
     def read(self, memory: int, region: str, register: int) -> Completion[Any]:
         """Read one register, in 2 delays. The result is its value, None if it was never written, or NAK."""
-        self._check(region, register)
+        self._check_register(region, register)
         return self._post(Operation(self, READ, memory, region, register, None, self.current))
 
     def read_region(self, memory: int, region: str) -> Completion[Any]:
         """Read a whole region in one operation, in 2 delays. The result is a tuple of its registers' values, or NAK."""
-        self._check(region, 0)
+        self._check_register(region, 0)
         return self._post(Operation(self, READ_REGION, memory, region, 0, None, self.current))
 
     def read_range(self, memory: int, region: str, first: int, count: int) -> Completion[Any]:
@@ -181,7 +181,7 @@ class Process(Waiting):
 
     def write(self, memory: int, region: str, register: int, value: Any) -> Completion[Outcome]:
         """Write one register, in 2 delays. The result is ACK, or NAK if this process may not write the region."""
-        self._check(region, register)
+        self._check_register(region, register)
         return self._post(Operation(self, WRITE, memory, region, register, value, self.current))
 
     def write_range(self, memory: int, region: str, first: int, values: Sequence[Any]) -> Completion[Outcome]:
@@ -199,13 +199,13 @@ class Process(Waiting):
         An engine may return an empty list instead, which means that all memories have already acknowledged and the 2
         delays have been counted.
         """
-        self._check(region, register)
+        self._check_register(region, register)
         task = self.current
         return [self._post(Operation(self, WRITE, memory, region, register, value, task)) for memory in memories]
 
     def write_each(self, region: str, register: int, value: Any, need: int) -> Completion[Outcome]:
         """Write one value to all memories. The result is ACK if the first ``need`` responses are all ACK, else NAK."""
-        self._check(region, register)
+        self._check_register(region, register)
         return Quorum(self, need, [self.write(memory, region, register, value) for memory in self.memories])
 
     def change_permission(self, memory: int, region: str, permission: Permission) -> Completion[None]:
@@ -217,14 +217,14 @@ class Process(Waiting):
         Raises:
             ProtocolError: the permission names a process that does not exist.
         """
-        self._check(region, 0)
+        self._check_register(region, 0)
         if permission.highest >= self.n:
             raise ProtocolError(f"p{self.id} requests {permission!r}, but the processes are p0 to p{self.n - 1}")
         return self._post(Operation(self, CHANGE_PERMISSION, memory, region, 0, permission, self.current))
 
     def compare_and_swap(self, memory: int, region: str, register: int, expected: Any, new: Any) -> Completion[Any]:
         """Atomically write ``new`` if the register holds ``expected``, in 2 delays. Return the old value or NAK."""
-        self._check(region, register)
+        self._check_register(region, register)
         return self._post(Operation(self, COMPARE_AND_SWAP, memory, region, register, (expected, new), self.current))
 
     def release(self, memory: int) -> None:
@@ -403,7 +403,7 @@ class Process(Waiting):
         self._queued = [None] * len(self._queued)
         self.ready.clear()
 
-    def _check(self, region: str, register: int) -> None:
+    def _check_register(self, region: str, register: int) -> None:
         try:
             exists = 0 <= register < self.regions[region].registers
         except KeyError:
@@ -414,12 +414,12 @@ class Process(Waiting):
             self.regions[region].check_register(register)
 
     def _check_range(self, region: str, first: int, count: int) -> None:
-        self._check(region, first)
+        self._check_register(region, first)
         if count < 1:
             raise ProtocolError(
                 f"a range of {count} registers of region {region!r} is empty; use at least one register"
             )
-        self._check(region, first + count - 1)
+        self._check_register(region, first + count - 1)
 
     def _post(self, operation: Operation) -> Operation:
         """Issue an operation now, or queue it if another operation is outstanding on the same memory."""
@@ -438,7 +438,7 @@ class Process(Waiting):
 
     def delays_of(self, operation: Operation) -> int:
         """Return how many delays an operation takes: 0 if it is a local step, otherwise 2."""
-        local = self.steps_locally and operation.memory == self.id and operation.kind in LOCAL
+        local = self.steps_locally and operation.memory == self.id and operation.kind in LOCAL_STEP_KINDS
         return 0 if local else OPERATION_DELAYS
 
     def _respond(self, operation: Operation, response: Any) -> None:
@@ -491,10 +491,12 @@ class Process(Waiting):
             dead = sum(not self.memory_answers(memory) for memory in memories)
             return f"needs {need} of {len(members)} memories, {len(members) - dead} alive"
         waits = dict.fromkeys(member.waiting_for() for member in missing)
-        lacking = [wait for wait in waits if says_what_lacks(wait)]  # an unreachable quorum is the most useful reason
+        lacking = [
+            wait for wait in waits if reports_unmet_quorum(wait)
+        ]  # an unreachable quorum is the most useful reason
         return " or ".join(lacking or waits) or "nothing"
 
 
-def says_what_lacks(wait: str) -> bool:
+def reports_unmet_quorum(wait: str) -> bool:
     """Return whether a wait's description reports an unmet quorum ("needs 2 of 3"), not just the awaited event."""
     return "needs " in wait

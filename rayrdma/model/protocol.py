@@ -11,8 +11,8 @@ import msgspec
 
 from .errors import ProtocolError, RayrdmaError
 from .process import Process
-from .regions import UNREADABLE, Record, Region, Value, read
-from .tasks import describe
+from .regions import MALFORMED_DATA_ERRORS, Record, Region, Value, decode_checked
+from .tasks import describe_protocol_error
 
 
 class Failures(NamedTuple):
@@ -100,7 +100,7 @@ class Protocol(ABC):
         """Propose ``value``; return once this process has called ``self.process.decide``."""
 
 
-def make(protocol: type[Protocol], process: Process) -> Protocol:
+def create_protocol(protocol: type[Protocol], process: Process) -> Protocol:
     """Instantiate ``protocol`` for one process.
 
     Raises:
@@ -112,7 +112,7 @@ def make(protocol: type[Protocol], process: Process) -> Protocol:
     except RayrdmaError:
         raise
     except Exception as error:
-        raise ProtocolError(f"{protocol.name} cannot be created: {describe(error)}") from error
+        raise ProtocolError(f"{protocol.name} cannot be created: {describe_protocol_error(error)}") from error
 
 
 def regions_of(protocol: type[Protocol], n: int) -> list[Region]:
@@ -121,29 +121,29 @@ def regions_of(protocol: type[Protocol], n: int) -> list[Region]:
     Raises:
         ProtocolError: the method failed, or did not return a list or tuple of `Region`.
     """
-    result: object = _ask(protocol, "regions", n)
+    result: object = _call_class_hook(protocol, "regions", n)
     if not isinstance(result, list | tuple) or not all(isinstance(region, Region) for region in result):
         raise ProtocolError(f"{protocol.name}.regions() returned {result!r}; return a list of rayrdma.Region")
     return list(result)
 
 
-def _ask(protocol: type[Protocol], what: str, *arguments: int) -> object:
+def _call_class_hook(protocol: type[Protocol], what: str, *arguments: int) -> object:
     try:
         result: object = getattr(protocol, what)(*arguments)
     except RayrdmaError:
         raise
     except Exception as error:
-        raise ProtocolError(f"{protocol.name}.{what}() raised {describe(error)}") from error
+        raise ProtocolError(f"{protocol.name}.{what}() raised {describe_protocol_error(error)}") from error
     return result
 
 
-def tolerated(protocol: type[Protocol], n: int, m: int) -> Failures:
+def tolerated_failures(protocol: type[Protocol], n: int, m: int) -> Failures:
     """Return ``protocol.tolerates(n, m)``, validated and capped at ``n`` processes and ``m`` memories.
 
     Raises:
         ProtocolError: the method failed, or did not return `Failures` with non-negative integers.
     """
-    result: object = _ask(protocol, "tolerates", n, m)
+    result: object = _call_class_hook(protocol, "tolerates", n, m)
     minimum = min(0, n - 1)  # allow -1 if n is 0, so that `tolerates` need not handle that case
     if not isinstance(result, Failures) or not all(isinstance(count, int) and count >= minimum for count in result):
         raise ProtocolError(
@@ -159,8 +159,8 @@ def read_message(protocol: type[Protocol], data: bytes | msgspec.Raw) -> Record 
     if decode is None:
         return None
     try:
-        message: Record = read(decode, bytes(data))
-    except UNREADABLE:
+        message: Record = decode_checked(decode, bytes(data))
+    except MALFORMED_DATA_ERRORS:
         return None
     return message
 

@@ -17,15 +17,15 @@ Value = Any
 """The type of a proposed or decided value: text, bytes or a number. It is `Any` because msgspec lacks that union."""
 
 DEFAULT_REGISTER_BYTES = 256
-ANY_SIZE = 1 << 62
+UNLIMITED_BYTES = 1 << 62
 """A value for ``register_bytes`` that sets no limit other than the memory's own capacity."""
 
-UNREADABLE = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+MALFORMED_DATA_ERRORS = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
 """The exceptions that decoding malformed bytes can raise."""
-HEADROOM = 100
+STACK_HEADROOM_FRAMES = 100
 """How many stack levels must remain free when a value is decoded, so that it can be re-encoded or compared later."""
-_skip = msgspec.msgpack.Decoder(msgspec.Raw).decode
-_LEVELS = b"\x91" * HEADROOM  # MessagePack headers of that many nested one-element lists
+_check_nesting = msgspec.msgpack.Decoder(msgspec.Raw).decode
+_NESTING_PREFIX = b"\x91" * STACK_HEADROOM_FRAMES  # MessagePack headers of that many nested one-element lists
 
 
 class Record(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
@@ -100,8 +100,8 @@ class Region:
         if not isinstance(answer, bytes):
             return answer
         try:
-            return read(self.decode, answer)
-        except UNREADABLE:
+            return decode_checked(self.decode, answer)
+        except MALFORMED_DATA_ERRORS:
             return None
 
     def check_register(self, register: int) -> None:
@@ -167,13 +167,13 @@ def _join(value: Any) -> bytes:
 ENCODE = msgspec.msgpack.Encoder(enc_hook=_join).encode
 
 
-def read(decode: Callable[[bytes], T], data: bytes) -> T:
+def decode_checked(decode: Callable[[bytes], T], data: bytes) -> T:
     """Return ``decode(data)``, after checking that the data is not nested too deeply.
 
     Raises:
         UNREADABLE: the bytes are malformed, or they are nested so deeply that the decoded value could overflow the
             stack when it is later encoded or compared from a slightly deeper call.
     """
-    if len(data) > HEADROOM:
-        _skip(_LEVELS + data)
+    if len(data) > STACK_HEADROOM_FRAMES:
+        _check_nesting(_NESTING_PREFIX + data)
     return decode(data)

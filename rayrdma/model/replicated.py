@@ -41,7 +41,7 @@ class ReplicatedMemory:
         process = self.process
         reads = [process.read(memory, region, register) for memory in process.memories]
         answers = await process.first(self.quorum, reads)
-        return _only(answers)
+        return _unique_value(answers)
 
     async def copies(self, region: str) -> list[tuple[Any, ...]]:
         """Read a region from a majority, and return each memory's copy as a separate tuple.
@@ -62,7 +62,7 @@ class ReplicatedMemory:
         answers = await process.first(self.quorum, reads)
         if any(answer is NAK for answer in answers):
             return NAK
-        return tuple(_only(list(copies)) for copies in zip(*answers, strict=True))
+        return tuple(_unique_value(list(copies)) for copies in zip(*answers, strict=True))
 
     async def change_permission(self, region: str, permission: Permission) -> None:
         """Request a permission change on all memories, and wait for a majority.
@@ -76,6 +76,6 @@ class ReplicatedMemory:
         await process.first(self.quorum, changes)
 
 
-def _only(answers: list[Any]) -> Any:
+def _unique_value(answers: list[Any]) -> Any:
     values = [answer for answer in answers if answer is not None and answer is not NAK]
     return values[0] if values and all(value == values[0] for value in values) else None

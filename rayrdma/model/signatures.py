@@ -15,7 +15,7 @@ from .regions import ENCODE, Record
 
 T = TypeVar("T")
 SIGNATURE_BYTES = 64
-REMEMBERED = 4096
+MAX_CACHED_VERIFICATIONS = 4096
 """The size limit of a process's cache of verification results. A full cache is cleared, so a flood cannot grow it."""
 
 
@@ -103,7 +103,7 @@ class Signatures:
         if known is None:
             self.verified += 1
             known = self._verifier.valid(signed.signer, statement, signed.signature)
-            if len(self._known) >= REMEMBERED:
+            if len(self._known) >= MAX_CACHED_VERIFICATIONS:
                 self._known.clear()
             self._known[claim] = known
         return known

@@ -8,13 +8,13 @@ from enum import Enum
 from typing import Any
 
 
-class _Gone(Enum):
+class _Deleted(Enum):
     """The marker for a deletion in the list of writes. It is an enum so that `deepcopy` preserves its identity."""
 
     GONE = "gone"
 
 
-_GONE = _Gone.GONE
+_DELETED = _Deleted.GONE
 
 
 class Stable(MutableMapping[str, Any]):
@@ -34,7 +34,7 @@ class Stable(MutableMapping[str, Any]):
             self._put(name, deepcopy(value))
 
     def _put(self, name: str, value: Any) -> None:
-        if value is _GONE:
+        if value is _DELETED:
             del self._content[name]
         else:
             self._content[name] = value
@@ -47,8 +47,8 @@ class Stable(MutableMapping[str, Any]):
         self.written.append((name, deepcopy(value)))
 
     def __delitem__(self, name: str) -> None:
-        self._put(name, _GONE)
-        self.written.append((name, _GONE))
+        self._put(name, _DELETED)
+        self.written.append((name, _DELETED))
 
     def __iter__(self) -> Iterator[str]:
         return iter(self._content)

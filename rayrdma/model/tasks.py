@@ -24,8 +24,9 @@ from collections.abc import Callable, Coroutine, Generator, Iterable, Sequence
 from types import TracebackType
 from typing import Any, Generic, TypeVar
 
+from rayrdma.model.source_location import protocol_source_location
+
 from .errors import ProtocolError, RayrdmaError
-from .place import place
 
 T = TypeVar("T")
 
@@ -188,7 +189,7 @@ class Task(Completion[T]):
             process._on_error(error)
             if isinstance(error, RayrdmaError):
                 raise
-            raise ProtocolError(f"p{process.id}'s protocol raised {describe(error)}") from error
+            raise ProtocolError(f"p{process.id}'s protocol raised {describe_protocol_error(error)}") from error
         else:
             if self.fenced:  # it was fenced during this step, for example by a task that it started
                 self._close()
@@ -219,7 +220,7 @@ class Task(Completion[T]):
             self.coroutine.close()
         except (Exception, SystemExit) as error:  # the coroutine ignored GeneratorExit, or its cleanup failed
             raise ProtocolError(
-                f"p{self.process.id}'s protocol, while a task was being stopped, raised {describe(error)}"
+                f"p{self.process.id}'s protocol, while a task was being stopped, raised {describe_protocol_error(error)}"
             ) from error
 
     def waiting_for(self) -> str:
@@ -348,7 +349,7 @@ class Nursery:
             child.fence()
 
 
-def describe(error: BaseException) -> str:
+def describe_protocol_error(error: BaseException) -> str:
     """Return an exception's type and message, with the line of protocol code that raised it."""
     what = f"{type(error).__name__}: {error}" if str(error) else type(error).__name__
-    return f"{what} ({place(traceback.walk_tb(error.__traceback__))})"
+    return f"{what} ({protocol_source_location(traceback.walk_tb(error.__traceback__))})"

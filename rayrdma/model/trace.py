@@ -129,13 +129,13 @@ class Decided(Event, frozen=True, omit_defaults=True):
     slot: int = 0
 
 
-def _plain(value: Any) -> Any:
+def _encode_permission(value: Any) -> Any:
     if isinstance(value, Permission):
         return {name: sorted(getattr(value, name)) for name in ("read", "write", "readwrite")}
     raise TypeError(f"a trace cannot hold {value!r}")
 
 
-_encode = msgspec.json.Encoder(enc_hook=_plain).encode
+_encode = msgspec.json.Encoder(enc_hook=_encode_permission).encode
 
 
 def encode_trace(events: list[Any]) -> bytes:

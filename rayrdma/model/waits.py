@@ -10,10 +10,10 @@ from .outcomes import ACK, NAK, Outcome
 from .regions import Record
 from .tasks import Completion, Scheduler
 
-_NOTHING: Any = iter(())
+_EMPTY_ITERATOR: Any = iter(())
 
 
-class Waiting(Scheduler):
+class WaitContext(Scheduler):
     """The part of the `Process` interface that the completions in this module depend on.
 
     Attributes:
@@ -42,7 +42,7 @@ class Quorum(Completion[Outcome]):
 
     __slots__ = ("nak", "need", "operations", "responses")
 
-    def __init__(self, process: Waiting, need: int, operations: Sequence[Completion[Outcome]]) -> None:
+    def __init__(self, process: WaitContext, need: int, operations: Sequence[Completion[Outcome]]) -> None:
         super().__init__(process)
         self.need = need
         self.operations = operations
@@ -75,11 +75,11 @@ class Receive(Completion[tuple[int, Any]]):
 
     __slots__ = ("lacking", "quorum", "sender", "types")
 
-    process: Waiting
+    process: WaitContext
 
     def __init__(
         self,
-        process: Waiting,
+        process: WaitContext,
         types: tuple[type[Record], ...],
         sender: int | None,
         quorum: int,
@@ -110,7 +110,7 @@ class Leadership(Completion[None]):
 
     def __await__(self) -> Generator[Completion[Any], None, None]:
         # Fast path for the current leader: it has nothing to wait for, and its causal depth does not change.
-        return _NOTHING if self.done else super().__await__()
+        return _EMPTY_ITERATOR if self.done else super().__await__()
 
     def waiting_for(self) -> str:
         return "being the leader"
@@ -121,7 +121,7 @@ class Deposition(Completion[None]):
 
     __slots__ = ("leader",)
 
-    def __init__(self, process: Waiting, leader: int) -> None:
+    def __init__(self, process: WaitContext, leader: int) -> None:
         super().__init__(process)
         self.leader = leader
 
@@ -134,7 +134,7 @@ class Watch:
 
     __slots__ = ("looks", "memory", "process", "seen")
 
-    def __init__(self, process: Waiting, memory: int | None) -> None:
+    def __init__(self, process: WaitContext, memory: int | None) -> None:
         self.process = process
         self.memory = memory
         self.seen = -1

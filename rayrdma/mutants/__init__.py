@@ -19,27 +19,27 @@ from rayrdma.replication.harness.replicated_log import ReplicatedLog
 from .mutant import Mutant
 
 
-def known(protocol: type[Protocol], *parts: ModuleType) -> list[Mutant]:
+def load_mutants(protocol: type[Protocol], *parts: ModuleType) -> list[Mutant]:
     """Read a protocol's mutants from its .diff file in this package. ``parts`` are other modules they may change."""
     return Mutant.read(Path(__file__).with_name(f"{protocol.name.replace('-', '_')}.diff"), protocol, parts)
 
 
-LOG = sessions, snapshots, reads, requests, state, waits, leader, log, serving
+LOG_MODULES = sessions, snapshots, reads, requests, state, waits, leader, log, serving
 MUTANTS: tuple[Mutant, ...] = (
-    *known(PROTOCOLS["paxos"]),
-    *known(PROTOCOLS["fast-paxos"]),
-    *known(PROTOCOLS["disk-paxos"]),
-    *known(PROTOCOLS["protected-memory-paxos"]),
-    *known(PROTOCOLS["aligned-paxos"], paxos),
-    *known(PROTOCOLS["mm-paxos"], paxos),
-    *known(PROTOCOLS["mm-paxos-optimal"], paxos),
-    *known(PROTOCOLS["pbft"], views),
-    *known(PROTOCOLS["fab"], views),
-    *known(PROTOCOLS["cheap-quorum"]),
-    *known(PROTOCOLS["robust-backup-paxos"], broadcast, transmission),
-    *known(PROTOCOLS["preferential-paxos"], broadcast, transmission, robust_backup),
-    *known(PROTOCOLS["fast-and-robust"], broadcast, transmission, robust_backup, preferential_paxos),
-    *known(ReplicatedLog, *LOG),
-    *known(MovingLog, *LOG, replicated_log),
+    *load_mutants(PROTOCOLS["paxos"]),
+    *load_mutants(PROTOCOLS["fast-paxos"]),
+    *load_mutants(PROTOCOLS["disk-paxos"]),
+    *load_mutants(PROTOCOLS["protected-memory-paxos"]),
+    *load_mutants(PROTOCOLS["aligned-paxos"], paxos),
+    *load_mutants(PROTOCOLS["mm-paxos"], paxos),
+    *load_mutants(PROTOCOLS["mm-paxos-optimal"], paxos),
+    *load_mutants(PROTOCOLS["pbft"], views),
+    *load_mutants(PROTOCOLS["fab"], views),
+    *load_mutants(PROTOCOLS["cheap-quorum"]),
+    *load_mutants(PROTOCOLS["robust-backup-paxos"], broadcast, transmission),
+    *load_mutants(PROTOCOLS["preferential-paxos"], broadcast, transmission, robust_backup),
+    *load_mutants(PROTOCOLS["fast-and-robust"], broadcast, transmission, robust_backup, preferential_paxos),
+    *load_mutants(ReplicatedLog, *LOG_MODULES),
+    *load_mutants(MovingLog, *LOG_MODULES, replicated_log),
 )
 """All mutants, grouped by protocol. Within a protocol, harmful mutants come before harmless ones."""

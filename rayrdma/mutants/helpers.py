@@ -17,7 +17,7 @@ from rayrdma.model.regions import Region
 from rayrdma.model.tasks import First, Nursery
 from rayrdma.protocols.dissemination import decide_and_tell
 from rayrdma.protocols.protected_memory_paxos import FIRST_LEADER, FIRST_PROPOSAL, SLOTS, Slot
-from rayrdma.replication.consensus.entries import LOG, NOTES_EACH, Configure, Entry, SnapshotHeader
+from rayrdma.replication.consensus.entries import LOG, NOTES_PER_PROCESS, Configure, Entry, SnapshotHeader
 from rayrdma.replication.consensus.entries import read_batch as read_batch
 from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.harness.replicated_log import ReplicatedLog
@@ -110,9 +110,12 @@ def cut(found: Iterable[Entry], last: int) -> int:
 
 def of_all_replicas(notes: Sequence[Any]) -> int:
     """Return the last slot that is covered by a snapshot of every replica."""
-    replicas = range(0, len(notes) - NOTES_EACH * ReplicatedLog.clients, NOTES_EACH)
+    replicas = range(0, len(notes) - NOTES_PER_PROCESS * ReplicatedLog.clients, NOTES_PER_PROCESS)
     return min(
-        max((note.slot for note in notes[first : first + NOTES_EACH] if isinstance(note, SnapshotHeader)), default=0)
+        max(
+            (note.slot for note in notes[first : first + NOTES_PER_PROCESS] if isinstance(note, SnapshotHeader)),
+            default=0,
+        )
         for first in replicas
     )
 
@@ -151,10 +154,10 @@ async def start_again(protocol: ReplicatedLog) -> None:
         process,
         protocol.register,
         protocol.shape,
-        protocol.present,
+        protocol.initial_memories,
         clock=state.clock.elapsed,
         diverged=state._diverged,
-        tell=protocol.tell,
+        tell=protocol.announce_memories,
     )
     await protocol.replica.run()
 

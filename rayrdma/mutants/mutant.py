@@ -70,7 +70,7 @@ def mutate(
         own = {"__import__": get, "__build_class__": partial(_build_class, part)}
         names |= {"__package__": part.__package__, "__builtins__": vars(builtins) | own, **helpers}
         original = text == inspect.getsource(part)
-        exec(_honest_code(part) if original else compile(text, f"{part.__file__}[{name}]", "exec"), names)
+        exec(_unmodified_code(part) if original else compile(text, f"{part.__file__}[{name}]", "exec"), names)
         copies[part.__name__] = made
     return names
 
@@ -90,7 +90,7 @@ def _build_class(part: ModuleType, body: Any, name: str, *bases: Any, **options:
 
 
 @cache
-def _honest_code(module: ModuleType) -> CodeType:
+def _unmodified_code(module: ModuleType) -> CodeType:
     """Compile a module's unmodified source. The result is cached: many mutants share it, and compiling is slow."""
     return compile(inspect.getsource(module), f"{module.__file__}", "exec")
 

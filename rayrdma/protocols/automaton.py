@@ -138,20 +138,20 @@ class Automaton(Process):
 
     @property
     def rng(self) -> Any:
-        raise _unfollowable("draws random numbers")
+        raise _cannot_replay_error("draws random numbers")
 
     def sign(self, role: str, value: T) -> Signed[T]:
-        raise _unfollowable("signs")
+        raise _cannot_replay_error("signs")
 
-    def _check(self, region: str, register: int) -> None:
-        raise _unfollowable("uses memory")
+    def _check_register(self, region: str, register: int) -> None:
+        raise _cannot_replay_error("uses memory")
 
     def _issue(self, operation: Operation) -> None:
-        raise _unfollowable("uses memory")
+        raise _cannot_replay_error("uses memory")
 
     def _await_change(self, watch: Watch, change: Change) -> None:
-        raise _unfollowable("polls memory")
+        raise _cannot_replay_error("polls memory")
 
 
-def _unfollowable(what: str) -> ProtocolError:
+def _cannot_replay_error(what: str) -> ProtocolError:
     return ProtocolError(f"other processes cannot replay a protocol that {what}; use only messages, timers and Omega")

@@ -24,8 +24,8 @@ Invariants, among correct processes:
     I4  (C) at most one message for each origin and number has a valid certificate anywhere.
     I5  (C) once the system is quiescent, all processes have delivered the same messages.
 
-Limits: in one protocol instance, a process accepts at most `MESSAGES` messages and `room` bytes from each origin. It
-ignores anything beyond that.
+Limits: in one protocol instance, a process accepts at most `MAX_MESSAGES_PER_ORIGIN` messages and `origin_budget_bytes`
+bytes from each origin. It ignores anything beyond that.
 """
 
 from __future__ import annotations
@@ -42,15 +42,15 @@ from rayrdma.model.replicated import ReplicatedMemory
 from rayrdma.model.signatures import SIGNATURE_BYTES, Signed
 from rayrdma.model.tasks import Completion
 
-from .sizes import VALUE_BYTES
+from .sizes import MAX_PROPOSAL_BYTES
 
 T = TypeVar("T")
-EVERYTHING = "all-books"
+ALL_BOOKS = "all-books"
 SENT, ATTEST = "SENT", "ATTEST"
 """Signature roles: an origin signs its message as SENT, and a process signs its attestation as ATTEST."""
-MESSAGES = 64
+MAX_MESSAGES_PER_ORIGIN = 64
 """The maximum number of messages that one origin may broadcast in a protocol instance."""
-_SIGNED = SIGNATURE_BYTES + 80  # upper bound on the size of an encoded, signed attestation
+_ATTESTATION_BYTES = SIGNATURE_BYTES + 80  # upper bound on the size of an encoded, signed attestation
 
 
 class Sent(Record, Generic[T], frozen=True):
@@ -85,18 +85,20 @@ class Slot(Record, Generic[T], frozen=True):
 
 Page = tuple[Slot[Any], ...]
 Book = tuple[Page, ...]
-Shown = Sequence[tuple[int, Slot[Any]]]
+ScannedSlots = Sequence[tuple[int, Slot[Any]]]
 """The entries for one message that a scan found, as (owner of the book, slot)."""
 
 
-def tolerated(n: int) -> int:
+def max_byzantine(n: int) -> int:
     """Return the largest number f of Byzantine processes with n >= 2 f + 1."""
     return (n - 1) // 2
 
 
-def room(n: int) -> int:
-    """Return one origin's byte budget in an instance: `MESSAGES` values, plus an allowance for attached history."""
-    return MESSAGES * (VALUE_BYTES + 128) + 2048 * n
+def origin_budget_bytes(n: int) -> int:
+    """Return one origin's byte budget in an instance: `MAX_MESSAGES_PER_ORIGIN` values, plus an allowance for attached
+    history.
+    """
+    return MAX_MESSAGES_PER_ORIGIN * (MAX_PROPOSAL_BYTES + 128) + 2048 * n
 
 
 def book_of(process: int) -> str:
@@ -117,11 +119,12 @@ def books(n: int, content: Any) -> list[Region]:
             registers=1,
             of=tuple[tuple[slot[content], ...], ...],
             permission=exclusive_writer(process, n),
-            register_bytes=n * (room(n) + (MESSAGES + 1) * (tolerated(n) + 2) * _SIGNED),
+            register_bytes=n
+            * (origin_budget_bytes(n) + (MAX_MESSAGES_PER_ORIGIN + 1) * (max_byzantine(n) + 2) * _ATTESTATION_BYTES),
         )
         for process in range(n)
     ]
-    return [*owns, view(EVERYTHING, owns)]
+    return [*owns, view(ALL_BOOKS, owns)]
 
 
 def digest(sent: Any) -> bytes:
@@ -148,33 +151,33 @@ class Broadcast(ABC):
         self.published: Book = ((),) * process.n
         self.delivered = [0] * process.n
         self._deliver = deliver
-        self._used = [0] * process.n  # bytes delivered from each origin
-        self._said = 0  # bytes that this process has broadcast
+        self._delivered_bytes = [0] * process.n  # bytes delivered from each origin
+        self._broadcast_bytes = 0  # bytes that this process has broadcast
         self._changed = False
-        self._stirred = Stirred(self)
+        self._wakeup = BroadcastWakeup(self)
         self._blamed: set[tuple[int, str]] = set()
 
     def broadcast(self, content: Any) -> None:
         """Broadcast ``content``. It is silently dropped if this process has exceeded its message or byte limit."""
         own = self.process.id
         sent = Sent(len(self.pages[own]) + 1, content)
-        self._said += len(ENCODE(sent))
-        if sent.number <= MESSAGES and self._said <= room(self.process.n):
+        self._broadcast_bytes += len(ENCODE(sent))
+        if sent.number <= MAX_MESSAGES_PER_ORIGIN and self._broadcast_bytes <= origin_budget_bytes(self.process.n):
             self.process.note("broadcast", sent)
             self.put(own, sent.number, Slot(self.process.sign(SENT, sent)))
-            if not self._stirred.done:
-                self._stirred.complete(None, self.process.current.depth)
+            if not self._wakeup.done:
+                self._wakeup.complete(None, self.process.current.depth)
 
     async def serve(self) -> None:
         """Copy, attest and deliver messages forever. A correct process never stops, because others need its writes."""
         process = self.process
         watch = process.watch()
         while True:
-            self._stirred = Stirred(self)
+            self._wakeup = BroadcastWakeup(self)
             await self.publish()
             self.deliver()
-            if not self._changed and not await self.look() and not self._stirred.done:
-                await process.first(1, [watch.changed(), self._stirred])
+            if not self._changed and not await self.look() and not self._wakeup.done:
+                await process.first(1, [watch.changed(), self._wakeup])
 
     async def publish(self) -> None:
         """Write the book if it has changed. It counts as published once a majority of the memories has stored it."""
@@ -188,11 +191,11 @@ class Broadcast(ABC):
         """Deliver the next message of each origin, if this process's published book allows it."""
         for origin in range(self.process.n):
             number = self.delivered[origin] + 1
-            slot = at(self.published[origin], number)
+            slot = slot_at(self.published[origin], number)
             message = None if slot is None else self.deliverable(origin, slot)
             if message is not None:
                 self.delivered[origin] = number
-                self._used[origin] += len(ENCODE(message.value))
+                self._delivered_bytes[origin] += len(ENCODE(message.value))
                 self.process.note("deliver", (origin, message.value))
                 self._deliver(origin, number, message.value.content)
 
@@ -201,23 +204,25 @@ class Broadcast(ABC):
         # A scan is valid for a copy only if it started after a majority of the memories had stored that copy.
         before = self.published
         n = self.process.n
-        answers = await self.memory.copies(EVERYTHING)
+        answers = await self.memory.copies(ALL_BOOKS)
         moved = False
         for origin in range(n):
             number = self.delivered[origin] + 1
             slots: list[tuple[int, Slot[Any]]] = []
             for holder in range(n):
                 for answer in answers:
-                    slot = at(page(answer[holder], origin), number)
+                    slot = slot_at(page(answer[holder], origin), number)
                     if slot is not None and (holder, slot) not in slots:
                         slots.append((holder, slot))
             if slots:
-                own, published = at(self.pages[origin], number), at(before[origin], number)
+                own, published = slot_at(self.pages[origin], number), slot_at(before[origin], number)
                 moved |= self.step(origin, number, own, published, slots)
         return moved
 
     @abstractmethod
-    def step(self, origin: int, number: int, own: Slot[Any] | None, published: Slot[Any] | None, slots: Shown) -> bool:
+    def step(
+        self, origin: int, number: int, own: Slot[Any] | None, published: Slot[Any] | None, slots: ScannedSlots
+    ) -> bool:
         """Take the next step towards delivering one message, using the result of a scan.
 
         Args:
@@ -242,7 +247,7 @@ class Broadcast(ABC):
         self.pages[origin] = (*slots[: number - 1], slot, *slots[number:])
         self._changed = True
 
-    def copy(self, origin: int, number: int, slots: Shown) -> bool:
+    def copy(self, origin: int, number: int, slots: ScannedSlots) -> bool:
         """Copy a message, with its signature, from the origin's own book. Return whether a valid one was found.
 
         A process copies each message only once, and never replaces the copy by a different one.
@@ -253,7 +258,7 @@ class Broadcast(ABC):
                 return True
         return False
 
-    def others(self, origin: int, number: int, message: Signed[Sent[Any]], slots: Shown) -> bool:
+    def others(self, origin: int, number: int, message: Signed[Sent[Any]], slots: ScannedSlots) -> bool:
         """Return whether any book proves that the origin signed a different message with this number.
 
         Entries without the origin's valid signature are ignored. Otherwise one Byzantine process could block every
@@ -277,8 +282,8 @@ class Broadcast(ABC):
         if (
             message.signer != origin
             or message.value.number != number
-            or number > MESSAGES
-            or len(ENCODE(message.value)) > room(self.process.n) - self._used[origin]
+            or number > MAX_MESSAGES_PER_ORIGIN
+            or len(ENCODE(message.value)) > origin_budget_bytes(self.process.n) - self._delivered_bytes[origin]
             or not self.process.valid(SENT, message)
         ):
             self.blame(holder, f"shows what p{origin} never said as a message of that number")
@@ -292,7 +297,7 @@ class Broadcast(ABC):
             self.process.refuse(liar, why)
 
 
-class Stirred(Completion[None]):
+class BroadcastWakeup(Completion[None]):
     """The wake-up for the polling loop that completes when this process broadcasts a message itself."""
 
     __slots__ = ("broadcast",)
@@ -317,7 +322,9 @@ class CopyThenScan(Broadcast):
         super().__init__(process, deliver)
         self._scanned = [0] * process.n
 
-    def step(self, origin: int, number: int, own: Slot[Any] | None, published: Slot[Any] | None, slots: Shown) -> bool:
+    def step(
+        self, origin: int, number: int, own: Slot[Any] | None, published: Slot[Any] | None, slots: ScannedSlots
+    ) -> bool:
         if own is None:
             return self.copy(origin, number, slots)
         assert own.message is not None
@@ -335,10 +342,12 @@ class Certified(Broadcast):
 
     def __init__(self, process: Process, deliver: Callable[[int, int, Any], None]) -> None:
         super().__init__(process, deliver)
-        self.needed = tolerated(process.n) + 1
+        self.needed = max_byzantine(process.n) + 1
         self._refused: set[tuple[int, int]] = set()
 
-    def step(self, origin: int, number: int, own: Slot[Any] | None, published: Slot[Any] | None, slots: Shown) -> bool:
+    def step(
+        self, origin: int, number: int, own: Slot[Any] | None, published: Slot[Any] | None, slots: ScannedSlots
+    ) -> bool:
         for holder, slot in slots:
             if slot.certificate is not None and self.certifies(origin, number, slot.certificate, holder):
                 self.put(origin, number, Slot(None, None, slot.certificate))
@@ -354,7 +363,7 @@ class Certified(Broadcast):
         self.put(origin, number, attested)
         return True
 
-    def attest(self, origin: int, number: int, own: Slot[Any], slots: Shown) -> Slot[Any]:
+    def attest(self, origin: int, number: int, own: Slot[Any], slots: ScannedSlots) -> Slot[Any]:
         """Return ``own`` with this process's attestation added, or unchanged if a conflicting message was ever seen.
 
         After a conflict, the process can still deliver a message for which others assemble a certificate.
@@ -366,7 +375,7 @@ class Certified(Broadcast):
         attestation = Attestation(origin, number, digest(own.message.value))
         return Slot(own.message, self.process.sign(ATTEST, attestation))
 
-    def certificate(self, origin: int, number: int, own: Slot[Any], slots: Shown) -> Certificate[Any] | None:
+    def certificate(self, origin: int, number: int, own: Slot[Any], slots: ScannedSlots) -> Certificate[Any] | None:
         """Build a certificate for a message of the origin that has f+1 valid attestations; return None if none has."""
         attestations: dict[int, Signed[Attestation]] = {}
         for holder, slot in (*slots, (self.process.id, own)):
@@ -418,7 +427,7 @@ class Certified(Broadcast):
         return None if published.certificate is None else published.certificate.message
 
 
-def at(page: Sequence[Slot[Any]], number: int) -> Slot[Any] | None:
+def slot_at(page: Sequence[Slot[Any]], number: int) -> Slot[Any] | None:
     """Return the slot of message ``number`` (counted from 1), or None if the page does not have it."""
     return page[number - 1] if len(page) >= number else None
 

@@ -29,10 +29,10 @@ from rayrdma.model.replicated import ReplicatedMemory
 from rayrdma.model.signatures import Signed
 from rayrdma.model.tasks import Completion
 
-from .sizes import VALUE_BYTES, check_fits, fits
+from .sizes import MAX_PROPOSAL_BYTES, check_fits, fits
 
 LEADER = 0
-LEADERS, EVERYTHING = "leaders-value", "everything"
+LEADERS, ALL_REGIONS = "leaders-value", "everything"
 VALUE, PANIC, PROOF = range(3)
 """The indices of the three registers in each process's own region."""
 VAL, COPY, UNANIMITY = "VAL", "COPY", "UNANIMITY"
@@ -114,7 +114,7 @@ class CheapQuorum(Protocol):
             of=Signed[Value],
             permission=exclusive_writer(LEADER, n),
             legal_change=revoke_only,
-            register_bytes=VALUE_BYTES + 128,
+            register_bytes=MAX_PROPOSAL_BYTES + 128,
         )
         owns = [
             Region(
@@ -122,11 +122,11 @@ class CheapQuorum(Protocol):
                 registers=3,
                 of=Copy | Panic | Proof,
                 permission=exclusive_writer(process, n),
-                register_bytes=n * (VALUE_BYTES + 256) + 128,
+                register_bytes=n * (MAX_PROPOSAL_BYTES + 256) + 128,
             )
             for process in range(n)
         ]
-        return [leaders, *owns, view(EVERYTHING, [leaders, *owns])]
+        return [leaders, *owns, view(ALL_REGIONS, [leaders, *owns])]
 
     async def propose(self, value: Value) -> None:
         check_fits(value)
@@ -220,18 +220,18 @@ class CheapQuorum(Protocol):
 
         Return the leader's register, and a list with the three registers of each process.
         """
-        found = await self.memory.read_region(EVERYTHING)
+        found = await self.memory.read_region(ALL_REGIONS)
         assert found is not NAK, "read permission for these regions is never revoked"
         registers = [found[1 + 3 * process : 4 + 3 * process] for process in range(self.process.n)]
         return found[0], registers
 
     def leader_signed(self, signed: Any) -> bool:
         """Return whether ``signed`` is a value that the leader signed in this protocol instance."""
-        return isinstance(signed, Signed) and is_the_leaders(self.process, signed)
+        return isinstance(signed, Signed) and is_leader_value(self.process, signed)
 
     def copies(self, copy: Signed[Signed[Value]], owner: int) -> bool:
         """Return whether ``copy`` is a value that the leader signed and ``owner`` countersigned."""
-        return is_a_copy(self.process, copy, owner)
+        return is_valid_copy(self.process, copy, owner)
 
     def unanimous(self, copies: list[Any]) -> bool:
         """Return whether every process has a valid copy of the same value as this process."""
@@ -253,11 +253,11 @@ class CheapQuorum(Protocol):
         return len(proof.signed.value) == self.process.n and self.unanimous([Copy(copy) for copy in proof.signed.value])
 
 
-def is_the_leaders(process: Process, signed: Signed[Value]) -> bool:
+def is_leader_value(process: Process, signed: Signed[Value]) -> bool:
     """Return whether the leader signed this value in this protocol instance, and it is within the size limit."""
     return signed.signer == LEADER and fits(signed.value) and process.valid(VAL, signed)
 
 
-def is_a_copy(process: Process, copy: Signed[Signed[Value]], owner: int) -> bool:
+def is_valid_copy(process: Process, copy: Signed[Signed[Value]], owner: int) -> bool:
     """Return whether ``copy`` is a value that the leader signed and ``owner`` countersigned."""
-    return copy.signer == owner and process.valid(COPY, copy) and is_the_leaders(process, copy.value)
+    return copy.signer == owner and process.valid(COPY, copy) and is_leader_value(process, copy.value)

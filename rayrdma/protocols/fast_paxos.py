@@ -33,14 +33,14 @@ from .paxos import Accept, Prepare, Promise, Refused
 FAST_ROUND = 1
 
 
-def tolerated(n: int, fast: int = 0) -> int:
+def max_crashes(n: int, fast: int = 0) -> int:
     """Return F, the most crashes that ``n`` processes tolerate if the fast round must survive ``fast`` (E) crashes."""
     return min((n - 1) // 2, n - 2 * fast - 1)
 
 
 def classic_quorum(n: int, fast: int = 0) -> int:
     """Return the size of a classic quorum, n - F. Any two classic quorums intersect."""
-    return n - tolerated(n, fast)
+    return n - max_crashes(n, fast)
 
 
 def fast_quorum(n: int, fast: int = 0) -> int:

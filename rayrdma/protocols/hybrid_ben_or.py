@@ -60,7 +60,7 @@ class HybridBenOr(BenOr):
         This is the paper's RVals[q, k].propose(vote) or PVals[q, k].propose(vote), with q = ``owner``. It takes one
         round trip, regardless of which processes have crashed.
         """
-        first: Vote | None = await self.process.compare_and_swap(owner, OBJECTS, word(phase, round), None, vote)
+        first: Vote | None = await self.process.compare_and_swap(owner, OBJECTS, object_index(phase, round), None, vote)
         return vote if first is None else first
 
 
@@ -76,6 +76,6 @@ class HybridBenOrCommonCoin(HybridBenOr):
         return self.process.common_coin(round)
 
 
-def word(phase: Phase, round: int) -> int:
+def object_index(phase: Phase, round: int) -> int:
     """Return the index of the consensus object for a round and phase, which is the same in every memory."""
     return 2 * (round - 1) + (phase is not Report)

@@ -23,9 +23,9 @@ from rayrdma.model.permissions import everyone
 from rayrdma.model.regions import Region
 
 from .ben_or import Phase, Vote
-from .hybrid_ben_or import HybridBenOr, word
+from .hybrid_ben_or import HybridBenOr, object_index
 
-VOICES = "voices"
+ATTEMPTS_REGION = "voices"
 
 Attempt = tuple[Vote, bool | None]
 """One process's attempt: its preferred value, and whether it saw unanimity (None until it has read the others)."""
@@ -40,7 +40,11 @@ class HybridBenOrRegisters(HybridBenOr):
     @classmethod
     def regions(cls, n: int) -> list[Region]:
         voices = 2 * cls.last_round * n
-        return [Region(VOICES, registers=voices, permission=everyone(n), of=tuple[Attempt, ...], register_bytes=256)]
+        return [
+            Region(
+                ATTEMPTS_REGION, registers=voices, permission=everyone(n), of=tuple[Attempt, ...], register_bytes=256
+            )
+        ]
 
     async def agree(self, owner: int, phase: Phase, round: int, vote: Vote) -> Vote:
         mine: tuple[Attempt, ...] = ()
@@ -60,7 +64,7 @@ class HybridBenOrRegisters(HybridBenOr):
             vote = self.process.rng.choice(sorted(values, key=str))  # a Byzantine vote may not be a number
 
     async def say(self, owner: int, phase: Phase, round: int, attempts: tuple[Attempt, ...]) -> tuple[Attempt, ...]:
-        await self.process.write(owner, VOICES, self.voice(phase, round, self.process.id), attempts)
+        await self.process.write(owner, ATTEMPTS_REGION, self.voice(phase, round, self.process.id), attempts)
         return attempts
 
     async def collect(self, owner: int, phase: Phase, round: int, attempt: int) -> list[Attempt]:
@@ -69,11 +73,11 @@ class HybridBenOrRegisters(HybridBenOr):
         said = []
         for other in self.process.graph.closed(owner):
             if other != self.process.id:
-                attempts = await self.process.read(owner, VOICES, self.voice(phase, round, other))
+                attempts = await self.process.read(owner, ATTEMPTS_REGION, self.voice(phase, round, other))
                 if attempts is not None and len(attempts) >= attempt:
                     said.append(attempts[attempt - 1])
         return said
 
     def voice(self, phase: Phase, round: int, process: int) -> int:
         """Return the index of the register that ``process`` writes for the consensus object of this round and phase."""
-        return word(phase, round) * self.process.n + process
+        return object_index(phase, round) * self.process.n + process

@@ -49,7 +49,7 @@ from .dissemination import Decision, decide_and_tell, learn
 from .mixed_register import MixedRegisters
 
 NOT_STARTED = 0, UNSURE
-STAND_BYTES = 11
+PREFERENCE_BYTES = 11
 """The maximum encoded size of a process's register: its round, and its preference (`UNSURE` once withdrawn)."""
 
 
@@ -65,7 +65,7 @@ class MixedConsensus(Protocol):
 
     @classmethod
     def regions(cls, n: int) -> list[Region]:
-        return MixedRegisters.regions(n, STAND_BYTES)
+        return MixedRegisters.regions(n, PREFERENCE_BYTES)
 
     def __init__(self, process: Process) -> None:
         super().__init__(process)

@@ -45,7 +45,7 @@ Content = tuple[int, ...]
 """The value of a register: a tuple of integers, which is empty if the register was never written."""
 Copy = tuple[int, Content]
 """A versioned value (k, content): the k-th value written to a register."""
-TIMES = itemgetter(0)
+COPY_VERSION = itemgetter(0)
 """The sort key that returns a copy's version. The copy with the higher version is the more recent one."""
 Copies = tuple[Copy, ...]
 """One `Copy` of each process's register, indexed by process id."""
@@ -208,4 +208,4 @@ class MixedRegisters:
         """Merge ``others`` into ``known``, keeping the most recent copy of each register, so none gets older (R1)."""
         # Only a Byzantine process sends another length.
         valid = [copies for copies in others if len(copies) == len(self.known)]
-        self.known = tuple(max(copies, key=TIMES) for copies in zip(self.known, *valid, strict=True))
+        self.known = tuple(max(copies, key=COPY_VERSION) for copies in zip(self.known, *valid, strict=True))

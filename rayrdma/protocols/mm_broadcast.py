@@ -79,7 +79,7 @@ def copy_of(process: int) -> str:
     return f"copy of p{process}"
 
 
-def liars(n: int, crashes: int) -> int:
+def byzantine_tolerance(n: int, crashes: int) -> int:
     """Return how many Byzantine processes are tolerated on a graph that ``crashes`` crashes cannot partition.
 
     This is the largest f with n > 2f for which either n > 3f or 2f <= ``crashes``.
@@ -112,7 +112,7 @@ class MMBroadcast(Protocol):
         graph, n = process.graph, process.n
         assert graph is not None
         assert graph.resilience is not None
-        self.f = liars(n, graph.resilience)
+        self.f = byzantine_tolerance(n, graph.resilience)
 
     async def propose(self, value: Value) -> None:
         process = self.process

@@ -52,7 +52,7 @@ class AcceptedBy(Accepted, frozen=True):
     acceptor: int
 
 
-NAMED = 8
+MAX_LISTED_MEMORIES = 8
 """The maximum number of memories that the explanation of a blocked run lists."""
 Answers = dict[tuple[int, int], Promised]
 """The responses to one request, keyed by (responding process, acceptor)."""
@@ -150,7 +150,9 @@ class MMPaxos(Paxos):
     def lacking(self, answers: Answers) -> str:
         n = self.process.n
         missing = sorted(set(range(n)) - {acceptor for _, acceptor in answers})
-        named = " ".join(f"m{acceptor}" for acceptor in missing[:NAMED]) + (" ..." if len(missing) > NAMED else "")
+        named = " ".join(f"m{acceptor}" for acceptor in missing[:MAX_LISTED_MEMORIES]) + (
+            " ..." if len(missing) > MAX_LISTED_MEMORIES else ""
+        )
         return f"represented {n - len(missing)} of {n}, needs > {n // 2}; nobody answers for {named}"
 
 

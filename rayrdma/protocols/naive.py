@@ -20,7 +20,7 @@ from .disk_paxos import DiskPaxosTwoPhase
 from .dissemination import Decision, decide_and_tell, learn
 
 SLOTS, PROPOSED = "slots", "proposed"
-LEASE = 64.0
+LEASE_DELAYS = 64.0
 """How long a new leader waits before it assumes that the first leader has decided or crashed.
 
 The unit is delays, or milliseconds in a live run.
@@ -115,7 +115,7 @@ class Lease(WriteAndDecide):
     name = "naive-lease"
 
     async def find(self, value: Value) -> Value:
-        await self.process.sleep(LEASE)
+        await self.process.sleep(LEASE_DELAYS)
         return await super().find(value)
 
 

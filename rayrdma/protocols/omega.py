@@ -42,7 +42,7 @@ from rayrdma.model.tasks import Completion
 
 LEADER = "leader"
 """The trace label under which a process records each new leader that it outputs."""
-REST = 1
+LOOP_PAUSE_DELAYS = 1
 """The pause between two iterations of the main loop, in delays (milliseconds in a live run). It avoids spinning."""
 
 
@@ -119,7 +119,7 @@ class Omega(Protocol):
             for other in list(self.contenders):
                 await self.look(other)
             await self.follow(self.least_accused())
-            await self.process.sleep(REST)
+            await self.process.sleep(LOOP_PAUSE_DELAYS)
 
     async def hear(self) -> None:
         """Apply the notifications and accusations that arrived since the previous iteration.

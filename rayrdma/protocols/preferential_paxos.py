@@ -19,11 +19,11 @@ from __future__ import annotations
 from rayrdma.model.process import Process
 from rayrdma.model.regions import ENCODE, Record, Value
 
-from .broadcast import tolerated
-from .cheap_quorum import Evidence, is_a_copy, is_the_leaders
+from .broadcast import max_byzantine
+from .cheap_quorum import Evidence, is_leader_value, is_valid_copy
 from .paxos import Paxos
 from .robust_backup import RobustBackup
-from .sizes import VALUE_BYTES, check_fits, fits
+from .sizes import MAX_PROPOSAL_BYTES, check_fits, fits
 
 TOP, MIDDLE, BOTTOM = 2, 1, 0
 """The priorities of an input: with a unanimity proof, with only the leader's signature, and with neither."""
@@ -49,10 +49,10 @@ def priority(process: Process, preference: Preference) -> int:
     copies = proof.signed.value if proof is not None else ()
     # Each copy in a proof also contains the leader's signature.
     signed = [found for found in (leaders, *(copy.value for copy in copies)) if found is not None]
-    if not any(ENCODE(found.value) == value and is_the_leaders(process, found) for found in signed):
+    if not any(ENCODE(found.value) == value and is_leader_value(process, found) for found in signed):
         return BOTTOM
     unanimous = len(copies) == process.n and all(
-        ENCODE(copy.value.value) == value and is_a_copy(process, copy, owner) for owner, copy in enumerate(copies)
+        ENCODE(copy.value.value) == value and is_valid_copy(process, copy, owner) for owner, copy in enumerate(copies)
     )
     return TOP if unanimous else MIDDLE
 
@@ -82,7 +82,7 @@ class PriorityPaxos(Paxos):
 
     def inputs_needed(self) -> int:
         """Return how many inputs to wait for: n - f, because Byzantine processes may never send theirs."""
-        return self.process.n - tolerated(self.process.n)
+        return self.process.n - max_byzantine(self.process.n)
 
     def rank(self, preference: Preference) -> int:
         return priority(self.process, preference)
@@ -96,7 +96,7 @@ class PreferentialPaxos(RobustBackup):
     inputs = Preference
 
     def acceptable(self, value: Preference) -> bool:
-        return fits(value.value) and fits(value, VALUE_BYTES * 2 * (self.process.n + 2))
+        return fits(value.value) and fits(value, MAX_PROPOSAL_BYTES * 2 * (self.process.n + 2))
 
     async def propose(self, value: Value) -> None:
         check_fits(value)

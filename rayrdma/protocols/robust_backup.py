@@ -30,12 +30,12 @@ from .paxos import Paxos
 from .sizes import check_fits, fits
 from .transmission import Transmitter, transmission_of
 
-FIRST_TIME_OUT = 48
+FIRST_TIMEOUT_PER_PROCESS_DELAYS = 48
 """The first leader's time to decide, per process in the run, in delays (milliseconds in a live run).
 
 In the common case, the last process learns the decision after 13 to 15 delays per process.
 """
-DOUBLINGS = 24
+MAX_TIMEOUT_DOUBLINGS = 24
 
 
 class RobustBackup(Protocol):
@@ -87,8 +87,8 @@ class RobustBackup(Protocol):
         """Act as Omega for protocol A: rotate the leader from process 0 on, with doubling timeouts, until A decides."""
         process = self.process
         leader = 0
-        for doubled in range(DOUBLINGS):
-            await process.sleep(FIRST_TIME_OUT * process.n * 2**doubled)
+        for doubled in range(MAX_TIMEOUT_DOUBLINGS):
+            await process.sleep(FIRST_TIMEOUT_PER_PROCESS_DELAYS * process.n * 2**doubled)
             if self.transmitter.decided:
                 return
             leader = self.after(leader)

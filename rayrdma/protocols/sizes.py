@@ -11,11 +11,11 @@ from typing import Any
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 
-VALUE_BYTES = 256
+MAX_PROPOSAL_BYTES = 256
 """The maximum encoded size of a proposed value in the Byzantine protocols that write to memory."""
 
 
-def fits(value: Any, most: int = VALUE_BYTES) -> bool:
+def fits(value: Any, most: int = MAX_PROPOSAL_BYTES) -> bool:
     """Return whether the encoding of ``value`` is at most ``most`` bytes long."""
     return len(ENCODE(value)) <= most
 
@@ -23,4 +23,6 @@ def fits(value: Any, most: int = VALUE_BYTES) -> bool:
 def check_fits(value: Any) -> None:
     """Raise UsageError if ``value`` is too large to be proposed."""
     if not fits(value):
-        raise UsageError(f"a proposed value of {len(ENCODE(value))} bytes is too long; the limit is {VALUE_BYTES}")
+        raise UsageError(
+            f"a proposed value of {len(ENCODE(value))} bytes is too long; the limit is {MAX_PROPOSAL_BYTES}"
+        )

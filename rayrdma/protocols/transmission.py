@@ -30,7 +30,7 @@ from .sizes import fits
 
 B = TypeVar("B")
 I = TypeVar("I")  # noqa: E741 - the type of an input
-Happened = Input[Any] | Received | Led | Elapsed
+HistoryEvent = Input[Any] | Received | Led | Elapsed
 
 
 class Transmission(Record, Generic[B, I], frozen=True):
@@ -88,7 +88,7 @@ class Peer:
         try:
             for event in transmission.history:
                 # A correct process sends all of its pending messages before it handles another event.
-                if outbox or not self._happens(event):
+                if outbox or not self._replay_event(event):
                     return False
         except ProtocolError:
             return False
@@ -97,7 +97,7 @@ class Peer:
         to, body = outbox.popleft()
         return to == transmission.to and ENCODE(body) == ENCODE(transmission.body)
 
-    def _happens(self, event: Happened) -> bool:
+    def _replay_event(self, event: HistoryEvent) -> bool:
         """Replay one event of the peer's history. Return False if a correct process could not have seen that event."""
         automaton = self._automaton
         if isinstance(event, Input):
@@ -108,7 +108,7 @@ class Peer:
         if not automaton.started:
             return False
         if isinstance(event, Received):
-            return self._receives(event)
+            return self._replay_receive(event)
         if isinstance(event, Led):
             automaton.follow(event.leader)
             return True
@@ -117,7 +117,7 @@ class Peer:
         automaton.elapse(event.timer)
         return True
 
-    def _receives(self, event: Received) -> bool:
+    def _replay_receive(self, event: Received) -> bool:
         if not (0 <= event.sender < len(self._peers) and event.number > self._consumed[event.sender]):
             return False  # the sender does not exist, or the message is a duplicate or out of order
         right = self._peers[event.sender].right
@@ -156,27 +156,27 @@ class Transmitter:
         acceptable: Callable[[Any], bool] = fits,
     ) -> None:
         self.process = process
-        self.links = self.broadcast(process, self._delivered)
+        self.links = self.broadcast(process, self._on_delivery)
         self.own = Automaton(process, process.id, protocol)
         self.peers: list[Peer] = []
         self.peers.extend(self.follower(process, id, protocol, self.peers, acceptable) for id in range(process.n))
         self.decided = False
         self._on_decide = on_decide
-        self._history: list[Happened] = []
+        self._history: list[HistoryEvent] = []
         self._timers: Any = None
 
     async def run(self, value: Any) -> None:
         """Propose ``value``, and keep serving the other processes forever."""
         with self.process.nursery() as self._timers:
             self.own.propose(value)
-            self._happened(Input(value))
+            self._record_event(Input(value))
             await self.links.serve()
 
     def lead(self, leader: int) -> None:
         self.own.follow(leader)
-        self._happened(Led(leader))
+        self._record_event(Led(leader))
 
-    def _happened(self, event: Happened) -> None:
+    def _record_event(self, event: HistoryEvent) -> None:
         """Append an event to the history, and act on the protocol's reaction: its messages, timers and decision."""
         self._history.append(event)
         while self.own.outbox:
@@ -192,16 +192,16 @@ class Transmitter:
     async def _elapse(self, timer: int, duration: float) -> None:
         await self.process.sleep(duration)
         self.own.elapse(timer)
-        self._happened(Elapsed(timer))
+        self._record_event(Elapsed(timer))
 
-    def _delivered(self, origin: int, number: int, transmission: Transmission[Any, Any]) -> None:
+    def _on_delivery(self, origin: int, number: int, transmission: Transmission[Any, Any]) -> None:
         """Queue a delivered transmission, then verify every queued transmission that can now be verified."""
         self.peers[origin].waiting.append(transmission)
         judged = True
         while judged:
-            judged = any(self._judge(peer) for peer in self.peers)
+            judged = any(self._verify_next(peer) for peer in self.peers)
 
-    def _judge(self, peer: Peer) -> bool:
+    def _verify_next(self, peer: Peer) -> bool:
         """T-receive the next message of ``peer``: accept it or mark the peer faulty. Return False if none is ready."""
         if peer.faulty or not peer.waiting or not peer.followable(peer.waiting[0]):
             return False
@@ -214,5 +214,5 @@ class Transmitter:
         self.process.note("received", (peer.id, len(peer.right), transmission.body))
         if transmission.to in (EVERYBODY, self.process.id):
             self.own.take(peer.id, transmission.body)
-            self._happened(Received(peer.id, len(peer.right)))
+            self._record_event(Received(peer.id, len(peer.right)))
         return True

@@ -15,7 +15,7 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import ENCODE, Record, Value
 from rayrdma.model.signatures import Signed
 
-DOUBLINGS = 24
+MAX_TIMEOUT_DOUBLINGS = 24
 """How often the view timeout doubles. After that many timeouts (days in total), only messages change the view."""
 
 PROPOSE, VIEW_CHANGE = "PROPOSE", "VIEW-CHANGE"
@@ -113,7 +113,7 @@ class ViewProtocol(Protocol):
     async def pacemaker(self) -> None:
         """Move to the next view whenever the current one times out, and double the timeout after each wait."""
         time_out = self.first_time_out
-        for _ in range(DOUBLINGS):
+        for _ in range(MAX_TIMEOUT_DOUBLINGS):
             view = self.view
             await self.process.sleep(time_out)
             time_out *= 2

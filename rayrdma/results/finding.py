@@ -6,19 +6,19 @@ from dataclasses import replace
 from pathlib import Path
 
 from rayrdma.simulator.engine import simulate
-from rayrdma.simulator.explore.case import PROTOCOL
+from rayrdma.simulator.explore.case import PROTOCOL_ERROR_CHECK
 from rayrdma.simulator.explore.hunt import Finding
 
 from .recording import Recording
 from .result import Result
 
 
-def keep(finding: Finding, storage: Path | str | None) -> Result | None:
+def record_finding(finding: Finding, storage: Path | str | None) -> Result | None:
     """Rerun a finding's schedule, write its run folder under ``storage``, and return the result.
 
     Return None if the finding is an error in the protocol's code, because such a run has no result.
     """
-    if any(violation.check == PROTOCOL for violation in finding.wrong):
+    if any(violation.check == PROTOCOL_ERROR_CHECK for violation in finding.wrong):
         return None
     scenario = replace(finding.case.scenario, trace=True)  # also draw the diagram
     with Recording(scenario, "sim", storage) as recording:

@@ -49,7 +49,7 @@ class RunFolder:
         with _writing(path), path.open("ab") as stream:
             stream.write(content)
 
-    def cut(self, file: str, size: int) -> str:
+    def truncate(self, file: str, size: int) -> str:
         """Truncate a file to ``size`` bytes, which drops any partial write left by an interruption.
 
         Returns:
@@ -61,7 +61,7 @@ class RunFolder:
             stream.seek(0)
             return hashlib.file_digest(stream, "sha256").hexdigest()
 
-    def become_latest(self) -> None:
+    def mark_latest(self) -> None:
         """Point the ``latest`` symlink at this folder, atomically."""
         link = self.path.parent / LATEST
         with _writing(link):

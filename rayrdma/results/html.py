@@ -12,7 +12,7 @@ Cell = str | tuple[str, bool]
 """A table cell: its text, or a pair of its text and a flag. A False flag highlights the cell as a failure."""
 
 
-def safe(text: str) -> str:
+def escape_text(text: str) -> str:
     """Escape text for use as element content or an attribute value, replacing characters that XML forbids."""
     return escape("".join(c if c >= " " or c in "\n\t" else "\ufffd" for c in text if not "\ud800" <= c <= "\udfff"))
 
@@ -24,12 +24,12 @@ def element(name: str, kind: str = "", inside: str = "", **attributes: float | s
     """
     rendered = {"class": kind} if kind else {}
     for key, value in attributes.items():
-        rendered[key.replace("_", "-")] = safe(value) if isinstance(value, str) else short(value)
+        rendered[key.replace("_", "-")] = escape_text(value) if isinstance(value, str) else format_pixels(value)
     head = " ".join((name, *(f'{key}="{value}"' for key, value in rendered.items())))
     return f"<{head}>{inside}</{name}>" if inside else f"<{head}/>"
 
 
-def short(value: float) -> str:
+def format_pixels(value: float) -> str:
     """Format a length in pixels with at most one decimal."""
     return f"{value:.1f}".removesuffix(".0")
 
@@ -39,15 +39,15 @@ def page(title: str, parts: Iterable[str], style: str = "") -> str:
     return (
         '<!DOCTYPE html>\n<html lang="en">\n<head>\n<meta charset="utf-8">\n'
         '<meta name="viewport" content="width=device-width, initial-scale=1">\n'
-        f"<title>{safe(title)}</title>\n<style>{STYLE}{style}</style>\n</head>\n<body>\n"
+        f"<title>{escape_text(title)}</title>\n<style>{STYLE}{style}</style>\n</head>\n<body>\n"
         + "\n".join(filter(None, parts))
         + "\n</body>\n</html>\n"
     )
 
 
-def tell_verdict(text: str, good: bool) -> str:
+def verdict_paragraph(text: str, good: bool) -> str:
     """Return the paragraph that states a page's overall verdict, in green if ``good`` and otherwise in red."""
-    return f'<p class="verdict {"good" if good else "bad"}">{safe(text)}</p>'
+    return f'<p class="verdict {"good" if good else "bad"}">{escape_text(text)}</p>'
 
 
 def grid(heads: Sequence[str], rows: Iterable[Sequence[Cell] | str]) -> str:
@@ -56,7 +56,7 @@ def grid(heads: Sequence[str], rows: Iterable[Sequence[Cell] | str]) -> str:
     A column whose head starts with ``>`` holds right-aligned numbers. A column whose head starts with a backtick is set
     as code, and so is a heading row that starts with one.
     """
-    head = "".join(f"<th{_class(_number(head))}>{safe(head.lstrip('>`'))}</th>" for head in heads)
+    head = "".join(f"<th{_class(_number(head))}>{escape_text(head.lstrip('>`'))}</th>" for head in heads)
     body = []
     for row in rows:
         if isinstance(row, str):
@@ -85,12 +85,12 @@ def _class(*names: str) -> str:
 
 
 def _code(head: str, text: str) -> str:
-    return f"<code>{safe(text.removeprefix('`'))}</code>" if head[:1] == "`" else safe(text)
+    return f"<code>{escape_text(text.removeprefix('`'))}</code>" if head[:1] == "`" else escape_text(text)
 
 
-def folded(summary: str, *parts: str, open: bool = False) -> str:
+def collapsible(summary: str, *parts: str, open: bool = False) -> str:
     """Return a collapsible section that shows only ``summary`` until the reader expands it."""
-    return f"<details{' open' * open}><summary>{safe(summary)}</summary>{''.join(parts)}</details>"
+    return f"<details{' open' * open}><summary>{escape_text(summary)}</summary>{''.join(parts)}</details>"
 
 
 def figure(drawing: str, caption: str) -> str:
@@ -98,9 +98,9 @@ def figure(drawing: str, caption: str) -> str:
     return f'<figure><div class="scroll">{drawing}</div><figcaption>{caption}</figcaption></figure>'
 
 
-def reproduce(command: str, machine: str, elapsed: float, versions: Mapping[str, str], **more: str) -> str:
+def reproduction_section(command: str, machine: str, elapsed: float, versions: Mapping[str, str], **more: str) -> str:
     """Return the section with the command that reproduces a page, and the host, duration and versions of its run."""
     version_list = ", ".join(f"{name} {version}" for name, version in versions.items())
     facts = more | {"machine": machine, "took": seconds(elapsed), "versions": version_list}
-    listed = "".join(f"<dt>{name}</dt><dd>{safe(value)}</dd>" for name, value in facts.items())
-    return f"<pre><code>{safe(command)}</code></pre><dl>{listed}</dl>"
+    listed = "".join(f"<dt>{name}</dt><dd>{escape_text(value)}</dd>" for name, value in facts.items())
+    return f"<pre><code>{escape_text(command)}</code></pre><dl>{listed}</dl>"

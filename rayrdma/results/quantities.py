@@ -30,13 +30,13 @@ def _digits(value: float) -> str:
     return f"{value:.0f}" if value >= 100 else f"{value:.3g}"
 
 
-def tell_sizes(processes: int, clients: int, memories: int) -> str:
+def format_party_counts(processes: int, clients: int, memories: int) -> str:
     """Format a run's size, such as ``3 processes and 2 clients, 1 memory``. ``processes`` includes the clients."""
-    with_clients = f" and {tell_count(clients, 'client')}" if clients else ""
-    others = tell_count(processes - clients, "process", "processes")
-    return f"{others}{with_clients}, {tell_count(memories, 'memory', 'memories')}"
+    with_clients = f" and {format_count(clients, 'client')}" if clients else ""
+    others = format_count(processes - clients, "process", "processes")
+    return f"{others}{with_clients}, {format_count(memories, 'memory', 'memories')}"
 
 
-def tell_count(number: int, one: str, many: str = "") -> str:
+def format_count(number: int, one: str, many: str = "") -> str:
     """Format a count with its noun, such as ``1 slot`` or ``2 slots``. Pass ``many`` for an irregular plural."""
     return f"{number} {one if number == 1 else many or f'{one}s'}"

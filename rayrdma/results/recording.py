@@ -11,15 +11,15 @@ from rayrdma.checks.observation import Observation, Violation
 from rayrdma.checks.registry import check, check_names
 from rayrdma.faults.plan import Fault, Restart
 from rayrdma.inputs.scenario import Scenario
-from rayrdma.model.graph import reach_of
-from rayrdma.model.protocol import tolerated
+from rayrdma.model.graph import reachable_memories
+from rayrdma.model.protocol import tolerated_failures
 from rayrdma.model.trace import encode_trace
 from rayrdma.simulator.engine import Choices
 from rayrdma.simulator.watchdog import Watchdog
 
 from .folder import RunFolder
 from .replay import encode_replay
-from .result import DECIDED, DONE, UNKNOWN, Result, Round, judge, log_round, versions
+from .result import DECIDED, DONE, UNKNOWN, Result, Round, judge, summarize_round, versions
 
 SIMULATED = "simulated"
 RESULT, TRACE, REPLAY, DIAGRAM = "result.json", "trace.jsonl", "replay.json", "diagram.html"
@@ -46,7 +46,9 @@ class Recording:
     def __init__(self, scenario: Scenario, engine: str, storage: Path | str | None) -> None:
         self.scenario = scenario
         self.engine = engine
-        pairs = sum(len(reach_of(scenario.graph, process, scenario.memories)) for process in range(scenario.n))
+        pairs = sum(
+            len(reachable_memories(scenario.graph, process, scenario.memories)) for process in range(scenario.n)
+        )
         self.transports: dict[str, int] = {SIMULATED: pairs} if pairs and engine == "sim" else {}
         self.queue_pairs = 0
         self.messages = SIMULATED if engine == "sim" else ""
@@ -58,14 +60,14 @@ class Recording:
         self._storage = storage
         self._folder: RunFolder | None = None
         # Each entry is a round's summary, its scheduling choices, and its size in the trace file in bytes.
-        self._kept: list[tuple[Round, Choices | None, int]] = []
+        self._recorded_rounds: list[tuple[Round, Choices | None, int]] = []
         self._last: Observation | None = None
         self._violations: list[Violation] = []
 
     @property
     def rounds(self) -> int:
         """The number of rounds added so far."""
-        return len(self._kept)
+        return len(self._recorded_rounds)
 
     def add(self, observation: Observation, ended: bool = True, choices: Choices | None = None) -> bool:
         """Run the checks on a finished round, and record the round.
@@ -80,7 +82,7 @@ class Recording:
             violations = check(observation)
         size = self._write(self._storage, observation) if self._storage is not None else 0
         # A single append commits the round, so an interrupt leaves it either fully recorded or not recorded at all.
-        self._kept.append((log_round(observation, live=choices is None), choices, size))
+        self._recorded_rounds.append((summarize_round(observation, live=choices is None), choices, size))
         self._last, self._violations = observation, violations
         self.verdict, self.reason = judge(observation, violations, ended)
         return self.verdict in (DECIDED, DONE)
@@ -88,7 +90,7 @@ class Recording:
     def result(self) -> Result:
         """Return the result of the rounds recorded so far."""
         last, scenario = self._last, self.scenario
-        rounds = [round for round, _, _ in self._kept]
+        rounds = [round for round, _, _ in self._recorded_rounds]
         decided = next((round for round in reversed(rounds) if round.decided), Round(None, None, None, 0))
         decisions = sorted(last.decisions, key=lambda decided: decided.process) if last is not None else []
         return Result(
@@ -103,7 +105,7 @@ class Recording:
             if len(self.machines) > 1
             else {},
             addresses={f"node{number}": address for number, address in enumerate(self.addresses)},
-            needed=[f"node{number}" for number, parties in enumerate(self.machines) if self._needs(parties)],
+            needed=[f"node{number}" for number, parties in enumerate(self.machines) if self._is_critical_node(parties)],
             memories=scenario.memories,
             seed=scenario.seed,
             inputs=list(scenario.inputs),
@@ -121,7 +123,7 @@ class Recording:
                 f"p{process}": {"made": made, "verified": verified}
                 for process, (made, verified) in (last.signatures if last is not None else {}).items()
             },
-            promises=_promises(scenario),
+            promises=_guarantee_note(scenario),
             checks=check_names(last) if last is not None else [],
             violations=[str(violation) for violation in self._violations],
             versions=versions(),
@@ -134,7 +136,7 @@ class Recording:
             refused_by_devices=dict(sum((Counter(round.refused_by_devices) for round in rounds), Counter())),
         )
 
-    def _needs(self, parties: Sequence[str]) -> bool:
+    def _is_critical_node(self, parties: Sequence[str]) -> bool:
         """Return whether losing the node that hosts ``parties`` would exceed the protocol's fault tolerance.
 
         Return False if there is only one node, or on a shared-memory graph, where counts do not determine tolerance.
@@ -157,8 +159,8 @@ class Recording:
             self.reason = f"{how} after {self.rounds} of {self.scenario.rounds} rounds"
         if self._folder is None:
             return
-        digest = self._folder.cut(TRACE, sum(size for _, _, size in self._kept))
-        choices = [choices for _, choices, _ in self._kept if choices is not None]
+        digest = self._folder.truncate(TRACE, sum(size for _, _, size in self._recorded_rounds))
+        choices = [choices for _, choices, _ in self._recorded_rounds if choices is not None]
         if choices:
             self._folder.write(REPLAY, encode_replay(self.scenario, choices, digest, versions()))
         result = self.result()
@@ -169,7 +171,7 @@ class Recording:
             made_by = (self.scenario, choices[-1]) if choices else None
             drawn = page(self._last, result.verdict, result.reason, result.faults, result.rounds, made_by)
             self._folder.write(DIAGRAM, drawn.encode())
-        self._folder.become_latest()
+        self._folder.mark_latest()
         if error is not None:
             error.add_note(f"partial results are in {self._folder.path}")
 
@@ -181,10 +183,12 @@ class Recording:
         return len(lines)
 
 
-def _promises(scenario: Scenario) -> str:
+def _guarantee_note(scenario: Scenario) -> str:
     if scenario.byzantine() and not scenario.protocol.byzantine:
         return f"{scenario.protocol.name} promises nothing if processes are Byzantine"
-    limit = tolerated(scenario.protocol, scenario.n, scenario.memories).processes if scenario.byzantine() else 0
+    limit = (
+        tolerated_failures(scenario.protocol, scenario.n, scenario.memories).processes if scenario.byzantine() else 0
+    )
     # On a shared-memory graph the bound does not apply: a particular graph may tolerate more than the worst case.
     if len(scenario.byzantine()) > limit and scenario.graph is None:
         return f"{scenario.protocol.name} promises nothing if more than {limit} of {scenario.n} processes are Byzantine"

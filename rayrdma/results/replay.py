@@ -9,7 +9,7 @@ from typing import Any
 import msgspec
 
 from rayrdma.faults.plan import Byzantine, ClockSkew, Crash, Fault, LostCompletion, Partition, Pause, Restart
-from rayrdma.inputs.reference import refer, resolve, resolve_behaviour
+from rayrdma.inputs.reference import reference_to, resolve, resolve_behaviour
 from rayrdma.inputs.scenario import Scenario
 from rayrdma.inputs.text import read_text
 from rayrdma.model.errors import RayrdmaError, UsageError
@@ -19,7 +19,7 @@ from rayrdma.simulator.engine import Choices
 
 FORMAT = "rayrdma-replay"
 VERSION = 3
-NOTHING: Mapping[str, str] = {}
+NO_RENAMES: Mapping[str, str] = {}
 
 
 class NotReproduced(RayrdmaError):
@@ -34,7 +34,7 @@ class Blob(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     base64: bytes
 
 
-class Lawless(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+class RecordedByzantine(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     """A Byzantine process in a replay file. ``behaviour`` is a built-in name or ``path/to/file.py:ClassName``."""
 
     process: int
@@ -46,7 +46,7 @@ class PlannedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkno
 
     crash: Crash | None = None
     pause: Pause | None = None
-    byzantine: Lawless | None = None
+    byzantine: RecordedByzantine | None = None
     lost_completion: LostCompletion | None = None
     clock_skew: ClockSkew | None = None
     partition: Partition | None = None
@@ -62,13 +62,13 @@ class PlannedFault(msgspec.Struct, frozen=True, omit_defaults=True, forbid_unkno
     def fault(self, renamed: Mapping[str, str]) -> Fault:
         """Return the `Fault`. ``renamed`` maps recorded names of Byzantine behaviours to the names to use instead."""
         (planned,) = filter(None, msgspec.structs.astuple(self))
-        if isinstance(planned, Lawless):
+        if isinstance(planned, RecordedByzantine):
             return Byzantine(planned.process, resolve_behaviour(renamed.get(planned.behaviour, planned.behaviour)))
         fault: Fault = planned
         return fault
 
 
-KINDS: dict[type[Fault], str] = {
+FAULT_FIELDS: dict[type[Fault], str] = {
     Crash: "crash",
     Pause: "pause",
     LostCompletion: "lost_completion",
@@ -79,7 +79,7 @@ KINDS: dict[type[Fault], str] = {
 """Maps each fault type to the `PlannedFault` field that holds it."""
 
 
-class Heading(msgspec.Struct, frozen=True):
+class ReplayHeader(msgspec.Struct, frozen=True):
     """The fields that identify a replay file and its format version. They are decoded before the rest."""
 
     format: str
@@ -110,7 +110,7 @@ class Replay(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     format: str = FORMAT
     version: int = VERSION
 
-    def scenario(self, renamed: Mapping[str, str] = NOTHING) -> Scenario:
+    def scenario(self, renamed: Mapping[str, str] = NO_RENAMES) -> Scenario:
         """Return the recorded scenario. ``renamed`` maps recorded behaviour names to the names to use instead.
 
         Raises:
@@ -132,10 +132,10 @@ class Replay(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 def encode_replay(scenario: Scenario, choices: list[Choices], trace_sha256: str, versions: dict[str, str]) -> bytes:
     """Return the content of a run's replay file, as JSON."""
     replay = Replay(
-        protocol=refer(scenario.protocol),
-        inputs=[_plain(value) for value in scenario.inputs],
+        protocol=reference_to(scenario.protocol),
+        inputs=[_encode_input(value) for value in scenario.inputs],
         memories=scenario.memories,
-        faults=[_planned(fault) for fault in scenario.faults],
+        faults=[_encode_fault(fault) for fault in scenario.faults],
         seed=scenario.seed,
         schedule=scenario.schedule,
         register_bytes=scenario.register_bytes,
@@ -156,7 +156,7 @@ def load_replay(path: Path) -> Replay:
     hint = "pass the replay.json from a simulated run's folder"
     content = read_text(path, hint)
     try:
-        heading = msgspec.json.decode(content, type=Heading)
+        heading = msgspec.json.decode(content, type=ReplayHeader)
     except msgspec.MsgspecError as error:
         raise UsageError(f"{path} is not a replay file; {hint}") from error
     if heading.format != FORMAT:
@@ -175,12 +175,12 @@ def load_replay(path: Path) -> Replay:
     return replay
 
 
-def _plain(value: Value) -> Any:
+def _encode_input(value: Value) -> Any:
     return Blob(value) if isinstance(value, bytes) else value
 
 
-def _planned(fault: Fault) -> PlannedFault:
+def _encode_fault(fault: Fault) -> PlannedFault:
     if isinstance(fault, Byzantine):
-        return PlannedFault(byzantine=Lawless(fault.process, refer(fault.does)))
-    named: dict[str, Any] = {KINDS[type(fault)]: fault}
+        return PlannedFault(byzantine=RecordedByzantine(fault.process, reference_to(fault.does)))
+    named: dict[str, Any] = {FAULT_FIELDS[type(fault)]: fault}
     return PlannedFault(**named)

@@ -10,7 +10,7 @@ from typing import Any
 import msgspec
 
 from rayrdma.checks.observation import Observation, Violation
-from rayrdma.model.process import says_what_lacks
+from rayrdma.model.process import reports_unmet_quorum
 from rayrdma.version import VERSION
 
 DECIDED, DONE, VIOLATED, BLOCKED, UNKNOWN = "decided", "done", "violated", "blocked", "unknown"
@@ -121,7 +121,7 @@ class Result(msgspec.Struct, frozen=True):
         return msgspec.json.encode(self)
 
 
-def log_round(observation: Observation, live: bool) -> Round:
+def summarize_round(observation: Observation, live: bool) -> Round:
     """Summarize one round. ``live`` is True for a run on Ray, where times are in seconds."""
     refused = {f"p{process}": count for process, count in observation.refused_by_devices.items()}
     if not observation.decisions:
@@ -142,7 +142,7 @@ def judge(observation: Observation, violations: list[Violation], ended: bool) ->
     if violations:
         return VIOLATED, str(violations[0])
     if observation.undecided:
-        return BLOCKED, "; ".join(_who_waits(observation.undecided))
+        return BLOCKED, "; ".join(_describe_waits(observation.undecided))
     if not ended:
         return UNKNOWN, "the run was cut short: it reached its event limit, or the play does not end with 'and so on'"
     if not observation.protocol.decides:
@@ -158,23 +158,23 @@ def judge(observation: Observation, violations: list[Violation], ended: bool) ->
     return DECIDED, f"{decided} {' and '.join(values)}{absent}"
 
 
-TOLD_ONE_BY_ONE = 5
+MAX_LISTED_WAITERS = 5
 """At most this many processes with the same wait are listed individually. A larger group is shown as a count."""
 
 
-def _who_waits(undecided: Mapping[int, str]) -> Iterator[str]:
+def _describe_waits(undecided: Mapping[int, str]) -> Iterator[str]:
     waiting: dict[str, list[int]] = {}
     for id, what in undecided.items():
         waiting.setdefault(what, []).append(id)
     for what, (first, *others) in waiting.items():
-        if len(others) < TOLD_ONE_BY_ONE:
+        if len(others) < MAX_LISTED_WAITERS:
             yield from (f"p{id} {_wait(what)}" for id in (first, *others))
         else:
             yield f"p{first} and {len(others)} more: {what}"
 
 
 def _wait(what: str) -> str:
-    return what if says_what_lacks(what) else f"waits for {what}"
+    return what if reports_unmet_quorum(what) else f"waits for {what}"
 
 
 def versions() -> dict[str, str]:

@@ -11,16 +11,16 @@ from rich.console import Console
 from rich.table import Table
 from rich.text import Text
 
-from .quantities import percentile, round_trips, seconds, tell_count, tell_sizes
+from .quantities import format_count, format_party_counts, percentile, round_trips, seconds
 from .result import BLOCKED, DECIDED, DONE, UNKNOWN, VIOLATED, Result
 
 COLOURS = {DECIDED: "green", DONE: "green", VIOLATED: "red", BLOCKED: "yellow", UNKNOWN: "yellow"}
-WIDTH_OF_A_FILE = 120
+REDIRECTED_WIDTH_COLUMNS = 120
 
 
 def console() -> Console:
     """Return a console for standard output, with markup disabled. Redirected output is 120 columns wide."""
-    width = None if sys.stdout.isatty() else WIDTH_OF_A_FILE
+    width = None if sys.stdout.isatty() else REDIRECTED_WIDTH_COLUMNS
     return Console(width=width, highlight=False, soft_wrap=False, markup=False, emoji=False)
 
 
@@ -61,19 +61,19 @@ def show_result(console: Console, result: Result) -> None:
     # Make clear that the run did not survive these faults: they never happened.
     if result.never_struck and result.verdict in (DECIDED, DONE):
         verdict = (
-            f"{result.verdict}, but {tell_count(len(result.never_struck), 'fault')} never triggered",
+            f"{result.verdict}, but {format_count(len(result.never_struck), 'fault')} never triggered",
             "bold yellow",
         )
-    show_facts(console, result.protocol, verdict, _facts(result))
+    show_facts(console, result.protocol, verdict, _result_rows(result))
 
 
-def _facts(result: Result) -> Iterator[tuple[str, str]]:
+def _result_rows(result: Result) -> Iterator[tuple[str, str]]:
     if result.verdict not in (DECIDED, DONE):
         yield from (("why", why) for why in result.violations or [result.reason])
     if result.slots:
-        yield from _log(result)
+        yield from _log_rows(result)
     else:
-        yield from _decisions(result)
+        yield from _decision_rows(result)
     times = [round.first_decision_seconds for round in result.round_log if round.first_decision_seconds is not None]
     if len(times) == 1:
         yield "time", f"{seconds(times[0])} to the first decision"
@@ -83,9 +83,9 @@ def _facts(result: Result) -> Iterator[tuple[str, str]]:
     if taken := [round.rounds_taken for round in result.round_log if round.rounds_taken]:
         mean, p99_rounds = sum(taken) / len(taken), percentile(taken, 99)
         yield "randomised", f"{mean:.3g} rounds to decide on average, p99 {p99_rounds:g}, at most {max(taken)}"
-    yield "parties", f"{tell_sizes(result.processes, result.clients, result.memories)}, engine {result.engine}"
+    yield "parties", f"{format_party_counts(result.processes, result.clients, result.memories)}, engine {result.engine}"
     if result.machines:
-        yield "nodes", _machines(result)
+        yield "nodes", _describe_nodes(result)
     if result.topology is not None:
         yield "topology", result.topology
     if result.names:
@@ -99,7 +99,7 @@ def _facts(result: Result) -> Iterator[tuple[str, str]]:
         used = "; ".join(f"{name} {used['made']} and {used['verified']}" for name, used in result.signatures.items())
         yield "signatures", f"made and verified: {used}"
     if refused := result.refused_by_devices:
-        count = tell_count(sum(refused.values()), "operation")
+        count = format_count(sum(refused.values()), "operation")
         whose = ", ".join(name if len(refused) == 1 else f"{name} {rejected}" for name, rejected in refused.items())
         yield "refused", f"{count} by devices ({whose})"
     carriers = [f"{name} for {count} pairs" for name, count in result.transports.items()] or ["no memory"]
@@ -114,17 +114,20 @@ def _facts(result: Result) -> Iterator[tuple[str, str]]:
         yield "diagram", result.diagram
 
 
-def _decisions(result: Result) -> Iterator[tuple[str, str]]:
+def _decision_rows(result: Result) -> Iterator[tuple[str, str]]:
     """Yield the rows that show which processes decided which value, and after how many delays."""
     for value in dict.fromkeys(map(repr, result.decisions.values())):
         deciders = [process for process, decided in result.decisions.items() if repr(decided) == value]
         yield "decision", f"{value} by {', '.join(deciders)}"
     if result.first_decision_delays is not None:
         trips = round_trips(result.first_decision_delays)
-        yield "delays", f"{result.first_decision_delays} to the first decision, {trips}{_others(result)}"
+        yield (
+            "delays",
+            f"{result.first_decision_delays} to the first decision, {trips}{_describe_later_decisions(result)}",
+        )
 
 
-def _machines(result: Result) -> str:
+def _describe_nodes(result: Result) -> str:
     """Describe what runs on each node, and whether the protocol survives the loss of one node.
 
     The second part is omitted for a shared-memory graph, where it depends on which processes survive.
@@ -138,15 +141,15 @@ def _machines(result: Result) -> str:
     return "; ".join(lines)
 
 
-def _log(result: Result) -> Iterator[tuple[str, str]]:
+def _log_rows(result: Result) -> Iterator[tuple[str, str]]:
     """Yield the rows for a replicated log: the slots that each process applied, and the delays per slot."""
     applied = ", ".join(f"{name}: {slot}" for name, slot in result.slots.items())
-    yield "log", f"{tell_count(max(result.slots.values()), 'slot')}; applied by {applied}"
+    yield "log", f"{format_count(max(result.slots.values()), 'slot')}; applied by {applied}"
     if delays := result.round_log[-1].slots:
         yield "delays", f"p50 {percentile(delays, 50)}, at most {max(delays)} from a slot's proposal to its decision"
 
 
-def _others(result: Result) -> str:
+def _describe_later_decisions(result: Result) -> str:
     """Describe the delays of every decision after the first, in the last round that decided. Empty if there is none."""
     last = next((round for round in reversed(result.round_log) if round.decided), None)
     delays = sorted([*last.delays.values()][1:]) if last is not None else []

@@ -11,13 +11,13 @@ from itertools import zip_longest
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.protocol import Protocol
 
-Lines = Sequence[bytes]
+TraceLines = Sequence[bytes]
 """A run as lines: its trace, as `rayrdma.model.trace.encode_trace` writes it, followed by its violations."""
-WIDTH = 120
+MAX_EVENT_CHARACTERS = 120
 """The maximum number of characters of an event that an error message shows."""
 
 
-def expect_same(protocol: type[Protocol], seed: int, one: Lines, other: Lines) -> None:
+def check_deterministic(protocol: type[Protocol], seed: int, one: TraceLines, other: TraceLines) -> None:
     """Check that two runs with the same seed produced the same lines.
 
     Raises:
@@ -26,12 +26,12 @@ def expect_same(protocol: type[Protocol], seed: int, one: Lines, other: Lines) -
     for number, (event, instead) in enumerate(zip_longest(one, other, fillvalue=b"the end"), 1):
         if event != instead:
             raise ProtocolError(
-                f"{protocol.name} is not deterministic: event {number} of seed {seed} was {_short(event)} in one run "
-                f"and {_short(instead)} in another. It depends on its own clock or randomness, the order of a set, or "
+                f"{protocol.name} is not deterministic: event {number} of seed {seed} was {_truncate_event(event)} in one run "
+                f"and {_truncate_event(instead)} in another. It depends on its own clock or randomness, the order of a set, or "
                 "state kept between runs. Use process.rng and process.sleep, and keep state on self."
             )
 
 
-def _short(event: bytes) -> str:
+def _truncate_event(event: bytes) -> str:
     text = event.decode()
-    return text if len(text) <= WIDTH else f"{text[:WIDTH]}..."
+    return text if len(text) <= MAX_EVENT_CHARACTERS else f"{text[:MAX_EVENT_CHARACTERS]}..."

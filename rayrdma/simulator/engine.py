@@ -15,9 +15,9 @@ from rayrdma.inputs.scenario import Scenario
 from rayrdma.model.errors import UsageError
 
 from .kernel import EVENT_LIMIT, Kernel
-from .run import observe, strikes
-from .schedule import Adversary, Constant, Jitter, OmegaOutput, Parted, Recorded, Recorder, Schedule
-from .stepper import Follow, Given, Stepper
+from .run import fault_had_effect, observe
+from .schedule import Adversary, Constant, Jitter, OmegaOutput, PartitionedSchedule, Recorded, Recorder, Schedule
+from .stepper import ReplayChoices, ScriptedOmega, Stepper
 from .watchdog import Watchdog
 from .world import World
 
@@ -44,7 +44,7 @@ class Choices(msgspec.Struct, frozen=True, omit_defaults=True):
 
     def schedule(self) -> Schedule:
         if self.order is not None:
-            return Given(self.leaderships, self.stabilises)
+            return ScriptedOmega(self.leaderships, self.stabilises)
         return Recorded(self.delays, self.leaderships, self.stabilises, self.detection)
 
 
@@ -76,7 +76,7 @@ def make_schedule(scenario: Scenario, round: int) -> Schedule:
     return Constant()
 
 
-def kernel_of(
+def create_kernel(
     kind: type[K],
     scenario: Scenario,
     schedule: Schedule,
@@ -119,19 +119,19 @@ def simulate(
         else:
             raise UsageError(f"the recording has {len(recorded)} rounds, but the run has more")
         if recorded is None and network:
-            schedule = Parted(schedule, network, world.time)
+            schedule = PartitionedSchedule(schedule, network, world.time)
         recorder = Recorder(schedule)
         stepped = recorded is not None and recorded[round].order is not None
-        kernel = kernel_of(Stepper if stepped else Kernel, scenario, recorder, round, world)
+        kernel = create_kernel(Stepper if stepped else Kernel, scenario, recorder, round, world)
         with Watchdog(), closing(kernel):
             if recorded is not None and isinstance(kernel, Stepper):
                 choices = recorded[round]
-                kernel.run_by(Follow(choices.order or ()), choices.events)
+                kernel.run_with_chooser(ReplayChoices(choices.order or ()), choices.events)
             else:
                 kernel.run()
                 choices = Choices(
                     recorder.delays, list(recorder.leaderships()), recorder.stabilises, recorder.detection
                 )
             observation: Observation = observe(kernel)
-            missing = [fault for fault in missing if not strikes(fault, kernel)]
+            missing = [fault for fault in missing if not fault_had_effect(fault, kernel)]
         yield SimulatedRound(observation, choices, kernel.quiescent, kernel.events, missing)

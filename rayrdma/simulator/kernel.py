@@ -25,21 +25,21 @@ from rayrdma.model.graph import Graph
 from rayrdma.model.memory import Memory
 from rayrdma.model.operations import (
     COMPARE_AND_SWAP,
-    NAMES,
+    OPERATION_NAMES,
+    READ_KINDS,
     READ_RANGE,
-    READS,
     WRITE,
     WRITE_RANGE,
     Operation,
 )
 from rayrdma.model.outcomes import NAK
-from rayrdma.model.protocol import Protocol, make, read_message
+from rayrdma.model.protocol import Protocol, create_protocol, read_message
 from rayrdma.model.regions import ENCODE, Record, Region, Value
 from rayrdma.model.tasks import Task
 from rayrdma.model.trace import Decided, Delivered, Issued, Responded, Restarted, Sent, TookEffect
 from rayrdma.model.waits import Change, Sleep, Watch
 
-from .faults import Faults, turn_byzantine
+from .faults import FaultInjector, create_byzantine_behaviours
 from .omega import SimulatedOmega
 from .process import ByzantineProcess, Engine, SimulatedProcess
 from .schedule import LOST, Schedule
@@ -96,8 +96,8 @@ class Kernel(Engine):
         self._written_to = ""
         self._read_back: Any = None
         # A cache of decoded Byzantine writes, by region name and bytes.
-        self._readings: dict[tuple[str, bytes], Any] = {}
-        self._delay, self._answer_delay = schedule.delay, schedule.answer
+        self._decoded_byzantine_writes: dict[tuple[str, bytes], Any] = {}
+        self._delay, self._response_delay = schedule.delay, schedule.answer
         # Bind these methods once, for speed: three in four events use one of them.
         self._on_effect, self._on_response, self._on_delivery = self._effect, self._response, self._delivery
         self.layout = list(regions if regions is not None else protocol.regions(n))
@@ -113,11 +113,11 @@ class Kernel(Engine):
         ]
         for process in self.processes:
             process.steps_locally = protocol.steps_locally and graph is not None
-        self._protocols = [make(protocol, process) for process in self.processes]
+        self._protocols = [create_protocol(protocol, process) for process in self.processes]
         self._started: dict[int, Task[Any]] = {}
-        self._behaviours = turn_byzantine(self.world, protocol, self.processes, faults, seed)
+        self._behaviours = create_byzantine_behaviours(self.world, protocol, self.processes, faults, seed)
         self._omega = SimulatedOmega(self, schedule, self.processes)
-        self._faults = Faults(self, self._omega, self.processes, faults)
+        self._faults = FaultInjector(self, self._omega, self.processes, faults)
         for fault in faults:
             if isinstance(fault, Restart) and fault.at >= self.now:
                 self.at(math.ceil(fault.at), FAULT, self._restart, fault)
@@ -206,7 +206,9 @@ class Kernel(Engine):
                 # again, so that readers never see a value that no correct process could have written.
                 region = process.regions[operation.region]
                 data = region.encode(operation.argument)
-                self._read_back = self._reading(region, data) if process.byzantine else operation.argument
+                self._read_back = (
+                    self._decode_byzantine_write(region, data) if process.byzantine else operation.argument
+                )
                 # Cached only after the value was found to fit.
                 self._written, self._written_to = operation.argument, operation.region
             operation.argument = self._read_back
@@ -218,7 +220,7 @@ class Kernel(Engine):
         # A watch stands for continuous polling, so a read that a process issues on waking counts as already in flight
         # and gets a head start of one delay.
         local = not process.delays_of(operation)
-        head_start = 1 if process.woken == self.now and operation.kind in READS and not local else 0
+        head_start = 1 if process.woken_at == self.now and operation.kind in READ_KINDS and not local else 0
         if self.trace is not None:
             self.trace.append(
                 Issued(
@@ -240,27 +242,27 @@ class Kernel(Engine):
             heappush(
                 self._heap, ((self.now + delay - head_start) << 2 | EFFECT, self._sequence, self._on_effect, operation)
             )
-        if process.watched:
-            self._faults.count(process, NAMES[operation.kind], "operation")
+        if process.crash_triggers:
+            self._faults.count(process, OPERATION_NAMES[operation.kind], "operation")
 
     def _step_locally(self, process: SimulatedProcess, operation: Operation) -> None:
         """Apply an operation on the process's own memory at once, with no delay and no event in between."""
         if operation.memory in self._dead_memories:
             return
         response = self._apply(operation, operation.register, operation.argument)
-        if self._faults.at_memories and not self._faults.answered(operation):
+        if self._faults.at_memories and not self._faults.response_arrives(operation):
             return
         if self.trace is not None:
             memory, number = operation.memory, operation.number
             self.trace.append(Responded(self.now, process.id, memory, number, response, operation.depth))
         process._respond(operation, response)
 
-    def _reading(self, region: Region, data: bytes) -> Any:
+    def _decode_byzantine_write(self, region: Region, data: bytes) -> Any:
         """Return the value that a reader decodes from ``data``. Cached, as Byzantine processes repeat their writes."""
         written = region.name, data
-        if written not in self._readings:
-            self._readings[written] = region.value_of(data)
-        return self._readings[written]
+        if written not in self._decoded_byzantine_writes:
+            self._decoded_byzantine_writes[written] = region.value_of(data)
+        return self._decoded_byzantine_writes[written]
 
     def send(self, process: SimulatedProcess, to: int, message: Record, depth: int) -> None:
         if process.byzantine:  # Drop a message that does not parse, as a process on Ray would.
@@ -282,11 +284,11 @@ class Kernel(Engine):
                     (process.id, to, message, depth),
                 ),
             )
-        if process.watched:
+        if process.crash_triggers:
             self._faults.count(process, "send")
 
     def start_timer(self, process: SimulatedProcess, sleep: Sleep, duration: float) -> None:
-        duration = max(1, math.ceil(self._faults.by_clock(process.id, duration)))
+        duration = max(1, math.ceil(self._faults.skewed_duration(process.id, duration)))
         self.at(self.now + duration, DELIVERY, self._timer, (process, sleep, process.current.depth))
 
     def decided(self, process: SimulatedProcess) -> None:
@@ -321,7 +323,7 @@ class Kernel(Engine):
         process.restart(fault.writes)
         if self.trace is not None:
             self.trace.append(Restarted(self.now, process.id, len(process.stable.written)))
-        protocol = self._protocols[process.id] = make(self.protocol, process)
+        protocol = self._protocols[process.id] = create_protocol(self.protocol, process)
         self._started[process.id] = process.start(protocol.propose(self.inputs[process.id]))
 
     def _effect(self, operation: Operation) -> None:
@@ -377,7 +379,7 @@ class Kernel(Engine):
                     response,
                 )
             )
-        if self.changes >= 0 and operation.kind not in READS and response is not NAK:
+        if self.changes >= 0 and operation.kind not in READ_KINDS and response is not NAK:
             self.changes += 1
             self._changed_at[memory] = self.changes
             waiting: list[tuple[SimulatedProcess, Watch, Change]] = []
@@ -394,10 +396,10 @@ class Kernel(Engine):
 
     def _respond(self, operation: Operation, response: Any) -> None:
         process, memory = operation.process.id, operation.memory
-        if self._faults.at_memories and not self._faults.answered(operation):
+        if self._faults.at_memories and not self._faults.response_arrives(operation):
             return
         self._sequence += 1
-        delay = self._answer_delay(process, memory, self.now - self.start_time)
+        delay = self._response_delay(process, memory, self.now - self.start_time)
         heappush(
             self._heap,
             ((self.now + delay) << 2 | DELIVERY, self._sequence, self._on_response, (operation, response)),
@@ -458,9 +460,9 @@ class Kernel(Engine):
         if change.abandoned:
             return
         watch.seen = self.changes
-        process.woken = self.now
+        process.woken_at = self.now
         # Pass on the write's depth unchanged. The reads that follow add two delays, which is exact: one for the write
         # to take effect, and one for their response.
         change.complete(None, depth)
         process.run_ready()
-        process.woken = -1
+        process.woken_at = -1

@@ -11,7 +11,7 @@ from functools import cache, lru_cache
 from rayrdma.model.signatures import Identity, Signer, Verifier
 
 
-class RememberingSigner(Signer):
+class CachingSigner(Signer):
     """A signer that caches its signature of each statement."""
 
     @lru_cache(maxsize=65_536)  # noqa: B019 - these live as long as the program
@@ -19,7 +19,7 @@ class RememberingSigner(Signer):
         return super().sign(statement)
 
 
-class RememberingVerifier(Verifier):
+class CachingVerifier(Verifier):
     """A verifier that caches the result for each signer, statement and signature."""
 
     @lru_cache(maxsize=65_536)  # noqa: B019 - these live as long as the program
@@ -30,6 +30,6 @@ class RememberingVerifier(Verifier):
 @cache
 def identities(n: int) -> list[Identity]:
     """Return the signing identities of ``n`` processes. Each key is derived from the process id."""
-    signers = [RememberingSigner(process, bytes([process % 256, process // 256]) * 16) for process in range(n)]
-    verifier = RememberingVerifier({signer.process: signer.public for signer in signers})
+    signers = [CachingSigner(process, bytes([process % 256, process // 256]) * 16) for process in range(n)]
+    verifier = CachingVerifier({signer.process: signer.public for signer in signers})
     return [Identity(signer, verifier) for signer in signers]

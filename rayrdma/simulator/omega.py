@@ -39,7 +39,7 @@ class SimulatedOmega:
                 timeline.at(timeline.now + time, FAULT, self.elect, (process, leader))
         timeline.at(timeline.now + schedule.stabilises, FAULT, self.stabilise, None)
 
-    def notice(self) -> None:
+    def schedule_detection(self) -> None:
         """Report that a process crashed, paused or resumed, or that a partition began or ended.
 
         Omega recomputes its output after the schedule's detection delay, provided that it has stabilised by then.
@@ -49,7 +49,7 @@ class SimulatedOmega:
     def elect(self, output: tuple[int, int]) -> None:
         """Handle a scheduled (process, leader) output. Ignore it if Omega has already stabilised."""
         if not self._accurate:
-            self._tell(*output)
+            self._set_leader(*output)
 
     def stabilise(self, _: None) -> None:
         """Make Omega accurate from now on, and send every process its correct leader."""
@@ -58,13 +58,13 @@ class SimulatedOmega:
         for process in self._processes:
             if up:
                 leader = self.network.leader(process.id, up, self._timeline.now) if self.network else up[0]
-                self._tell(process.id, leader)
+                self._set_leader(process.id, leader)
 
     def _look(self, _: None) -> None:
         if self._accurate:
             self.stabilise(None)
 
-    def _tell(self, number: int, leader: int) -> None:
+    def _set_leader(self, number: int, leader: int) -> None:
         process = self._processes[number]
         if process.crashed or process.omega == leader:
             return

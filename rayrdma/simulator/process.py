@@ -77,11 +77,11 @@ class SimulatedProcess(Process):
         self.crashed = False
         # The (handler, argument) events that arrived during a pause. None if the process is not paused.
         self.held: deque[tuple[Any, Any]] | None = None
-        self.watched: list[tuple[After, Crash]] = []
+        self.crash_triggers: list[tuple[After, Crash]] = []
         self.omega = 0
         # The time at which a memory change is waking this process, or -1. Reads issued at that time count as already in
         # flight, because a watch stands for continuous polling.
-        self.woken = -1
+        self.woken_at = -1
 
     def leader(self) -> int:
         return self.omega

@@ -10,7 +10,7 @@ from rayrdma.model.trace import Crashed, Event, LeaderChanged, Paused, Restarted
 
 from .kernel import Kernel
 
-OF_FAULTS = Crashed | Paused | Resumed | LeaderChanged
+BACKGROUND_EVENTS = Crashed | Paused | Resumed | LeaderChanged
 """Trace events that occur even if no process is active any more, and so do not show that the run was in progress."""
 
 
@@ -36,22 +36,22 @@ def observe(kernel: Kernel) -> Observation:
     )
 
 
-def strikes(fault: Crash | Partition | Pause | Restart, kernel: Kernel) -> bool:
+def fault_had_effect(fault: Crash | Partition | Pause | Restart, kernel: Kernel) -> bool:
     """Return whether a fault affected this run. One that came after the protocol had finished did not."""
     trace = kernel.trace or []
     if isinstance(fault, Partition):
-        return any(fault.at <= event.time < fault.until and not isinstance(event, OF_FAULTS) for event in trace)
-    position = next((index for index, event in enumerate(trace) if _is_of(fault, event)), None)
+        return any(fault.at <= event.time < fault.until and not isinstance(event, BACKGROUND_EVENTS) for event in trace)
+    position = next((index for index, event in enumerate(trace) if _is_event_of_fault(fault, event)), None)
     if isinstance(fault, Crash):
         if position is None:  # the crash never happened, or happened in an earlier instance
             return fault.process in kernel.world.dead_processes or fault.memory in kernel.world.dead_memories
         decided = fault.process is None or kernel.processes[fault.process].decided
         if isinstance(fault.at, After) or kernel.undecided() or not decided:
             return True
-    return position is not None and any(not isinstance(event, OF_FAULTS) for event in trace[position:])
+    return position is not None and any(not isinstance(event, BACKGROUND_EVENTS) for event in trace[position:])
 
 
-def _is_of(fault: Crash | Pause | Restart, event: Event) -> bool:
+def _is_event_of_fault(fault: Crash | Pause | Restart, event: Event) -> bool:
     if isinstance(fault, Restart):
         return isinstance(event, Restarted) and (event.process, event.time) == (fault.process, math.ceil(fault.at))
     if isinstance(fault, Crash):

@@ -194,7 +194,7 @@ class Storm(Schedule):
         return int(self._random() * 3) + 1
 
 
-class Apart(Jitter):
+class SplitJitter(Jitter):
     """Seeded random delays, with messages between ``side`` and the other processes held until time ``until``."""
 
     def __init__(self, seed: int, side: Iterable[int], until: int) -> None:
@@ -208,7 +208,7 @@ class Apart(Jitter):
         return max(delay, self._until - now) if across else delay
 
 
-class Parted(Schedule):
+class PartitionedSchedule(Schedule):
     """A wrapper that adds the delays of network partitions to another schedule.
 
     Args:
@@ -227,13 +227,13 @@ class Parted(Schedule):
     def delay(self, process: int, memory: int, now: int) -> int:
         other = f"m{memory}" if memory >= 0 else f"p{-1 - memory}"
         delay = self._schedule.delay(process, memory, now)
-        return LOST if delay == LOST else delay + self._late(f"p{process}", other, now)
+        return LOST if delay == LOST else delay + self._partition_delay(f"p{process}", other, now)
 
     def answer(self, process: int, memory: int, now: int) -> int:
-        return self._schedule.answer(process, memory, now) + self._late(f"m{memory}", f"p{process}", now)
+        return self._schedule.answer(process, memory, now) + self._partition_delay(f"m{memory}", f"p{process}", now)
 
-    def _late(self, one: str, other: str, now: int) -> int:
-        return math.ceil(self._network.late(one, other, self._began + now))
+    def _partition_delay(self, one: str, other: str, now: int) -> int:
+        return math.ceil(self._network.extra_latency(one, other, self._began + now))
 
 
 class Timely(Schedule):

@@ -28,7 +28,7 @@ Chooser = Callable[[Sequence[Entry]], int]
 """A function that takes the sorted pending events and returns the position of the one to handle next."""
 
 
-class Given(Constant):
+class ScriptedOmega(Constant):
     """A constant schedule in which Omega outputs the given ``leaderships`` until time ``stabilises``."""
 
     def __init__(self, leaderships: Sequence[OmegaOutput] = (), stabilises: int = 0) -> None:
@@ -52,7 +52,7 @@ class Stepper(Kernel):
     numbers: list[int]
     event_limit: int
 
-    def run_by(self, choose: Chooser, event_limit: int = EVENT_LIMIT) -> None:
+    def run_with_chooser(self, choose: Chooser, event_limit: int = EVENT_LIMIT) -> None:
         """Run the protocol, calling ``choose`` to pick each next event.
 
         Raises:
@@ -67,7 +67,7 @@ class Stepper(Kernel):
             self._begin()
             now = self.now
             while pending and len(numbers) < self.event_limit:
-                if choose is first:  # fast path: popping the heap needs no sorting
+                if choose is choose_first:  # fast path: popping the heap needs no sorting
                     key, number, handler, argument = heappop(pending)
                 else:
                     if self._sequence != sorted_until:  # new events were pushed since the last sort
@@ -93,7 +93,7 @@ class Stepper(Kernel):
             self.world.time = self.now
             del self.choices[last:]
 
-    def run_shown(self, show: Callable[[Sequence[Entry]], object], event_limit: int = EVENT_LIMIT) -> None:
+    def run_with_observer(self, show: Callable[[Sequence[Entry]], object], event_limit: int = EVENT_LIMIT) -> None:
         """Run with the schedule's timing. Before each event, pass ``show`` the pending events, with that one first."""
         self._begin()
         pending = self._heap
@@ -114,12 +114,12 @@ class Stepper(Kernel):
         return self._protocols[process]
 
 
-def first(pending: Sequence[Entry]) -> int:
+def choose_first(pending: Sequence[Entry]) -> int:
     """Choose the event that comes next in the common case."""
     return 0
 
 
-class Follow:
+class ReplayChoices:
     """A chooser that replays recorded positions. It picks position 0 if one is out of range, or when they run out."""
 
     def __init__(self, choices: Sequence[int]) -> None:
@@ -130,7 +130,7 @@ class Follow:
         return choice if choice < len(pending) else 0
 
 
-class Trail:
+class ReplayEventOrder:
     """A chooser that repeats another run of the same scenario, given that run's event sequence numbers in order."""
 
     def __init__(self, numbers: Sequence[int]) -> None:

@@ -21,9 +21,9 @@ from contextlib import ExitStack
 from types import FrameType, TracebackType
 from typing import ParamSpec, TypeVar
 
-from rayrdma.checks.registry import ask
+from rayrdma.checks.registry import run_check
 from rayrdma.model.errors import NotGivingWay
-from rayrdma.model.place import Line, is_protocols, place
+from rayrdma.model.source_location import Line, is_protocol_frame, protocol_source_location
 from rayrdma.model.tasks import Task
 
 from .kernel import Kernel
@@ -32,17 +32,17 @@ from .stepper import Stepper
 P = ParamSpec("P")
 R = TypeVar("R")
 
-SECONDS, LOOKS = 5.0, 10
+STEP_TIMEOUT_S, SAMPLES_PER_TIMEOUT = 5.0, 10
 """The time in seconds that one step may take, and the number of samples within that time."""
-FLOOD = 500_000
+MAX_EVENTS_PER_STEP = 500_000
 """The maximum number of events that one step may schedule. More would exhaust RAM before the step times out."""
-CHECK_SECONDS = 30.0
+CHECK_TIMEOUT_S = 30.0
 """The time in seconds that a user-defined check may take on one run."""
-_ENGINE = {method.__code__ for method in (Kernel.run, Stepper.run_by, Kernel._begin, Kernel.close, ask)}
+_ENGINE = {method.__code__ for method in (Kernel.run, Stepper.run_with_chooser, Kernel._begin, Kernel.close, run_check)}
 _TASK = {method.__code__ for method in (Task.step, Task.fence)}
 
 
-def steps(engine: Callable[P, R]) -> Callable[P, R]:
+def runs_protocol_steps(engine: Callable[P, R]) -> Callable[P, R]:
     """Register an engine method, so that the watchdog treats each call that the method makes as a protocol step."""
     _ENGINE.add(engine.__code__)
     return engine
@@ -62,22 +62,22 @@ class Watchdog:
         NotGivingWay: a step ran too long without yielding.
     """
 
-    _under_way = False
+    _active = False
 
     def __init__(self) -> None:
         self._step: FrameType | None = None
-        self._looks = self._asked = 0
-        self._quiet = ExitStack()
+        self._samples = self._scheduled_at_start = 0
+        self._warning_filters = ExitStack()
 
     def __enter__(self) -> None:
-        self._watches = not Watchdog._under_way and threading.current_thread() is threading.main_thread()
+        self._watches = not Watchdog._active and threading.current_thread() is threading.main_thread()
         if self._watches:
-            Watchdog._under_way = True
+            Watchdog._active = True
             self._began = time.monotonic()
-            self._handler = signal.signal(signal.SIGALRM, self._look)
-            every = SECONDS / LOOKS
+            self._handler = signal.signal(signal.SIGALRM, self._sample)
+            every = STEP_TIMEOUT_S / SAMPLES_PER_TIMEOUT
             self._unraisable = sys.unraisablehook
-            sys.unraisablehook = self._unheard
+            sys.unraisablehook = self._ignore_unraisable_stuck
             self._alarm = signal.setitimer(signal.ITIMER_REAL, every, every)
 
     def __exit__(
@@ -86,8 +86,8 @@ class Watchdog:
         if isinstance(error, _Stuck):
             traceback.clear_frames(trace)
         if self._watches:
-            Watchdog._under_way = False
-            self._quiet.close()
+            Watchdog._active = False
+            self._warning_filters.close()
             left, interval = self._alarm
             signal.setitimer(signal.ITIMER_REAL, 0)
             signal.signal(signal.SIGALRM, self._handler)
@@ -97,8 +97,8 @@ class Watchdog:
         if isinstance(error, _Stuck):
             raise NotGivingWay(str(error)) from None
 
-    def _look(self, number: int, frame: FrameType | None) -> None:
-        lines = _within(frame)
+    def _sample(self, number: int, frame: FrameType | None) -> None:
+        lines = _step_frames(frame)
         if not lines or any(line[0].f_globals.get("__name__") == "bdb" for line in lines):
             self._step = None  # The engine is between steps, or a person is stepping through a debugger.
             return
@@ -106,35 +106,37 @@ class Watchdog:
         assert step.f_back is not None
         scheduled = getattr(step.f_back.f_locals.get("self"), "_sequence", 0)
         if step is not self._step:
-            self._step, self._looks, self._asked = step, 0, scheduled
+            self._step, self._samples, self._scheduled_at_start = step, 0, scheduled
             return
-        self._looks += 1
-        seconds = self._looks * SECONDS / LOOKS
-        if step.f_back.f_code is ask.__code__:
-            if seconds >= CHECK_SECONDS and any(map(is_protocols, lines)):
-                raise _Stuck(f"the check {step.f_code.co_name} has not returned after {seconds:.3g} s ({place(lines)})")
+        self._samples += 1
+        seconds = self._samples * STEP_TIMEOUT_S / SAMPLES_PER_TIMEOUT
+        if step.f_back.f_code is run_check.__code__:
+            if seconds >= CHECK_TIMEOUT_S and any(map(is_protocol_frame, lines)):
+                raise _Stuck(
+                    f"the check {step.f_code.co_name} has not returned after {seconds:.3g} s ({protocol_source_location(lines)})"
+                )
             return
         task = next((line[0].f_locals["self"] for line in reversed(lines) if line[0].f_code in _TASK), None)
         # Keep the count and try again at the next sample: a step may run endlessly many tasks, and this sample fell
         # between two of them or in library code.
-        if task is None or not any(map(is_protocols, lines)):
+        if task is None or not any(map(is_protocol_frame, lines)):
             return
-        if self._looks >= LOOKS or scheduled - self._asked > FLOOD:
+        if self._samples >= SAMPLES_PER_TIMEOUT or scheduled - self._scheduled_at_start > MAX_EVENTS_PER_STEP:
             # A task that was about to start never will. Suppress the warning about its coroutine.
-            self._quiet.enter_context(warnings.catch_warnings())
+            self._warning_filters.enter_context(warnings.catch_warnings())
             warnings.filterwarnings("ignore", r"coroutine .* was never awaited", RuntimeWarning)
             raise _Stuck(
-                f"p{task.process.id} has not yielded for {seconds:.3g} s ({place(lines)}): a protocol step must not "
+                f"p{task.process.id} has not yielded for {seconds:.3g} s ({protocol_source_location(lines)}): a protocol step must not "
                 "block or loop forever. End the loop, or await a Process method such as process.sleep."
             )
 
-    def _unheard(self, what: sys.UnraisableHookArgs, /) -> None:
+    def _ignore_unraisable_stuck(self, what: sys.UnraisableHookArgs, /) -> None:
         """Ignore a `_Stuck` that cannot propagate out of a finalizer or GC callback. The next sample retries."""
         if not isinstance(what.exc_value, _Stuck):
             self._unraisable(what)
 
 
-def _within(frame: FrameType | None) -> list[Line]:
+def _step_frames(frame: FrameType | None) -> list[Line]:
     """Return the stack frames of the engine's current step, outermost first, or an empty list between steps."""
     lines: list[Line] = []
     while frame is not None:

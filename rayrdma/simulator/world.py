@@ -6,7 +6,7 @@ from dataclasses import dataclass, field
 from heapq import heappush
 from typing import Any
 
-from rayrdma.faults.behaviour import Plan
+from rayrdma.faults.behaviour import CollusionPlan
 from rayrdma.model.trace import Event
 
 FAULT, EFFECT, DELIVERY = 0, 1, 2
@@ -30,7 +30,7 @@ class World:
     dead_memories: set[int] = field(default_factory=set)
     deaf: set[tuple[int, int]] = field(default_factory=set)
     counts: dict[tuple[str, int, str], int] = field(default_factory=dict)
-    plan: Plan | None = None
+    plan: CollusionPlan | None = None
 
 
 class VirtualClock:

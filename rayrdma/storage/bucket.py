@@ -13,14 +13,14 @@ from functools import partial
 from typing import Any, TypeVar
 
 from rayrdma.model.errors import UsageError
-from rayrdma.storage.credentials import Credentials, is_ambiguous, keyring, split_credentials
+from rayrdma.storage.credentials import Credentials, has_ambiguous_credentials, keyring, split_credentials
 from rayrdma.storage.errors import cause_of, storage_problem
-from rayrdma.storage.file_format import decode_file, group_parts, is_stream, part_name, piece_of
+from rayrdma.storage.file_format import decode_file, encode_piece, group_parts, is_stream, part_name
 from rayrdma.storage.operations import Append, Delete, Epochs, Get, List, Operation, Put, Read
 
 T = TypeVar("T")
 MAX_CONCURRENT_REQUESTS = 32
-_EPOCH = re.compile(r"\d{8}")
+_EPOCH_DIRECTORY = re.compile(r"\d{8}")
 
 
 def open_file_system(uri: str) -> tuple[Any, str]:
@@ -39,7 +39,7 @@ def take_credentials(uri: str) -> str:
     Raises:
         UsageError: the URI is ambiguous, and the bucket did not accept the shorter secret.
     """
-    if is_ambiguous(uri):
+    if has_ambiguous_credentials(uri):
         public, credentials = split_credentials(uri)
         if credentials not in keyring.known(public) and not _opens_bucket(credentials.add_to(public)):
             raise UsageError(
@@ -92,11 +92,11 @@ class Bucket:
             ) from None  # pyarrow's error may quote the credentials
         self._credentials = credentials
 
-    def carry_out(self, operation: Operation) -> Any:
+    def execute(self, operation: Operation) -> Any:
         """Execute one storage operation and return its result. Raise `StorageProblem` if it fails."""
-        return self._attempt(partial(self._execute, operation))
+        return self._with_credential_retry(partial(self._execute_once, operation))
 
-    def names(self) -> list[str] | None:
+    def list_entries(self) -> list[str] | None:
         """Return the names of the entries at the top level, or None if the prefix does not exist."""
 
         def list_names() -> list[str] | None:
@@ -104,9 +104,9 @@ class Bucket:
             names = self._top_level()
             return names if names or self._files.get_file_info(self._path).type.name != "NotFound" else None
 
-        return self._attempt(list_names)
+        return self._with_credential_retry(list_names)
 
-    def _attempt(self, request: Callable[[], T]) -> T:
+    def _with_credential_retry(self, request: Callable[[], T]) -> T:
         """Return the result of a request. If it fails, retry with the other known credentials: keys get rotated."""
         tried: list[Credentials] = []
         causes = []
@@ -124,10 +124,10 @@ class Bucket:
                 raise storage_problem(self._path, causes[0])
             self._open(untried[0])
 
-    def _execute(self, operation: Operation) -> Any:
+    def _execute_once(self, operation: Operation) -> Any:
         match operation:
             case Epochs():
-                return [int(name) for name in self._top_level() if _EPOCH.fullmatch(name)]
+                return [int(name) for name in self._top_level() if _EPOCH_DIRECTORY.fullmatch(name)]
             case List(epoch):
                 return list(self._list(f"{epoch:08}"))
             case Get(name):
@@ -209,7 +209,7 @@ class Bucket:
             self._files.create_dir(f"{self._path}/{directory}")
         self._directories.discard(directory)  # if the write fails, the directory may be what is missing
         with self._files.open_output_stream(f"{self._path}/{name}", compression=None) as stream:
-            stream.write(piece_of(data))
+            stream.write(encode_piece(data))
         self._directories.add(directory)
 
     def _delete(self, name: str) -> None:

@@ -18,9 +18,9 @@ MAX_CREDENTIALS = 4
 # Matches the "scheme://user:password@" prefix of a URI. A password may contain an unescaped "/", "?" or "@". A number
 # after the colon is a port, except in s3:// and gs:// URIs, because a bucket has no port.
 _USER_INFO = re.compile(r"(s3://|gs://|[^:/]+://(?![^:/?@]*:\d+(?:[/?]|$)))([^:/?@]*):([^@]*(?:@[^/?@]*(?=@))*)@")
-_MISPLACED = re.compile(r"(?!file:)\w+(?:://[^/?\[]*:(?!\d+(?:[/?]|$))|(?::/*|//)[^/?]*:(?!\d+/)[^?]*@)")
+_MISPLACED_CREDENTIALS = re.compile(r"(?!file:)\w+(?:://[^/?\[]*:(?!\d+(?:[/?]|$))|(?::/*|//)[^/?]*:(?!\d+/)[^?]*@)")
 """Matches a URI whose host is followed by a colon but no port, or that has credentials after a malformed scheme."""
-_UNUSABLE = re.compile(
+_UNUSABLE_CREDENTIALS = re.compile(
     r"(?:\s+\w+|s3[an]|\w*[A-Z]\w*)://.*:.*@"  # credentials after a scheme that pyarrow cannot open
     # Credentials that were cut in two: no bucket or option name has a colon.
     r"|(?:s3|gs)://(?:[^/?]*|[^?]*\?[^=]*):.*@"
@@ -88,7 +88,7 @@ def split_credentials(uri: str) -> tuple[str, Credentials]:
     return uri, Credentials(user_info, "&".join(secret))
 
 
-def is_ambiguous(uri: str) -> bool:
+def has_ambiguous_credentials(uri: str) -> bool:
     """Return whether a URI has credentials and a later ``@``, which may belong to the path or end a longer secret."""
     match = _USER_INFO.match(uri)
     return match is not None and "@" in uri[match.end() :]
@@ -99,7 +99,7 @@ def check_no_credentials(path: str) -> None:
 
     The error does not quote the path, to avoid leaking the secret.
     """
-    if any(pattern.match(path) for pattern in (_MISPLACED, _UNUSABLE, _OPTION_IN_PATH)):
+    if any(pattern.match(path) for pattern in (_MISPLACED_CREDENTIALS, _UNUSABLE_CREDENTIALS, _OPTION_IN_PATH)):
         raise UsageError(
             "the storage path seems to hold credentials, but is malformed; write it as s3://key:secret@bucket/folder, "
             "with special characters in the key and the secret percent-encoded"
@@ -112,13 +112,13 @@ def storage_key(uri: str) -> str:
     return f"{path.rstrip('/')}{mark}{options}"
 
 
-def _keys(uri: str) -> list[str]:
+def _keyring_keys(uri: str) -> list[str]:
     """Return the keyring keys of a URI and of its parent, since it may name a storage path or an actor's directory."""
     path, mark, options = storage_key(uri).partition("?")
     return [f"{each}{mark}{options}" for each in (path, path.rpartition("/")[0])]
 
 
-def merge(*lists: Sequence[Credentials]) -> tuple[Credentials, ...]:
+def merge_credentials(*lists: Sequence[Credentials]) -> tuple[Credentials, ...]:
     """Concatenate the lists, drop duplicates, and return the first `MAX_CREDENTIALS` credentials."""
     return tuple(dict.fromkeys(each for credentials in lists for each in credentials))[:MAX_CREDENTIALS]
 
@@ -145,11 +145,11 @@ class Keyring:
 
     def prefer(self, uri: str, credentials: Credentials) -> None:
         """Try these credentials first for this URI from now on."""
-        self._known[storage_key(uri)] = merge([credentials], self._known.get(storage_key(uri), ()))
+        self._known[storage_key(uri)] = merge_credentials([credentials], self._known.get(storage_key(uri), ()))
 
     def known(self, uri: str) -> tuple[Credentials, ...]:
         """Return the credentials that this process already has for a secret-free URI, without fetching any."""
-        return merge(*(self._known.get(key, ()) for key in _keys(uri)))
+        return merge_credentials(*(self._known.get(key, ()) for key in _keyring_keys(uri)))
 
     def preferred(self, uri: str) -> Credentials:
         """Return the credentials to try first, or `NO_CREDENTIALS`, with which pyarrow uses the environment's."""
@@ -158,8 +158,8 @@ class Keyring:
 
     def refresh(self, uri: str) -> tuple[Credentials, ...]:
         """Fetch the credentials that other processes have shared, and return all known credentials for a URI."""
-        for key in _keys(uri):
-            self._known[key] = merge(self.fetch(key), self._known.get(key, ()))
+        for key in _keyring_keys(uri):
+            self._known[key] = merge_credentials(self.fetch(key), self._known.get(key, ()))
         return self.known(uri)
 
 

@@ -19,20 +19,22 @@ from rayrdma.storage.file_names import (
     finished_files,
     stop_marker_name,
 )
-from rayrdma.storage.journal import NO_CLAIM, Claim, Stored
+from rayrdma.storage.journal import NO_CLAIM, Claim, StoredState
 from rayrdma.storage.journal_reader import (
     read_claim,
-    read_newest,
+    read_latest_state,
 )
 from rayrdma.storage.operations import Delete, Epochs, List, Put, Steps, Sync
 
 
-def claim(nonce: str, content: Claim = NO_CLAIM, discard_stored: bool = False) -> Steps[tuple[int, Stored | None]]:
+def claim_epoch(
+    nonce: str, content: Claim = NO_CLAIM, discard_stored: bool = False
+) -> Steps[tuple[int, StoredState | None]]:
     """Claim the next epoch, and return its number and the state to start from (None if nothing is stored).
 
     This implements rule K4: claim a number above all others, check for a rival, and only then read the old state. The
-    caller must either store the epoch's first snapshot before it serves calls, or call `give_up`. If this function
-    fails, it withdraws its claim.
+    caller must either store the epoch's first snapshot before it serves calls, or call `withdraw_claim`. If this
+    function fails, it withdraws its claim.
 
     Args:
         nonce: a random string that distinguishes this claim from those of other clusters.
@@ -51,7 +53,7 @@ def claim(nonce: str, content: Claim = NO_CLAIM, discard_stored: bool = False) -
         if discard_stored:
             return number, None
         earlier = sorted((epoch for epoch in (yield Epochs()) if epoch < number), reverse=True)
-        return number, (yield from read_newest(earlier))
+        return number, (yield from read_latest_state(earlier))
     except EnvironmentProblem:
         for name in claims:
             with suppress(EnvironmentProblem):  # the first error is the one to report
@@ -59,7 +61,7 @@ def claim(nonce: str, content: Claim = NO_CLAIM, discard_stored: bool = False) -
         raise
 
 
-def give_up(epoch: int, nonce: str) -> Steps[None]:
+def withdraw_claim(epoch: int, nonce: str) -> Steps[None]:
     """Withdraw the claim of an epoch that has not started and never will, so that the previous owner can continue."""
     # A write that reported a failure may still have left a snapshot.
     for name in files_by_slot(SNAPSHOT_FILE, (yield List(epoch))):
@@ -70,17 +72,17 @@ def give_up(epoch: int, nonce: str) -> Steps[None]:
     yield Delete(claim_name(epoch, nonce))
 
 
-def end(epoch: int) -> Steps[None]:
+def end_journal(epoch: int) -> Steps[None]:
     """Record that the actor was stopped, and delete its files, unless another cluster owns it now. Safe to retry."""
     marker = stop_marker_name(epoch + 1)
-    if (yield from files_after(epoch, (yield Epochs()))) not in ([], [marker]):
+    if (yield from files_of_later_epochs(epoch, (yield Epochs()))) not in ([], [marker]):
         return
     yield Put(marker, b"")
-    if (yield from files_after(epoch, (yield Epochs()))) == [marker]:
-        yield from forget(epoch + 1)
+    if (yield from files_of_later_epochs(epoch, (yield Epochs()))) == [marker]:
+        yield from delete_epochs_before(epoch + 1)
 
 
-def forget(epoch: int, since: float = math.inf) -> Steps[None]:
+def delete_epochs_before(epoch: int, since: float = math.inf) -> Steps[None]:
     """Delete all epochs before ``epoch``. The caller must make sure that a later epoch has a snapshot.
 
     Args:
@@ -96,7 +98,7 @@ def forget(epoch: int, since: float = math.inf) -> Steps[None]:
             ended_at = claimed.time
 
 
-def files_after(epoch: int, epochs: Iterable[int]) -> Steps[list[str]]:
+def files_of_later_epochs(epoch: int, epochs: Iterable[int]) -> Steps[list[str]]:
     """Return the files of all epochs after ``epoch``. A failed or withdrawn claim can leave an epoch without files.
 
     Args:

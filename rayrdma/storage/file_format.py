@@ -12,10 +12,10 @@ from rayrdma.model.errors import EnvironmentProblem
 
 MAGIC = b"rayrdma1"
 """The bytes with which each piece begins. The last byte is the version of the format."""
-FORMER = b"rayrdma\n"
+LEGACY_MAGIC = b"rayrdma\n"
 """The magic bytes of release b50c748, in which each file is a single piece without a length field."""
-_HEAD = Struct(">8s16sQ")  # the magic bytes, then the checksum and the length of the data that follows
-_PREFIX = MAGIC[:-1]
+_PIECE_HEADER = Struct(">8s16sQ")  # the magic bytes, then the checksum and the length of the data that follows
+_MAGIC_PREFIX = MAGIC[:-1]
 
 logger = logging.getLogger(__name__)
 
@@ -24,12 +24,12 @@ class NewerFormat(EnvironmentProblem):
     """A stored file was written in a format that only a newer version of rayrdma can read."""
 
 
-def piece_of(data: bytes) -> bytes:
+def encode_piece(data: bytes) -> bytes:
     """Return data encoded as one piece of a file: a header with its checksum and length, then the data."""
-    return _HEAD.pack(MAGIC, blake2b(data, digest_size=16).digest(), len(data)) + data
+    return _PIECE_HEADER.pack(MAGIC, blake2b(data, digest_size=16).digest(), len(data)) + data
 
 
-def pieces_in(content: bytes) -> list[bytes | None]:
+def decode_pieces(content: bytes) -> list[bytes | None]:
     """Return the data of each piece of a file.
 
     A damaged piece is returned as None if an intact one follows. Otherwise it is omitted, like a torn write.
@@ -41,16 +41,16 @@ def pieces_in(content: bytes) -> list[bytes | None]:
 
 
 def split_pieces(content: bytes) -> tuple[list[bytes | None], int]:
-    """Return a file's pieces (see `pieces_in`), and the number of unreadable bytes after the last intact piece.
+    """Return a file's pieces (see `decode_pieces`), and the number of unreadable bytes after the last intact piece.
 
     Trailing zero bytes are preallocated space, and do not count as unreadable. The checksum decides whether a piece is
     intact, not its version byte. A later format must therefore include its version in the checksum.
     """
-    if content.startswith(_PREFIX) and _piece_at(content, 0) is None:
-        data = content[len(FORMER) + 16 :]
-        if content[len(FORMER) :][:16] == blake2b(data, digest_size=16).digest():
+    if content.startswith(_MAGIC_PREFIX) and _piece_at(content, 0) is None:
+        data = content[len(LEGACY_MAGIC) + 16 :]
+        if content[len(LEGACY_MAGIC) :][:16] == blake2b(data, digest_size=16).digest():
             return [data], 0
-        if content[len(_PREFIX) : len(MAGIC)] > MAGIC[-1:]:
+        if content[len(_MAGIC_PREFIX) : len(MAGIC)] > MAGIC[-1:]:
             raise NewerFormat("the file was written by a newer version of rayrdma; install that version on this host")
     pieces: list[bytes | None] = []
     offset = intact = end = 0
@@ -58,7 +58,7 @@ def split_pieces(content: bytes) -> tuple[list[bytes | None], int]:
         piece = _piece_at(content, offset)
         if piece is not None:
             pieces.append(piece)
-            end = offset = offset + _HEAD.size + len(piece)
+            end = offset = offset + _PIECE_HEADER.size + len(piece)
             intact = len(pieces)
         else:
             if intact == len(pieces):
@@ -68,11 +68,11 @@ def split_pieces(content: bytes) -> tuple[list[bytes | None], int]:
 
 
 def _piece_at(content: bytes, offset: int) -> bytes | None:
-    if len(content) < offset + _HEAD.size:
+    if len(content) < offset + _PIECE_HEADER.size:
         return None
-    magic, checksum, length = _HEAD.unpack_from(content, offset)
-    data = content[offset + _HEAD.size : offset + _HEAD.size + length]
-    if not magic.startswith(_PREFIX) or len(data) < length or blake2b(data, digest_size=16).digest() != checksum:
+    magic, checksum, length = _PIECE_HEADER.unpack_from(content, offset)
+    data = content[offset + _PIECE_HEADER.size : offset + _PIECE_HEADER.size + length]
+    if not magic.startswith(_MAGIC_PREFIX) or len(data) < length or blake2b(data, digest_size=16).digest() != checksum:
         return None
     return data
 
@@ -81,12 +81,12 @@ def decode_file(location: str, name: str, content: bytes) -> list[bytes | None]:
     """Return the pieces of a stored file, and log a warning if the file is a stream whose end is unreadable."""
     pieces, unreadable = split_pieces(content)
     if unreadable and is_stream(name):
-        _warn_of_tail(f"{location}/{name}", unreadable)
+        _warn_about_unreadable_tail(f"{location}/{name}", unreadable)
     return pieces
 
 
 @lru_cache(maxsize=256)  # warn only once, although a restore reads a stream several times
-def _warn_of_tail(path: str, size: int) -> None:
+def _warn_about_unreadable_tail(path: str, size: int) -> None:
     logger.warning(
         "ignoring %d unreadable bytes at the end of %s: this is harmless if a crash interrupted the write, but if the "
         "file was damaged later, the calls of that write may be lost",

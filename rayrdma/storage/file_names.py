@@ -43,7 +43,7 @@ def files_by_slot(pattern: re.Pattern[str], names: Iterable[str]) -> dict[str, i
     return dict(sorted(found.items(), key=lambda file: (file[1], file[0])))
 
 
-def without_past(names: Sequence[str]) -> list[str]:
+def without_superseded(names: Sequence[str]) -> list[str]:
     """Return the names without the superseded files, which have a ``.past-TIME`` marker."""
     past = {match[1] for name in names if (match := PAST_MARKER_FILE.fullmatch(name))}
     return [name for name in names if name not in past]

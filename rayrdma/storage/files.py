@@ -13,7 +13,15 @@ from rayrdma.storage.errors import StorageProblem
 from rayrdma.storage.folder import Folder
 from rayrdma.storage.operations import Operation, Steps
 
-__all__ = ["Bucket", "Folder", "StorageFiles", "StorageProblem", "files_in", "local_path", "run"]
+__all__ = [
+    "Bucket",
+    "Folder",
+    "StorageFiles",
+    "StorageProblem",
+    "open_storage_files",
+    "local_path",
+    "run_storage_steps",
+]
 
 T = TypeVar("T")
 _LOCAL_PREFIXES = "file:///", "local:///", "file://localhost/"
@@ -22,10 +30,10 @@ _LOCAL_PREFIXES = "file:///", "local:///", "file://localhost/"
 class StorageFiles(Protocol):
     """The stored files of one actor. An instance must be used by one thread at a time."""
 
-    def carry_out(self, operation: Operation) -> Any:
+    def execute(self, operation: Operation) -> Any:
         """Execute one storage operation and return its result. Raise `StorageProblem` if it fails."""
 
-    def names(self) -> list[str] | None:
+    def list_entries(self) -> list[str] | None:
         """Return the names of the entries at the top level, or None if the directory does not exist."""
 
 
@@ -39,12 +47,12 @@ def local_path(location: str) -> Path | None:
     return None
 
 
-def files_in(location: str) -> StorageFiles:
+def open_storage_files(location: str) -> StorageFiles:
     """Open the files in a directory, or below a bucket URI such as ``s3://bucket/folder``."""
     return Bucket(location) if (path := local_path(location)) is None else Folder(path)
 
 
-def run(files: StorageFiles, steps: Steps[T]) -> T:
+def run_storage_steps(files: StorageFiles, steps: Steps[T]) -> T:
     """Execute each operation that a generator yields, send it the result, and return the generator's value.
 
     A storage error is raised inside the generator, so that it can clean up.
@@ -56,6 +64,6 @@ def run(files: StorageFiles, steps: Steps[T]) -> T:
         except StopIteration as end:
             return end.value  # type: ignore[no-any-return]
         try:
-            resume = partial(steps.send, files.carry_out(operation))
+            resume = partial(steps.send, files.execute(operation))
         except EnvironmentProblem as error:
             resume = partial(steps.throw, error)

@@ -15,16 +15,16 @@ from typing import Any
 from uuid import uuid4
 
 from rayrdma.storage.errors import cause_of, storage_problem
-from rayrdma.storage.file_format import decode_file, group_parts, is_stream, piece_of
+from rayrdma.storage.file_format import decode_file, encode_piece, group_parts, is_stream
 from rayrdma.storage.operations import Append, Delete, Epochs, Get, List, Operation, Put, Read, Sync
 
 PREALLOCATE_BYTES = 1 << 16
 """The extra space reserved whenever a stream's file grows. A sync takes half as long if the file does not grow."""
-ABANDONED_SECONDS = 600.0
+ABANDONED_FILE_AGE_S = 600.0
 """The age after which an unchanged temporary file is assumed to be left by a dead writer, and is deleted."""
-_READ_BYTES = 1 << 16
-_EPOCH = re.compile(r"\d{8}")
-_TEMPORARY = re.compile(r"[0-9a-f]{32}\.new")
+_MIN_READ_BYTES = 1 << 16
+_EPOCH_DIRECTORY = re.compile(r"\d{8}")
+_TEMPORARY_FILE = re.compile(r"[0-9a-f]{32}\.new")
 
 
 class Folder:
@@ -39,14 +39,14 @@ class Folder:
         self._stream: _Stream | None = None
         self._durable: set[Path] = set()  # directories whose entries in all their ancestors are known to be synced
 
-    def carry_out(self, operation: Operation) -> Any:
+    def execute(self, operation: Operation) -> Any:
         """Execute one storage operation and return its result. Raise `StorageProblem` if it fails."""
         try:
             match operation:
                 case Append(name, data):
-                    self._append(name, piece_of(data))
+                    self._append(name, encode_piece(data))
                 case Epochs():
-                    return [int(name) for name in _entries(self._path) if _EPOCH.fullmatch(name)]
+                    return [int(name) for name in _entries(self._path) if _EPOCH_DIRECTORY.fullmatch(name)]
                 case List(epoch):
                     return [f"{epoch:08}/{name}" for name in group_parts(_entries(self._path / f"{epoch:08}"))]
                 case Get(name):
@@ -54,7 +54,7 @@ class Folder:
                 case Read(names):
                     return [self._get(name) for name in names]
                 case Put(name, data):
-                    self._put(self._path / name, piece_of(data))
+                    self._put(self._path / name, encode_piece(data))
                 case Delete(name):
                     self._delete(self._path / name)
                 case Sync(epoch):
@@ -64,7 +64,7 @@ class Folder:
             raise storage_problem(str(self._path), cause_of(error)) from error
         return None
 
-    def names(self) -> list[str] | None:
+    def list_entries(self) -> list[str] | None:
         """Return the names of the entries at the top level, or None if the directory does not exist."""
         try:
             return os.listdir(self._path)
@@ -216,7 +216,7 @@ def _read(path: Path) -> bytes:
     file = os.open(path, os.O_RDONLY)
     try:
         chunks, size = [], os.fstat(file).st_size
-        while chunk := os.read(file, max(size, _READ_BYTES)):
+        while chunk := os.read(file, max(size, _MIN_READ_BYTES)):
             chunks.append(chunk)
             size -= len(chunk)
         return b"".join(chunks)
@@ -249,7 +249,7 @@ def _sync_directory(directory: Path) -> None:
 
 
 def _remove_abandoned(directory: Path) -> None:
-    for name in filter(_TEMPORARY.fullmatch, _entries(directory)):
+    for name in filter(_TEMPORARY_FILE.fullmatch, _entries(directory)):
         with suppress(FileNotFoundError, PermissionError):  # the file was just renamed, or belongs to another user
-            if os.stat(directory / name).st_mtime < time.time() - ABANDONED_SECONDS:
+            if os.stat(directory / name).st_mtime < time.time() - ABANDONED_FILE_AGE_S:
                 os.unlink(directory / name)

@@ -20,7 +20,7 @@ Rules:
     K4  A new epoch claims a number above all others, checks for a rival with the same number, and then reads the
         newest epoch that has a snapshot. It stores that state as its own first snapshot before it starts.
     K5  A file is deleted only when two snapshots cover it, so one of them may be damaged. With a retention time, the
-        file is marked as past instead, and only point-in-time restores (`read_at`) use it.
+        file is marked as past instead, and only point-in-time restores (`read_state_at`) use it.
     K6  Each piece records its first slot, and all earlier slots were durable when it was written. Heartbeats record
         the last durable slot too. A reader that cannot reach that slot reports the gap, so nothing is rolled back
         silently.
@@ -86,7 +86,7 @@ class Batches(Record, frozen=True):
     batches: tuple[bytes, ...]
 
 
-class Stored(NamedTuple):
+class StoredState(NamedTuple):
     """A stored state of an actor: a snapshot, and the batches that follow it.
 
     Attributes:
@@ -114,5 +114,5 @@ class Moved(EnvironmentProblem):
         )
 
 
-class Incomplete(EnvironmentProblem):
+class JournalIncomplete(EnvironmentProblem):
     """Part of an actor's stored state is missing or damaged."""

@@ -20,9 +20,9 @@ from rayrdma.storage.file_names import (
     files_by_slot,
     stop_marker_name,
     streams_after,
-    without_past,
+    without_superseded,
 )
-from rayrdma.storage.journal import NO_CLAIM, Batches, Claim, Incomplete, SignOfLife, Stored
+from rayrdma.storage.journal import NO_CLAIM, Batches, Claim, JournalIncomplete, SignOfLife, StoredState
 from rayrdma.storage.operations import Epochs, Get, List, Read, Steps
 
 _decode_batches: Callable[[bytes], Batches] = msgspec.msgpack.Decoder(Batches).decode
@@ -34,7 +34,7 @@ class FileVanished(Exception):
     """A file was deleted after it was listed, because a newer snapshot covers it. The reader must list again."""
 
 
-def read_newest(epochs: Iterable[int]) -> Steps[Stored | None]:
+def read_latest_state(epochs: Iterable[int]) -> Steps[StoredState | None]:
     """Return the actor's latest state, or None if nothing has been stored since it was last stopped, or ever.
 
     Args:
@@ -52,7 +52,7 @@ def read_newest(epochs: Iterable[int]) -> Steps[Stored | None]:
     return None
 
 
-def read_epoch(epoch: int) -> Steps[Stored | None]:
+def read_epoch(epoch: int) -> Steps[StoredState | None]:
     """Return the last state of an epoch, or None if the epoch has not started, that is, has no snapshot yet.
 
     Raises:
@@ -60,11 +60,11 @@ def read_epoch(epoch: int) -> Steps[Stored | None]:
     """
     while True:
         # Read the heartbeat before listing the files, so that the listing includes every slot that it reports.
-        heartbeat = yield from read_sign(epoch)
-        names = without_past((yield List(epoch)))
+        heartbeat = yield from read_heartbeat(epoch)
+        names = without_superseded((yield List(epoch)))
         if not (snapshots := files_by_slot(SNAPSHOT_FILE, names)):
             if heartbeat is not None or files_by_slot(STREAM_FILE, names):
-                raise Incomplete(f"all snapshots of epoch {epoch} are missing")
+                raise JournalIncomplete(f"all snapshots of epoch {epoch} are missing")
             return None
         with suppress(FileVanished):
             slot, state = yield from _read_snapshot(epoch, snapshots)
@@ -78,11 +78,11 @@ def read_epoch(epoch: int) -> Steps[Stored | None]:
             while last + 1 in batches:
                 last += 1
             if last < durable:
-                raise Incomplete(f"slots {last + 1} to {durable} of epoch {epoch} are missing")
-            return Stored(epoch, slot, state, tuple(batches[each] for each in range(slot + 1, last + 1)), streams)
+                raise JournalIncomplete(f"slots {last + 1} to {durable} of epoch {epoch} are missing")
+            return StoredState(epoch, slot, state, tuple(batches[each] for each in range(slot + 1, last + 1)), streams)
 
 
-def read_at(time: float, time_of: Callable[[bytes], float]) -> Steps[Stored | None]:
+def read_state_at(time: float, time_of: Callable[[bytes], float]) -> Steps[StoredState | None]:
     """Return the actor's state at a past time, or None if it did not exist yet or that epoch has been deleted.
 
     Args:
@@ -99,7 +99,7 @@ def read_at(time: float, time_of: Callable[[bytes], float]) -> Steps[Stored | No
     return None
 
 
-def _read_epoch_at(epoch: int, time: float, time_of: Callable[[bytes], float]) -> Steps[Stored]:
+def _read_epoch_at(epoch: int, time: float, time_of: Callable[[bytes], float]) -> Steps[StoredState]:
     names = yield List(epoch)
     if not (snapshots := files_by_slot(SNAPSHOT_FILE, names)):
         raise FileVanished
@@ -112,11 +112,11 @@ def _read_epoch_at(epoch: int, time: float, time_of: Callable[[bytes], float]) -
         last, is_certain = max((*batches, *snapshots.values())), True
     slot, state = yield from _read_snapshot(epoch, {name: slot for name, slot in snapshots.items() if slot <= last})
     if not is_certain or not {*range(slot + 1, last + 1)} <= {*batches}:
-        raise Incomplete("the state at that time is no longer stored")
-    return Stored(epoch, slot, state, tuple(batches[each] for each in range(slot + 1, last + 1)), streams)
+        raise JournalIncomplete("the state at that time is no longer stored")
+    return StoredState(epoch, slot, state, tuple(batches[each] for each in range(slot + 1, last + 1)), streams)
 
 
-def read_sign(epoch: int) -> Steps[SignOfLife | None]:
+def read_heartbeat(epoch: int) -> Steps[SignOfLife | None]:
     """Return the newest heartbeat of an epoch, with the highest slot that any heartbeat reports, or None."""
     files = yield Read(tuple(filter(HEARTBEAT_FILE.fullmatch, (yield List(epoch)))))
     if not (heartbeats := [_decode_heartbeat(pieces[0]) for pieces in files if pieces and pieces[0] is not None]):
@@ -136,7 +136,7 @@ def read_claim(epoch: int) -> Steps[Claim | None]:
     return NO_CLAIM
 
 
-def read_about() -> Steps[Claim | None]:
+def read_latest_claim() -> Steps[Claim | None]:
     """Return the claim of the last epoch that has started, or None if there is none or the actor was stopped."""
     for epoch in sorted((yield Epochs()), reverse=True):
         if (found := (yield from read_claim(epoch))) is not None or stop_marker_name(epoch) in (yield List(epoch)):
@@ -152,11 +152,11 @@ def _read(name: str) -> Steps[list[bytes]]:
 
 
 def _read_snapshot(epoch: int, snapshots: dict[str, int]) -> Steps[tuple[int, bytes]]:
-    """Return the slot and content of the newest intact snapshot. Raise `Incomplete` if all are damaged."""
+    """Return the slot and content of the newest intact snapshot. Raise `JournalIncomplete` if all are damaged."""
     for name in reversed(snapshots):
         if pieces := (yield from _read(name)):
             return snapshots[name], pieces[0]
-    raise Incomplete(f"all snapshots of epoch {epoch} are damaged")
+    raise JournalIncomplete(f"all snapshots of epoch {epoch} are damaged")
 
 
 def read_pieces(streams: Iterable[str], tail: bool = False) -> Steps[dict[str, list[Batches | None]]]:

@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 
 from rayrdma.model.regions import ENCODE
-from rayrdma.storage.epochs import files_after
+from rayrdma.storage.epochs import files_of_later_epochs
 from rayrdma.storage.file_names import (
     PAST_MARKER_FILE,
     SNAPSHOT_FILE,
@@ -21,9 +21,9 @@ from rayrdma.storage.file_names import (
     snapshot_name,
     stream_ends,
     streams_after,
-    without_past,
+    without_superseded,
 )
-from rayrdma.storage.journal import Batches, Incomplete, Moved, SignOfLife
+from rayrdma.storage.journal import Batches, JournalIncomplete, Moved, SignOfLife
 from rayrdma.storage.journal_reader import (
     FileVanished,
     batches_in,
@@ -32,7 +32,7 @@ from rayrdma.storage.journal_reader import (
 )
 from rayrdma.storage.operations import Append, Delete, Epochs, List, Put, Steps, Sync
 
-SNAPSHOTS = 2
+RETAINED_SNAPSHOTS = 2
 """The snapshots that an epoch retains besides its first: the newest, and a fallback in case that is damaged."""
 CHECKPOINTS_PER_RETENTION = 8
 CHECKPOINT_BYTES = 1 << 20
@@ -41,7 +41,7 @@ retention period, and also after `CHECKPOINT_BYTES` of batches.
 """
 
 
-def keep(epoch: int, slot: int, state: bytes) -> Steps[None]:
+def write_snapshot(epoch: int, slot: int, state: bytes) -> Steps[None]:
     """Write a snapshot of the state after a slot.
 
     Any replica may do so once the slot is decided, even if the slot's batch has not been stored yet.
@@ -49,7 +49,7 @@ def keep(epoch: int, slot: int, state: bytes) -> Steps[None]:
     yield Put(snapshot_name(epoch, slot), state)
 
 
-class Journal:
+class JournalWriter:
     """The writer of one leader in one epoch. It is not thread-safe, and must be discarded after an exception.
 
     Args:
@@ -62,14 +62,14 @@ class Journal:
     def __init__(self, epoch: int, nonce: str) -> None:
         self.epoch, self._nonce = epoch, nonce
         # Each leader has its own heartbeat file, because a predecessor may still write one with a lower slot.
-        self._sign = f"{epoch:08}/alive-{nonce}"
+        self._heartbeat_name = f"{epoch:08}/alive-{nonce}"
         self.stored = 0
         self._stream = ""  # the name of the stream that is open for appending; empty if there is none
         self._decided = 0  # earlier leaders write nothing beyond this slot
         self._inherited: Mapping[str, int] = {}  # an upper bound on the slots of each earlier leader's stream
         self._checkpoint_time, self._bytes_since_checkpoint = -math.inf, 0
 
-    def begin(self, decided: int, known: int = 0) -> Steps[None]:
+    def recover(self, decided: int, known: int = 0) -> Steps[None]:
         """Find the last stored slot, and make everything up to it durable, even if others wrote it (K2, K7).
 
         The caller must then store the remaining batches up to ``decided``. This method reads only the end of each
@@ -83,10 +83,10 @@ class Journal:
             Moved: another cluster owns the actor.
         """
         while True:
-            names = without_past((yield List(self.epoch)))
+            names = without_superseded((yield List(self.epoch)))
             if not (snapshots := files_by_slot(SNAPSHOT_FILE, names)):
-                yield from self.expect_epoch()
-                raise self._gone()
+                yield from self.check_ownership()
+                raise self._missing_epoch_error()
             slot = max(snapshots.values())
             with suppress(FileVanished):
                 tails = yield from read_pieces(streams_after(names, slot), tail=True)
@@ -101,7 +101,7 @@ class Journal:
         if self.stored < last:
             yield from self.store([batches[each] for each in range(self.stored + 1, last + 1)])
         else:
-            yield from self.expect_epoch()
+            yield from self.check_ownership()
 
     def store(self, batches: Sequence[bytes]) -> Steps[None]:
         """Store the batches of the next slots. When this returns, their calls may be acknowledged (K1).
@@ -117,19 +117,19 @@ class Journal:
             self._stream = self._stream or self._stream_name(first)
             yield Append(self._stream, piece)
         self._bytes_since_checkpoint += len(piece)
-        yield from self.expect_epoch()
+        yield from self.check_ownership()
         self.stored = last
 
     def _stream_name(self, first: int) -> str:
         return f"{self.epoch:08}/{first:020}-{self._nonce}.batches"
 
-    def jump(self, slot: int, state: bytes) -> Steps[None]:
+    def store_snapshot_instead(self, slot: int, state: bytes) -> Steps[None]:
         """Store a snapshot in place of the missing batches up to ``slot``, which this leader no longer has (K2)."""
-        yield from keep(self.epoch, slot, state)
-        yield from self.expect_epoch()
+        yield from write_snapshot(self.epoch, slot, state)
+        yield from self.check_ownership()
         self.stored = slot
 
-    def expect_epoch(self) -> Steps[None]:
+    def check_ownership(self) -> Steps[None]:
         """Check that no other cluster has claimed a later epoch (K3). The check covers only writes that have returned.
 
         Raises:
@@ -137,24 +137,24 @@ class Journal:
             Incomplete: this epoch's files are not in the storage path.
         """
         epochs = yield Epochs()
-        if max(epochs, default=0) > self.epoch and (yield from files_after(self.epoch, epochs)):
+        if max(epochs, default=0) > self.epoch and (yield from files_of_later_epochs(self.epoch, epochs)):
             raise Moved
         if self.epoch not in epochs:
-            raise self._gone()
+            raise self._missing_epoch_error()
 
-    def _gone(self) -> Incomplete:
-        return Incomplete(f"epoch {self.epoch} is missing from storage; use a storage_path that all nodes share")
+    def _missing_epoch_error(self) -> JournalIncomplete:
+        return JournalIncomplete(f"epoch {self.epoch} is missing from storage; use a storage_path that all nodes share")
 
-    def sign(self, host: str, pid: int, time: float, pid_namespace: str = "") -> Steps[None]:
+    def write_heartbeat(self, host: str, pid: int, time: float, pid_namespace: str = "") -> Steps[None]:
         """Write a heartbeat, and check that this cluster still owns the actor.
 
         Raises:
             Moved: another cluster owns the actor. This also stops a leader that only serves reads from stale state.
         """
-        yield Put(self._sign, ENCODE(SignOfLife(host, pid, time, self.stored, pid_namespace)))
-        yield from self.expect_epoch()
+        yield Put(self._heartbeat_name, ENCODE(SignOfLife(host, pid, time, self.stored, pid_namespace)))
+        yield from self.check_ownership()
 
-    def tidy(self, now: float = 0.0, keep: float = 0.0) -> Steps[None]:
+    def collect_garbage(self, now: float = 0.0, keep: float = 0.0) -> Steps[None]:
         """Close the current stream, and return the steps that delete the files that two snapshots cover (K5).
 
         The steps share no state with this journal. Another thread may run them while this one stores, or drop them.
@@ -206,7 +206,7 @@ def _collect_garbage(
             oldest unmarked snapshot, so the snapshots after that one need not be retained.
     """
     names = yield List(epoch)
-    if not (snapshots := files_by_slot(SNAPSHOT_FILE, present := without_past(names))):
+    if not (snapshots := files_by_slot(SNAPSHOT_FILE, present := without_superseded(names))):
         return
     # Another replica may have written the snapshots, so make them durable before relying on them (K7).
     yield Sync(epoch)
@@ -214,12 +214,12 @@ def _collect_garbage(
         if int(mark[2]) < now - keep:
             yield Delete(mark[1])
             yield Delete(mark[0])
-    old = [*snapshots][1:-SNAPSHOTS]  # keep the first snapshot, which a restarted manager needs
+    old = [*snapshots][1:-RETAINED_SNAPSHOTS]  # keep the first snapshot, which a restarted manager needs
     for name in old[1:]:
         yield Delete(name)
     if not checkpoint:
         return
-    covered = [*snapshots.values()][-SNAPSHOTS:][0]
+    covered = [*snapshots.values()][-RETAINED_SNAPSHOTS:][0]
     past, ends = old[:1], stream_ends(names)
     for name, first in files_by_slot(STREAM_FILE, present).items():
         closed = name.endswith(f"-{nonce}.batches") and first <= stored

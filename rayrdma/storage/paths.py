@@ -16,15 +16,15 @@ from pathlib import Path
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.storage.bucket import take_credentials
 from rayrdma.storage.credentials import check_no_credentials, split_credentials
-from rayrdma.storage.files import files_in, local_path
+from rayrdma.storage.files import local_path, open_storage_files
 from rayrdma.storage.operations import Epochs
 
-_PLACE = re.compile(r"[A-Za-z0-9-]*-[0-9a-f]{12}")
-LONGEST_NAME = 80
+_ACTOR_DIRECTORY = re.compile(r"[A-Za-z0-9-]*-[0-9a-f]{12}")
+MAX_DIRECTORY_NAME_CHARS = 80
 """The number of characters of an actor's name that appear in the name of its directory."""
 
 
-def absolute(storage_path: str | Path) -> str:
+def normalize_storage_path(storage_path: str | Path) -> str:
     """Return a storage path in a form that means the same in all processes of this node.
 
     A directory becomes absolute. A URI is returned without its credentials, which move to this process's keyring.
@@ -38,7 +38,7 @@ def absolute(storage_path: str | Path) -> str:
         return path
     if re.match(r"\w+:/", path):  # a URI that lost a slash would silently become a local directory
         uri = path.replace(":/", "://", 1)
-        shown = "the storage path" if "@" in uri else without_keys(uri).replace("://", ":/", 1)
+        shown = "the storage path" if "@" in uri else display_path(uri).replace("://", ":/", 1)
         raise UsageError(f"{shown} lacks a slash after the colon; pass a URI as a str with ://, not as a pathlib.Path")
     check_no_credentials(path)
     try:
@@ -51,64 +51,72 @@ def absolute(storage_path: str | Path) -> str:
     return str(folder)
 
 
-def place_of(storage_path: str | Path, name: str) -> str:
+def actor_path_of(storage_path: str | Path, name: str) -> str:
     """Return the path of an actor's directory. Names that differ only in case get different paths on any disk."""
-    return _below(storage_path, _folder_of(name))
+    return _join_storage_path(storage_path, _directory_name(name))
 
 
-def beside(actor_path: str, name: str) -> str:
+def sibling_actor_path(actor_path: str, name: str) -> str:
     """Return the path of the actor ``name`` in the storage path that contains another actor's path.
 
     This function does no I/O, so replicated methods may call it.
     """
     path, mark, options = actor_path.partition("?") if "://" in actor_path else (actor_path, "", "")
-    return f"{path.rpartition('/')[0]}/{_folder_of(name)}{mark}{options}"
+    return f"{path.rpartition('/')[0]}/{_directory_name(name)}{mark}{options}"
 
 
-def _folder_of(name: str) -> str:
+def _directory_name(name: str) -> str:
     checksum = blake2b(name.encode(), digest_size=6).hexdigest()
-    return f"{re.sub(r'[^A-Za-z0-9]', '-', name[:LONGEST_NAME])}-{checksum}"
+    return f"{re.sub(r'[^A-Za-z0-9]', '-', name[:MAX_DIRECTORY_NAME_CHARS])}-{checksum}"
 
 
 def storage_path_of(actor_path: str) -> str:
-    """Return the storage path that contains an actor's directory. This is the inverse of `place_of`."""
+    """Return the storage path that contains an actor's directory. This is the inverse of `actor_path_of`."""
     path, mark, options = actor_path.partition("?") if "://" in actor_path else (actor_path, "", "")
     return f"{path.rpartition('/')[0] or '/'}{mark}{options}"
 
 
-def places_in(storage_path: str | Path) -> list[str]:
+def list_actor_paths(storage_path: str | Path) -> list[str]:
     """Return the path of every actor in a storage path, including directories that have been renamed.
 
     Raises:
         UsageError: the storage path does not exist.
     """
-    if (names := files_in(absolute(storage_path)).names()) is None:
-        raise UsageError(f"the storage path {without_keys(absolute(storage_path))} does not exist")
-    actor_paths = {name: _below(storage_path, name) for name in sorted(names)}
-    return [actor_path for name, actor_path in actor_paths.items() if _PLACE.fullmatch(name) or _has_epochs(actor_path)]
+    if (names := open_storage_files(normalize_storage_path(storage_path)).list_entries()) is None:
+        raise UsageError(f"the storage path {display_path(normalize_storage_path(storage_path))} does not exist")
+    actor_paths = {name: _join_storage_path(storage_path, name) for name in sorted(names)}
+    return [
+        actor_path
+        for name, actor_path in actor_paths.items()
+        if _ACTOR_DIRECTORY.fullmatch(name) or _has_epochs(actor_path)
+    ]
 
 
 def _has_epochs(actor_path: str) -> bool:
     with suppress(EnvironmentProblem):  # the entry is a file, or this user cannot read it
-        return bool(files_in(actor_path).carry_out(Epochs()))
+        return bool(open_storage_files(actor_path).execute(Epochs()))
     return False
 
 
-def similar_places(actor_path: str) -> list[str]:
+def similar_actor_paths(actor_path: str) -> list[str]:
     """Return the paths of stored actors whose names resemble that of the actor at this path, best match first."""
     path, mark, options = actor_path.partition("?") if "://" in actor_path else (actor_path, "", "")
     root, _, own = path.rpartition("/")
-    names = {_name_in(other): other for other in files_in(f"{root}{mark}{options}").names() or () if other != own}
-    return [f"{root}/{names[name]}{mark}{options}" for name in get_close_matches(_name_in(own), names)]
+    names = {
+        _without_checksum(other): other
+        for other in open_storage_files(f"{root}{mark}{options}").list_entries() or ()
+        if other != own
+    }
+    return [f"{root}/{names[name]}{mark}{options}" for name in get_close_matches(_without_checksum(own), names)]
 
 
-def _name_in(directory: str) -> str:
+def _without_checksum(directory: str) -> str:
     """Return the name of an actor's directory without its checksum suffix."""
     return directory.rpartition("-")[0]
 
 
-def _below(storage_path: str | Path, directory: str) -> str:
-    root, mark, options = absolute(storage_path), "", ""
+def _join_storage_path(storage_path: str | Path, directory: str) -> str:
+    root, mark, options = normalize_storage_path(storage_path), "", ""
     if "://" in root:  # a URI may end with options, such as ?region=..., which must stay at the end
         root, mark, options = root.partition("?")
     return f"{root.rstrip('/')}/{directory}{mark}{options}"
@@ -119,6 +127,6 @@ def is_bucket(path: str) -> bool:
     return local_path(path) is None
 
 
-def without_keys(path: str) -> str:
+def display_path(path: str) -> str:
     """Return a path for display: a URI loses its user name, credentials and options, and a directory is unchanged."""
     return re.sub(r"(?<=://)[^/@]*@|\?.*", "", split_credentials(path)[0]) if "://" in path else path

@@ -7,15 +7,15 @@ import re
 from struct import Struct
 
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, UsageError
-from rayrdma.storage.files import StorageProblem, files_in
+from rayrdma.storage.files import StorageProblem, open_storage_files
 from rayrdma.storage.operations import Delete, Get, Put
-from rayrdma.storage.paths import absolute
+from rayrdma.storage.paths import normalize_storage_path
 
-KEPT = 2
+MAX_RETAINED_SNAPSHOTS = 2
 """The number of snapshots to retain: the newest, and a fallback in case that is damaged."""
 _HEADER = Struct(">IQQH")
 """The format version (1), the slot, the size of the data, and the size of the log's name, which follows the header."""
-_FILE = re.compile(r"(\d{20})\.snapshot")
+_SNAPSHOT_NAME = re.compile(r"(\d{20})\.snapshot")
 
 logger = logging.getLogger(__name__)
 
@@ -37,9 +37,9 @@ class SnapshotFolder:
             raise UsageError(
                 "'' is not a usable storage path; use a directory, or a bucket URI such as s3://bucket/folder"
             )
-        self._files, self._log = files_in(absolute(path)), log
+        self._files, self._log = open_storage_files(normalize_storage_path(path)), log
         self._write("probe", b"")
-        self._files.carry_out(Delete("probe"))
+        self._files.execute(Delete("probe"))
         self.newest()
 
     def put(self, slot: int, data: bytes) -> None:
@@ -53,13 +53,13 @@ class SnapshotFolder:
         """
         intact = [name for name in self._names() if self._read(name) is not None]
         new = f"{slot:020}.snapshot"
-        newest = sorted({new, *intact}, reverse=True)[:KEPT]
+        newest = sorted({new, *intact}, reverse=True)[:MAX_RETAINED_SNAPSHOTS]
         if new in newest:
             name = self._log.encode()
             self._write(new, _HEADER.pack(1, slot, len(data), len(name)) + name + data)
             for older in self._names():
                 if older < newest[-1]:
-                    self._files.carry_out(Delete(older))
+                    self._files.execute(Delete(older))
 
     def newest(self) -> tuple[int, bytes] | None:
         """Return the last slot and the data of the newest intact snapshot, or None if there are no snapshots.
@@ -83,11 +83,11 @@ class SnapshotFolder:
 
     def _names(self) -> list[str]:
         """Return the file names of all snapshots, newest first."""
-        return sorted(filter(_FILE.fullmatch, self._files.names() or ()), reverse=True)
+        return sorted(filter(_SNAPSHOT_NAME.fullmatch, self._files.list_entries() or ()), reverse=True)
 
     def _read(self, file: str) -> bytes | None:
         """Return the data of a snapshot, or None if the snapshot is damaged or was just deleted."""
-        pieces = self._files.carry_out(Get(file))
+        pieces = self._files.execute(Get(file))
         if not pieces:
             return None
         _, slot, size, length = _HEADER.unpack_from(pieces[0])
@@ -98,6 +98,6 @@ class SnapshotFolder:
 
     def _write(self, name: str, data: bytes) -> None:
         try:
-            self._files.carry_out(Put(name, data))
+            self._files.execute(Put(name, data))
         except StorageProblem as error:
             raise NotWritten(str(error)) from error

@@ -16,7 +16,7 @@ from rich.text import Text
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.results.result import versions
 
-_REGISTERED = 1 << 20
+_TRIAL_REGISTRATION_BYTES = 1 << 20
 """The size, in bytes, of a trial RDMA registration. It exceeds the default limit on locked memory, to expose that
 limit.
 """
@@ -32,7 +32,7 @@ class Finding(msgspec.Struct, frozen=True):
 
 def examine() -> list[Finding]:
     """Run all environment checks and return their results. The checks leave no files or processes behind."""
-    return [_python(), _ray(), _shm(), _ray_channel(), _verbs(), _room(), _files()]
+    return [_python(), _ray(), _shm(), _ray_channel(), _verbs(), _free_space(), _files()]
 
 
 def _python() -> Finding:
@@ -46,10 +46,10 @@ def _ray() -> Finding:
         return Finding("ray", False, "not installed: pip install 'ray[default]'")
     if not address:
         return Finding("ray", True, "RAY_ADDRESS is not set: a run starts its own Ray")
-    from rayrdma.actors.ray_support.cluster import knock
+    from rayrdma.actors.ray_support.cluster import check_listening
 
     try:
-        knock(address)
+        check_listening(address)
     except OSError as error:
         return Finding("ray", False, f"RAY_ADDRESS names {address}, which is not reachable: {error}")
     return Finding("ray", True, f"RAY_ADDRESS names {address}, which runs will connect to")
@@ -90,7 +90,7 @@ def _verbs() -> Finding:
         from rayrdma.transports.verbs.device import MAY_READ, DeviceMemory, Registration
 
         try:
-            Registration(device.domain(), DeviceMemory(_REGISTERED), MAY_READ)
+            Registration(device.domain(), DeviceMemory(_TRIAL_REGISTRATION_BYTES), MAY_READ)
         finally:
             device.close()
     except EnvironmentProblem as error:
@@ -98,7 +98,7 @@ def _verbs() -> Finding:
     return Finding("transport verbs", True, f"{device}; write permission is revoked by {Revocation.of(device).value}")
 
 
-def _room() -> Finding:
+def _free_space() -> Finding:
     directory = "/dev/shm" if Path("/dev/shm").is_dir() else tempfile.gettempdir()
     usage = shutil.disk_usage(directory)
     return Finding(

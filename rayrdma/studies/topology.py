@@ -7,13 +7,13 @@ from collections.abc import Iterator, Sequence
 from rich.console import Console
 
 from rayrdma.clusters.tolerance import Bound, CutBound, Expansion, Tolerance
-from rayrdma.protocols.mm_broadcast import liars
+from rayrdma.protocols.mm_broadcast import byzantine_tolerance
 from rayrdma.results.terminal import show_facts
 
-LISTED = 24
+MAX_LISTED_PROCESSES = 24
 """The largest set of processes that is listed by name. Larger sets are printed as a count; the JSON has them in full.
 """
-HOW = {"exact": "exact", "certified": "certified: at least", "attack": "attack found: at most"}
+KIND_LABELS = {"exact": "exact", "certified": "certified: at least", "attack": "attack found: at most"}
 
 
 def show_tolerance(console: Console, tolerance: Tolerance) -> None:
@@ -43,17 +43,20 @@ def _lines(of: Tolerance) -> Iterator[tuple[str, str]]:
         yield "Hybrid Ben-Or", f"tolerates {_count(hbo, of.n)}{blocked}"
     for partition in filter(None, (of.partition_bound, of.partition_attack)):
         yield "any algorithm", f"tolerates {_count(partition, of.n)}{_sides(of, partition)}"
-    yield "Byzantine", f"mm-broadcast tolerates {liars(of.n, of.partition_bound.value):,} of {of.n:,} processes"
+    yield (
+        "Byzantine",
+        f"mm-broadcast tolerates {byzantine_tolerance(of.n, of.partition_bound.value):,} of {of.n:,} processes",
+    )
 
 
 def _expansion(of: Tolerance, expansion: Expansion) -> str:
     value = f"{expansion.fraction} = {expansion.value:.4g}" if expansion.fraction else f"{expansion.value:.4g}"
     witness = f", by {_members(of, expansion.witness)}" if expansion.witness else ""
-    return f"{value} ({HOW[expansion.kind]}{witness})"
+    return f"{value} ({KIND_LABELS[expansion.kind]}{witness})"
 
 
 def _count(bound: Bound | CutBound, n: int) -> str:
-    return f"{bound.value:,} crashes of {n:,} ({HOW[bound.kind]})"
+    return f"{bound.value:,} crashes of {n:,} ({KIND_LABELS[bound.kind]})"
 
 
 def _sides(of: Tolerance, bound: CutBound) -> str:
@@ -67,6 +70,6 @@ def _sides(of: Tolerance, bound: CutBound) -> str:
 
 
 def _members(of: Tolerance, processes: Sequence[int]) -> str:
-    if len(processes) > LISTED:
+    if len(processes) > MAX_LISTED_PROCESSES:
         return f"{len(processes):,} processes"
     return f"{{{', '.join(of.names[process] if of.names else str(process) for process in processes)}}}"

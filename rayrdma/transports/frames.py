@@ -27,7 +27,7 @@ from rayrdma.model.regions import ENCODE, Region
 from .connection import PENDING, Call, Pending
 
 VALUE, ACKED, REFUSED = 0, 1, 2
-FRAME_OVERHEAD = 512
+FRAME_OVERHEAD_BYTES = 512
 
 
 class FrameRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -62,7 +62,9 @@ decode_reply = msgspec.msgpack.Decoder(FrameReply).decode
 
 def frame_bytes(regions: Sequence[Region]) -> int:
     """Return the maximum size in bytes of a frame for an operation on any of these regions."""
-    return FRAME_OVERHEAD + max((region.registers * (region.register_bytes + 16) for region in regions), default=0)
+    return FRAME_OVERHEAD_BYTES + max(
+        (region.registers * (region.register_bytes + 16) for region in regions), default=0
+    )
 
 
 class FrameEnd(Protocol):

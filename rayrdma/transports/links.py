@@ -9,8 +9,8 @@ On a network, the sender is authenticated by its key, and a message that claims 
 where all processes run as the same user, the sender that a message names is trusted.
 
 The memory that a flood of messages can use is bounded. ZeroMQ queues at most `HIGH_WATER_MARK` unread messages per
-peer, each of at most `MESSAGE_BYTES`; a peer that sends a longer one is disconnected. The inbox buffers at most `EARLY`
-messages per sender for each of the next `AHEAD` instances.
+peer, each of at most `MESSAGE_BYTES`; a peer that sends a longer one is disconnected. The inbox buffers at most
+`MAX_EARLY_MESSAGES` messages per sender for each of the next `MAX_INSTANCES_AHEAD` instances.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ import msgspec
 import zmq
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.model.regions import ENCODE, UNREADABLE, Record
+from rayrdma.model.regions import ENCODE, MALFORMED_DATA_ERRORS, Record
 
 from .endpoints import TCP
 from .guard import SENDER, guard
@@ -34,8 +34,8 @@ from .sockets import connect, context, listen
 CARRIER = "zeromq"
 HIGH_WATER_MARK = 10_000
 MESSAGE_BYTES = 65_536
-EARLY = 1_000
-AHEAD = 16
+MAX_EARLY_MESSAGES = 1_000
+MAX_INSTANCES_AHEAD = 16
 
 
 class Envelope(msgspec.Struct, frozen=True, array_like=True):
@@ -79,8 +79,8 @@ class Inbox:
         # Once ZeroMQ has reported that no message is waiting, this descriptor signals new arrivals. Polling it is
         # faster than asking ZeroMQ again.
         self._descriptor = self._socket.get(zmq.FD)
-        self._news = select.poll()
-        self._news.register(self._descriptor, select.POLLIN)
+        self._poller = select.poll()
+        self._poller.register(self._descriptor, select.POLLIN)
         self._empty = False
 
     def start(self, instance: int) -> None:
@@ -97,7 +97,7 @@ class Inbox:
         early = self._early.get(self.instance)
         if early:
             return early.popleft()
-        return None if self._empty and not self._news.poll(0) else self._read()
+        return None if self._empty and not self._poller.poll(0) else self._read()
 
     def _read(self) -> Envelope | None:
         self._empty = False
@@ -108,7 +108,7 @@ class Inbox:
             except zmq.Again:
                 self._empty = True
                 return None
-            with contextlib.suppress(*UNREADABLE):  # drop anything that does not decode as an envelope
+            with contextlib.suppress(*MALFORMED_DATA_ERRORS):  # drop anything that does not decode as an envelope
                 envelope = self._decode(frame)
                 if not 0 <= envelope.sender < self._n:
                     continue
@@ -121,7 +121,10 @@ class Inbox:
     def _keep(self, envelope: Envelope) -> None:
         """Buffer a message for one of the next instances. Drop it if it is stale or exceeds the limits."""
         source = envelope.instance, envelope.sender
-        if self.instance < envelope.instance <= self.instance + AHEAD and self._kept[source] < EARLY:
+        if (
+            self.instance < envelope.instance <= self.instance + MAX_INSTANCES_AHEAD
+            and self._kept[source] < MAX_EARLY_MESSAGES
+        ):
             self._kept[source] += 1
             self._early.setdefault(envelope.instance, deque()).append(envelope)
 

@@ -25,15 +25,15 @@ from rayrdma.model.regions import ENCODE, Record
 from .links import Envelope
 from .ownership import UntrustedPath, check_peer, peer_credentials
 
-PIECE = 1 << 16
+MAX_PIECE_BYTES = 1 << 16
 """The packet size in bytes that the kernel accepts under any limits. A longer message is split into pieces of this
 size.
 """
 MORE, LAST = b"\1", b"\0"
 """The first byte of a piece, which says whether more pieces of the message follow or this is the last."""
-EVENTS = 32
+MAX_EPOLL_EVENTS = 32
 """The maximum number of events that one epoll call returns. The next call returns the rest."""
-HELD_UP, BUSY = 0.1, 2.0
+RESPONSE_SEND_TIMEOUT_S, REQUEST_SEND_TIMEOUT_S = 0.1, 2.0
 """Seconds to wait for buffer space for the next piece: the first for a server's long response, the second for a
 client's request.
 """
@@ -53,7 +53,7 @@ class MessageStream:
     def __init__(self, end: socket.socket) -> None:
         self.socket = end
         self.unsent: deque[tuple[bytes, memoryview]] = deque()
-        self._begun: list[bytes] = []
+        self._partial: list[bytes] = []
 
     def send(self, data: bytes) -> bool:
         """Send as much of a message as fits without blocking, and queue the rest. Return whether all of it was sent.
@@ -61,14 +61,16 @@ class MessageStream:
         Raises:
             OSError: the other end has closed the connection.
         """
-        if len(data) <= PIECE and not self.unsent:
+        if len(data) <= MAX_PIECE_BYTES and not self.unsent:
             try:
                 self.socket.send(LAST + data)
                 return True
             except BlockingIOError:
                 pass
-        view, starts = memoryview(data), range(0, len(data), PIECE)
-        self.unsent += [(LAST if start == starts[-1] else MORE, view[start : start + PIECE]) for start in starts]
+        view, starts = memoryview(data), range(0, len(data), MAX_PIECE_BYTES)
+        self.unsent += [
+            (LAST if start == starts[-1] else MORE, view[start : start + MAX_PIECE_BYTES]) for start in starts
+        ]
         return self.flush()
 
     def flush(self) -> bool:
@@ -80,7 +82,7 @@ class MessageStream:
         except BlockingIOError:
             return False
         except BaseException:  # includes KeyboardInterrupt, after which a piece might be sent twice
-            self.break_off()
+            self.abort()
             raise
         return True
 
@@ -93,7 +95,7 @@ class MessageStream:
                 return False
         return True
 
-    def break_off(self) -> None:
+    def abort(self) -> None:
         """Shut the connection down, so that the peer cannot mistake a partial message for a complete one."""
         self.unsent.clear()
         with contextlib.suppress(OSError):
@@ -106,13 +108,13 @@ class MessageStream:
         Raises:
             OSError: no data is available (BlockingIOError), or the connection is broken.
         """
-        piece = self.socket.recv(1 + PIECE)
+        piece = self.socket.recv(1 + MAX_PIECE_BYTES)
         if piece[:1] == MORE:
-            self._begun.append(piece[1:])
+            self._partial.append(piece[1:])
             return None
-        if not self._begun:
+        if not self._partial:
             return piece[1:]
-        self._begun, begun = [], self._begun
+        self._partial, begun = [], self._partial
         return b"".join((*begun, piece[1:])) if piece else piece
 
 
@@ -125,15 +127,15 @@ class LocalSocket:
     """
 
     def __init__(self, path: str, first: int) -> None:
-        self._listens = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        self._listener = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         Path(path).unlink(missing_ok=True)  # a previous process may have left its socket file behind
-        self._listens.bind(path)
-        self._listens.listen()
-        self._listens.setblocking(False)
+        self._listener.bind(path)
+        self._listener.listen()
+        self._listener.setblocking(False)
         self._events = select.epoll()
-        self._events.register(self._listens, select.EPOLLIN)
-        self._bell = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
-        self._events.register(self._bell, select.EPOLLIN)
+        self._events.register(self._listener, select.EPOLLIN)
+        self._wakeup_fd = os.eventfd(0, os.EFD_NONBLOCK | os.EFD_CLOEXEC)
+        self._events.register(self._wakeup_fd, select.EPOLLIN)
         self._path, self._next = path, first
         self._refusals: set[str] = set()  # the rejection messages that were already logged
         self._callers: dict[int, MessageStream] = {}
@@ -153,12 +155,12 @@ class LocalSocket:
         """Return the sender's number and the bytes of the next message, or None. Clients are served round-robin."""
         ready = self._ready
         if not ready:
-            ready += self._events.poll(0, EVENTS)
+            ready += self._events.poll(0, MAX_EPOLL_EVENTS)
         while ready:
             descriptor, events = ready.popleft()
             number = self._numbers.get(descriptor)
             if number is None:
-                self._hear(descriptor)
+                self._handle_control_event(descriptor)
                 continue
             caller = self._callers[number]
             if events & select.EPOLLOUT:
@@ -184,15 +186,15 @@ class LocalSocket:
             if caller.flush():
                 self._events.modify(caller.socket, select.EPOLLIN)
 
-    def _hear(self, descriptor: int) -> None:
+    def _handle_control_event(self, descriptor: int) -> None:
         """Handle a wake-up or new connections. Another thread may already have handled the same event."""
         with contextlib.suppress(BlockingIOError):
-            if descriptor == self._bell:
-                os.eventfd_read(self._bell)
-            while descriptor == self._listens.fileno():
-                self._let_in(self._listens.accept()[0])
+            if descriptor == self._wakeup_fd:
+                os.eventfd_read(self._wakeup_fd)
+            while descriptor == self._listener.fileno():
+                self._accept(self._listener.accept()[0])
 
-    def _let_in(self, caller: socket.socket) -> None:
+    def _accept(self, caller: socket.socket) -> None:
         try:
             check_peer(caller, self._path)
         except UntrustedPath as error:
@@ -218,7 +220,10 @@ class LocalSocket:
                 data, was_drained = ENCODE(message), not caller.unsent
                 # Wait briefly to send a long response in full. Sending only a few pieces between the methods that other
                 # clients call could take longer than this client's timeout.
-                if not (caller.send(data) or (was_drained and len(data) > PIECE and caller.drain(HELD_UP))):
+                if not (
+                    caller.send(data)
+                    or (was_drained and len(data) > MAX_PIECE_BYTES and caller.drain(RESPONSE_SEND_TIMEOUT_S))
+                ):
                     self._events.modify(caller.socket, select.EPOLLIN | select.EPOLLOUT)
             except OSError:
                 pass  # the client has disconnected
@@ -237,7 +242,7 @@ class LocalSocket:
 
     def ring(self) -> None:
         """Wake up `wait`. Any thread may call this."""
-        os.eventfd_write(self._bell, 1)
+        os.eventfd_write(self._wakeup_fd, 1)
 
     def wait(self, seconds: float, others: Iterable[int] = ()) -> frozenset[int]:
         """Block until a message arrives, `ring` is called, or ``seconds`` have passed. Return the ready descriptors."""
@@ -246,16 +251,16 @@ class LocalSocket:
     def is_ready(self, seconds: float) -> bool:
         """Wait up to ``seconds`` for a message or a wake-up, and return whether any event is ready."""
         if not self._ready:
-            self._ready += self._events.poll(seconds, EVENTS)
+            self._ready += self._events.poll(seconds, MAX_EPOLL_EVENTS)
         return bool(self._ready)
 
     def close(self) -> None:
         """Disconnect all clients and stop listening."""
         for caller in self._callers.values():
             caller.socket.close()
-        self._listens.close()
+        self._listener.close()
         self._events.close()
-        os.close(self._bell)
+        os.close(self._wakeup_fd)
 
 
 class LocalSocketClient:
@@ -297,8 +302,8 @@ class LocalSocketClient:
     def send(self, message: Record | msgspec.Raw) -> None:
         """Send a message. It is silently lost if the process has exited or stops reading for too long."""
         try:
-            if not (self._line.send(ENCODE(message)) or self._line.drain(BUSY)):
-                self._line.break_off()
+            if not (self._line.send(ENCODE(message)) or self._line.drain(REQUEST_SEND_TIMEOUT_S)):
+                self._line.abort()
         except OSError:
             pass
 

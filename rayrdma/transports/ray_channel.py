@@ -29,13 +29,15 @@ import ray
 from ray.exceptions import RayChannelError, RayChannelTimeoutError
 from ray.experimental.channel.shared_memory_channel import Channel
 
-from .service import Serves
+from .service import FrameHandler
 
 CHANNEL = "ray-channel"
-PATIENCE = 200  # after this many polls without a reply, the client polls only every `RARELY` seconds
-RARELY = 0.001
-LONGEST_PAUSE = 0.002
-_BRIEF = 0.00005  # the seconds that the OS adds to any sleep; for a shorter pause, yield the CPU instead
+MAX_FAST_POLLS = (
+    200  # after this many polls without a reply, the client polls only every `SLOW_POLL_INTERVAL_S` seconds
+)
+SLOW_POLL_INTERVAL_S = 0.001
+MAX_SERVER_POLL_INTERVAL_S = 0.002
+_MIN_SLEEP_S = 0.00005  # the seconds that the OS adds to any sleep; for a shorter pause, yield the CPU instead
 
 
 def this_actor() -> Any:
@@ -57,7 +59,7 @@ def channel_bytes(frame_bytes: int) -> int:
     return 2 * frame_bytes + 4096
 
 
-def forget_semaphores() -> None:
+def unlink_semaphores() -> None:
     """Unlink the semaphore files of this process's open channels. The channels keep working without the files."""
     for file in set(re.findall(r"/dev/shm/sem\.(?:hdr|obj)\S+", Path("/proc/self/maps").read_text())):
         with contextlib.suppress(FileNotFoundError):
@@ -75,7 +77,9 @@ class ChannelServer:
         pause: the minimum number of seconds between two polls for a request. Set it if requests are not urgent.
     """
 
-    def __init__(self, service: Serves, process: int, requests: Channel, replies: Channel, pause: float = 0.0) -> None:
+    def __init__(
+        self, service: FrameHandler, process: int, requests: Channel, replies: Channel, pause: float = 0.0
+    ) -> None:
         self._requests = requests
         self._replies = replies
         self._service = service
@@ -103,8 +107,8 @@ class ChannelServer:
                 frame: bytes = self._requests.read(timeout=0)
                 return frame
             except RayChannelTimeoutError:
-                pause = max(self._pause, min((time.monotonic() - since) / 8, LONGEST_PAUSE))
-                if pause < _BRIEF:
+                pause = max(self._pause, min((time.monotonic() - since) / 8, MAX_SERVER_POLL_INTERVAL_S))
+                if pause < _MIN_SLEEP_S:
                     os.sched_yield()
                 else:
                     time.sleep(pause)
@@ -170,11 +174,11 @@ class ChannelEnd:
             self._send()
             return None
         self._misses += 1
-        if self._misses > PATIENCE:
+        if self._misses > MAX_FAST_POLLS:
             now = time.monotonic()
             if now < self._next_look:
                 return None
-            self._next_look = now + RARELY
+            self._next_look = now + SLOW_POLL_INTERVAL_S
         try:
             reply: bytes = self._replies.read(timeout=0)
         except RayChannelTimeoutError:

@@ -28,14 +28,14 @@ from nacl.public import Box, PrivateKey, PublicKey
 
 from .endpoints import family
 
-ALIVE = 1
+KEEPALIVE_TIMEOUT_S = 1
 """The connection is closed if the peer's host acknowledges neither data nor keepalives for this many seconds."""
-LENGTH = 4
+LENGTH_PREFIX_BYTES = 4
 """The size in bytes of the length prefix of each frame."""
 MAX_HANDSHAKE_BYTES = 1024
 """The longest frame that is accepted from a peer that is not authenticated yet."""
-PIECE = 1 << 16
-NONCE, TAG = Box.NONCE_SIZE, lib.crypto_secretbox_macbytes()
+RECEIVE_BYTES = 1 << 16
+NONCE_BYTES, TAG_BYTES = Box.NONCE_SIZE, lib.crypto_secretbox_macbytes()
 """The size in bytes of a nonce, which holds the message's sequence number, and of the authentication tag."""
 CHARS = ffi.typeof("char[]")
 
@@ -62,15 +62,15 @@ class Seal:
         self._key = Box(mine, PublicKey(theirs)).shared_key()
         self._next, self._expected = turn, 1 - turn
 
-    def close(self, message: bytes) -> memoryview:
+    def encrypt(self, message: bytes) -> memoryview:
         """Encrypt and authenticate the next outgoing message."""
         number, size = self._next, len(message)
         self._next = number + 2
-        sealed = ffi.new(CHARS, TAG + size)
-        lib.crypto_secretbox_easy(sealed, message, size, number.to_bytes(NONCE, "little"), self._key)
+        sealed = ffi.new(CHARS, TAG_BYTES + size)
+        lib.crypto_secretbox_easy(sealed, message, size, number.to_bytes(NONCE_BYTES, "little"), self._key)
         return ffi.buffer(sealed)  # type: ignore[no-any-return]
 
-    def open(self, data: bytes) -> bytes:
+    def decrypt(self, data: bytes) -> bytes:
         """Verify and decrypt the next incoming message.
 
         Raises:
@@ -79,9 +79,9 @@ class Seal:
         number, size = self._expected, len(data)
         self._expected = number + 2
         message = ffi.new(CHARS, size)
-        if lib.crypto_secretbox_open_easy(message, data, size, number.to_bytes(NONCE, "little"), self._key):
+        if lib.crypto_secretbox_open_easy(message, data, size, number.to_bytes(NONCE_BYTES, "little"), self._key):
             raise ConnectionError("the message was modified or is out of sequence")
-        return ffi.unpack(message, size - TAG)  # type: ignore[no-any-return]
+        return ffi.unpack(message, size - TAG_BYTES)  # type: ignore[no-any-return]
 
 
 class Wire(ABC):
@@ -89,7 +89,7 @@ class Wire(ABC):
 
     Attributes:
         events: the `select.epoll` event mask that the caller must wait for.
-        come: received bytes that have not been returned yet: part of a message, or further messages. No epoll event
+        buffered: received bytes that have not been returned yet: part of a message, or further messages. No epoll event
             signals them, so the caller must check this buffer.
     """
 
@@ -98,11 +98,11 @@ class Wire(ABC):
         end.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         end.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         for option in (socket.TCP_KEEPIDLE, socket.TCP_KEEPINTVL):
-            end.setsockopt(socket.IPPROTO_TCP, option, ALIVE)
-        end.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 1000 * ALIVE)
+            end.setsockopt(socket.IPPROTO_TCP, option, KEEPALIVE_TIMEOUT_S)
+        end.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, 1000 * KEEPALIVE_TIMEOUT_S)
         self.socket = end
         self._seal: Seal | None = None
-        self._unsent, self.come = bytearray(), bytearray()
+        self._unsent, self.buffered = bytearray(), bytearray()
         self.events = select.EPOLLIN
 
     def send(self, message: bytes) -> None:
@@ -112,7 +112,7 @@ class Wire(ABC):
             OSError: the connection is closed.
         """
         assert self._seal is not None, "the handshake has not finished"
-        data = (TAG + len(message)).to_bytes(LENGTH, "little") + self._seal.close(message)
+        data = (TAG_BYTES + len(message)).to_bytes(LENGTH_PREFIX_BYTES, "little") + self._seal.encrypt(message)
         try:
             sent = 0 if self._unsent else self.socket.send(data)
         except BlockingIOError:
@@ -122,7 +122,7 @@ class Wire(ABC):
             self.events = select.EPOLLIN | select.EPOLLOUT
 
     def _put(self, data: bytes | memoryview) -> None:
-        self._unsent += len(data).to_bytes(LENGTH, "little") + data
+        self._unsent += len(data).to_bytes(LENGTH_PREFIX_BYTES, "little") + data
         self.events = select.EPOLLIN | select.EPOLLOUT
 
     def _flush(self) -> None:
@@ -143,29 +143,33 @@ class Wire(ABC):
         if self._unsent:
             self._flush()
         seal = self._seal
-        while not self.come or (data := self._take()) is None:
+        while not self.buffered or (data := self._take()) is None:
             try:
-                piece = self.socket.recv(PIECE)
+                piece = self.socket.recv(RECEIVE_BYTES)
             except BlockingIOError:
                 return None
             if not piece:
                 raise ConnectionError("the peer has closed the connection")
-            if seal and not self.come and len(piece) == LENGTH + int.from_bytes(piece[:LENGTH], "little"):
-                return seal.open(piece[LENGTH:])  # fast path: most reads return exactly one message
-            self.come += piece
+            if (
+                seal
+                and not self.buffered
+                and len(piece) == LENGTH_PREFIX_BYTES + int.from_bytes(piece[:LENGTH_PREFIX_BYTES], "little")
+            ):
+                return seal.decrypt(piece[LENGTH_PREFIX_BYTES:])  # fast path: most reads return exactly one message
+            self.buffered += piece
         if seal is not None:
-            return seal.open(data)
+            return seal.decrypt(data)
         message = self._handshake(data)
         return self.receive() if message is None else message  # the next frame may already be buffered
 
     def _take(self) -> bytes | None:
-        come = self.come
-        end = LENGTH + int.from_bytes(come[:LENGTH], "little")
+        come = self.buffered
+        end = LENGTH_PREFIX_BYTES + int.from_bytes(come[:LENGTH_PREFIX_BYTES], "little")
         if self._seal is None and end > MAX_HANDSHAKE_BYTES:
             raise ConnectionError("the frame is too long for a handshake")
         if len(come) < end:
             return None
-        data = bytes(memoryview(come)[LENGTH:end])
+        data = bytes(memoryview(come)[LENGTH_PREFIX_BYTES:end])
         del come[:end]
         return data
 
@@ -217,7 +221,7 @@ class AcceptedWire(Wire):
 
     def _handshake(self, data: bytes) -> bytes | None:
         if self._unconfirmed is not None:
-            identity = self._unconfirmed.open(data)
+            identity = self._unconfirmed.decrypt(data)
             self._seal = self._unconfirmed
             return identity
         theirs = data[: PublicKey.SIZE]

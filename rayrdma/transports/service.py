@@ -21,14 +21,14 @@ import msgspec
 from rayrdma.model.operations import CHANGE_PERMISSION, COMPARE_AND_SWAP, READ_RANGE, WRITE, WRITE_RANGE
 from rayrdma.model.outcomes import ACK, NAK
 from rayrdma.model.permissions import Permission
-from rayrdma.model.regions import ENCODE, UNREADABLE, Region
+from rayrdma.model.regions import ENCODE, MALFORMED_DATA_ERRORS, Region
 
 from .connection import PENDING, Connection
 from .direct import Direct
 from .frames import ACKED, REFUSED, VALUE, FrameRequest, decode_request
 
-_SPIN = 100
-_NAP = 0.0002
+_MAX_SPIN_POLLS = 100
+_POLL_INTERVAL_S = 0.0002
 
 
 def as_bytes(regions: Sequence[Region]) -> list[Region]:
@@ -36,7 +36,7 @@ def as_bytes(regions: Sequence[Region]) -> list[Region]:
     return [replace(region, of=msgspec.Raw) for region in regions]
 
 
-class Serves(Protocol):
+class FrameHandler(Protocol):
     """The server side of a frame-based transport, which executes requests on a memory."""
 
     def apply(self, process: int, frame: bytes) -> bytes | None:
@@ -63,7 +63,7 @@ class MemoryService:
         """Execute a request. Return the reply, or None if the memory has crashed. A malformed request gets a NAK."""
         try:
             request = decode_request(frame)
-        except UNREADABLE:
+        except MALFORMED_DATA_ERRORS:
             return ENCODE((0, REFUSED, None))  # no request has the number 0
         if request.instance != self._instance:
             self._instance = request.instance
@@ -111,10 +111,10 @@ class MemoryService:
         polls = 0
         while answer is PENDING and self._connection.lost is None and self._waits:
             polls += 1
-            if polls < _SPIN:
+            if polls < _MAX_SPIN_POLLS:
                 os.sched_yield()
             else:
-                time.sleep(_NAP)
+                time.sleep(_POLL_INTERVAL_S)
             answer = self._connection.poll()
         return answer
 

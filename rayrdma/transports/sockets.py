@@ -14,7 +14,7 @@ import zmq
 
 from .endpoints import TCP, family, host_and_port
 
-ALIVE_MS, HANDSHAKE_MS = 1_000, 5_000
+RECONNECT_TIMEOUT_MS, HANDSHAKE_MS = 1_000, 5_000
 """Milliseconds after which a client reconnects: the first if the peer does not respond, the second if the key handshake
 does not finish.
 """
@@ -67,8 +67,8 @@ def connect(socket: Any, address: str, key: str = "") -> None:
         socket.set(zmq.CURVE_PUBLICKEY, zmq.curve_public(private))
         socket.set(zmq.CURVE_SECRETKEY, private)
         # Reconnect quickly, because a network partition may end soon. The kernel's own retries back off to a minute.
-        socket.set(zmq.HEARTBEAT_IVL, ALIVE_MS)
-        socket.set(zmq.CONNECT_TIMEOUT, ALIVE_MS)
+        socket.set(zmq.HEARTBEAT_IVL, RECONNECT_TIMEOUT_MS)
+        socket.set(zmq.CONNECT_TIMEOUT, RECONNECT_TIMEOUT_MS)
         socket.set(zmq.HANDSHAKE_IVL, HANDSHAKE_MS)
     _choose_family(socket, endpoint)
     socket.connect(endpoint)

@@ -24,19 +24,19 @@ import msgspec
 
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.model.process import LIFE
-from rayrdma.model.regions import ENCODE, UNREADABLE, Record
+from rayrdma.model.process import COUNTS_PER_INCARNATION
+from rayrdma.model.regions import ENCODE, MALFORMED_DATA_ERRORS, Record
 
 from .endpoints import endpoint_of, family, host_and_port
 from .frames import decode_numbered
 from .local_socket import LocalSocketClient
 from .sealed import AcceptedWire, ConnectingWire, new_key, public
-from .service import Serves
+from .service import FrameHandler
 
 TCP = "tcp"
-AGAIN = 0.2
+RECONNECT_INTERVAL_S = 0.2
 """Seconds to wait for a remote host to accept a connection before trying again."""
-STRANGERS = 256
+MAX_UNAUTHENTICATED = 256
 """The maximum number of unauthenticated connections. Beyond it, the oldest is closed."""
 BACKLOG_RETRY_SECONDS = 0.01
 """How often the server retries connecting to a local process whose backlog is full."""
@@ -48,14 +48,14 @@ RECOVERY_SECONDS = 2.0
 
 One success proves nothing, because the server may keep failing for another client.
 """
-EVENTS = 32
+MAX_EPOLL_EVENTS = 32
 """The maximum number of events that one epoll call returns. The next call returns the rest."""
 
 
-class _Line:
+class _OperationSequence:
     """The sequence of one process's operations on one memory. Each executes at most once, even if it is resent."""
 
-    def __init__(self, memory: Serves, process: int) -> None:
+    def __init__(self, memory: FrameHandler, process: int) -> None:
         self._memory, self._process = memory, process
         self._last = 0
         self._reply: bytes | None = None
@@ -70,7 +70,7 @@ class _Line:
         return self._reply if number == self._last else None
 
 
-class _Guest:
+class _RemoteClient:
     """A remote client that is connected either to one local memory or to a local process.
 
     Attributes:
@@ -83,7 +83,7 @@ class _Guest:
     def __init__(self, wire: AcceptedWire) -> None:
         self.wire = wire
         self.waits_for = wire.events
-        self.line: _Line | None = None
+        self.line: _OperationSequence | None = None
         self.process: int | None = None
         self.caller: LocalSocketClient | None = None
         self.caller_waits_for = select.EPOLLIN
@@ -117,7 +117,7 @@ class TcpServer(threading.Thread):
         self,
         endpoint: str,
         secret: Callable[[int], str],
-        memory: Callable[[int, int], Serves],
+        memory: Callable[[int, int], FrameHandler],
         socket_path: Callable[[int], str] = str,
         key: str = "",
         report: Callable[[str, Exception | None], None] = lambda job, error: None,
@@ -127,21 +127,23 @@ class TcpServer(threading.Thread):
         self._key = key or new_key()
         host, port = host_and_port(endpoint)
         try:
-            self._listens = socket.create_server((host, port), family=family(host), backlog=STRANGERS)
+            self._listener = socket.create_server((host, port), family=family(host), backlog=MAX_UNAUTHENTICATED)
         except OSError as error:
             raise EnvironmentProblem(f"memories cannot be served at {endpoint}: {error}") from error
-        self._listens.setblocking(False)
-        self.address = f"{endpoint_of(host, self._listens.getsockname()[1])}|{public(self._key)}"
-        self._lines: dict[bytes, _Line] = {}
-        self._guests: dict[int, _Guest] = {}  # all clients, by the descriptor of their TCP connection
-        self._strangers: dict[int, _Guest] = {}  # the clients that have not authenticated yet
-        self._callers: dict[int, _Guest] = {}  # clients, by the descriptor of their connection to a local process
-        self._queued: dict[_Guest, int] = {}  # clients that wait for space in a process's backlog, with its id
+        self._listener.setblocking(False)
+        self.address = f"{endpoint_of(host, self._listener.getsockname()[1])}|{public(self._key)}"
+        self._lines: dict[bytes, _OperationSequence] = {}
+        self._guests: dict[int, _RemoteClient] = {}  # all clients, by the descriptor of their TCP connection
+        self._unauthenticated: dict[int, _RemoteClient] = {}  # the clients that have not authenticated yet
+        self._callers: dict[
+            int, _RemoteClient
+        ] = {}  # clients, by the descriptor of their connection to a local process
+        self._queued: dict[_RemoteClient, int] = {}  # clients that wait for space in a process's backlog, with its id
         self._accept_at: float | None = None  # set while accepting is paused
         self._report = report
         self._failed_at: dict[str, float] = {}  # the time of each failing job's latest error
         self._events = select.epoll()
-        self._events.register(self._listens, select.EPOLLIN)
+        self._events.register(self._listener, select.EPOLLIN)
         self.start()
 
     def run(self) -> None:
@@ -151,37 +153,37 @@ class TcpServer(threading.Thread):
             timeout = RECOVERY_SECONDS / 4 if self._failed_at else -1
             if self._queued or self._accept_at is not None:
                 timeout = BACKLOG_RETRY_SECONDS
-            for descriptor, _ in self._events.poll(timeout, EVENTS):
+            for descriptor, _ in self._events.poll(timeout, MAX_EPOLL_EVENTS):
                 if guest := self._guests.get(descriptor):
                     self._serve(guest, self._take)
                 elif guest := self._callers.get(descriptor):
                     self._serve(guest, self._relay)
-                elif descriptor == self._listens.fileno():
-                    self._let_in()
+                elif descriptor == self._listener.fileno():
+                    self._accept()
             if self._queued and time.monotonic() >= retry_at:
                 self._connect_queued()
                 retry_at = time.monotonic() + BACKLOG_RETRY_SECONDS
             if self._accept_at is not None and time.monotonic() >= self._accept_at:
                 self._accept_at = None
-                self._events.modify(self._listens, select.EPOLLIN)
+                self._events.modify(self._listener, select.EPOLLIN)
             if self._failed_at:
                 self._report_recoveries()
 
-    def _let_in(self) -> None:
+    def _accept(self) -> None:
         try:
-            wire = AcceptedWire(self._listens.accept()[0], self._key)
-            guest, descriptor = _Guest(wire), wire.socket.fileno()
+            wire = AcceptedWire(self._listener.accept()[0], self._key)
+            guest, descriptor = _RemoteClient(wire), wire.socket.fileno()
             self._events.register(descriptor, guest.waits_for)
         except (BlockingIOError, ConnectionError):  # the client has already disconnected
             return
         except (OSError, MemoryError) as error:  # the listener stays readable, so polling it would spin
             self._report_failure(ACCEPT_JOB, error)
             self._accept_at = time.monotonic() + ACCEPT_PAUSE_SECONDS
-            self._events.modify(self._listens, 0)
+            self._events.modify(self._listener, 0)
             return
-        self._guests[descriptor] = self._strangers[descriptor] = guest
-        if len(self._strangers) > STRANGERS:
-            self._forget(next(iter(self._strangers.values())))
+        self._guests[descriptor] = self._unauthenticated[descriptor] = guest
+        if len(self._unauthenticated) > MAX_UNAUTHENTICATED:
+            self._close_client(next(iter(self._unauthenticated.values())))
 
     def _report_failure(self, job: str, error: Exception) -> None:
         self._report(job, error)
@@ -193,20 +195,20 @@ class TcpServer(threading.Thread):
                 del self._failed_at[job]
                 self._report(job, None)
 
-    def _serve(self, guest: _Guest, serve: Callable[[_Guest], None]) -> None:
+    def _serve(self, guest: _RemoteClient, serve: Callable[[_RemoteClient], None]) -> None:
         """Handle one event of a client. Any error closes only that client's connection, and the client reconnects."""
         try:
             serve(guest)
             if guest.waits_for != guest.wire.events:
                 guest.waits_for = guest.wire.events
                 self._events.modify(guest.wire.socket, guest.waits_for)
-        except (LookupError, ValueError, TypeError, OSError, EnvironmentProblem, *UNREADABLE):
-            self._forget(guest)  # expected: the client disconnected, sent garbage, or requested an unknown memory
+        except (LookupError, ValueError, TypeError, OSError, EnvironmentProblem, *MALFORMED_DATA_ERRORS):
+            self._close_client(guest)  # expected: the client disconnected, sent garbage, or requested an unknown memory
         except Exception as error:
             self._report_failure(SERVE_JOB, error)
-            self._forget(guest)
+            self._close_client(guest)
 
-    def _take(self, guest: _Guest) -> None:
+    def _take(self, guest: _RemoteClient) -> None:
         while (message := guest.wire.receive()) is not None:
             if guest.line is not None:
                 if (reply := guest.line.apply(message)) is not None:
@@ -214,26 +216,26 @@ class TcpServer(threading.Thread):
             elif guest.process is not None:
                 guest.requests.append(message)
                 self._forward(guest)
-            elif guest.wire.socket.fileno() in self._strangers:
-                self._introduce(guest, message)
+            elif guest.wire.socket.fileno() in self._unauthenticated:
+                self._authenticate(guest, message)
             else:
                 raise ConnectionError("the process that the client called has exited")
-            if not guest.wire.come:  # nothing is buffered, and epoll reports any data that the kernel still has
+            if not guest.wire.buffered:  # nothing is buffered, and epoll reports any data that the kernel still has
                 return
 
-    def _introduce(self, guest: _Guest, identity: bytes) -> None:
+    def _authenticate(self, guest: _RemoteClient, identity: bytes) -> None:
         secret, part, process = msgspec.msgpack.decode(identity)
         if not hmac.compare_digest(secret, self._secret(process)):
             raise ValueError("the client presented a wrong secret")
-        del self._strangers[guest.wire.socket.fileno()]
+        del self._unauthenticated[guest.wire.socket.fileno()]
         if part is None:
             guest.process = process
             self._connect_guest(guest)
         else:
-            guest.line = self._lines.get(identity) or _Line(self._memory(part, process), process)
+            guest.line = self._lines.get(identity) or _OperationSequence(self._memory(part, process), process)
             self._lines[identity] = guest.line
 
-    def _connect_guest(self, guest: _Guest) -> None:
+    def _connect_guest(self, guest: _RemoteClient) -> None:
         """Connect a client to the process that it calls. Queue it if the backlog is full, as during a long method."""
         assert guest.process is not None
         try:
@@ -242,7 +244,7 @@ class TcpServer(threading.Thread):
             self._queued[guest] = guest.process
             return
         except OSError:
-            self._leave(guest)
+            self._disconnect_from_process(guest)
             guest.wire.send(b"")
             return
         self._queued.pop(guest, None)
@@ -259,7 +261,7 @@ class TcpServer(threading.Thread):
                 if guest in self._queued:
                     full.add(process)
 
-    def _forward(self, guest: _Guest) -> None:
+    def _forward(self, guest: _RemoteClient) -> None:
         """Forward a client's requests to its process without blocking. If some do not fit, wait for writability."""
         caller = guest.caller
         if caller is None:
@@ -271,7 +273,7 @@ class TcpServer(threading.Thread):
             guest.caller_waits_for = events
             self._events.modify(caller.fileno(), events)
 
-    def _relay(self, guest: _Guest) -> None:
+    def _relay(self, guest: _RemoteClient) -> None:
         """Handle an event on the connection to a client's process: it can take more requests, or it has responded."""
         assert guest.caller is not None
         if guest.caller_waits_for != select.EPOLLIN:
@@ -280,9 +282,9 @@ class TcpServer(threading.Thread):
         if answer is not None:
             guest.wire.send(answer)
         if answer == b"":
-            self._leave(guest)
+            self._disconnect_from_process(guest)
 
-    def _leave(self, guest: _Guest) -> None:
+    def _disconnect_from_process(self, guest: _RemoteClient) -> None:
         self._queued.pop(guest, None)
         guest.process = None
         if guest.caller is not None:
@@ -290,12 +292,12 @@ class TcpServer(threading.Thread):
             guest.caller.close()
             guest.caller = None
 
-    def _forget(self, guest: _Guest) -> None:
+    def _close_client(self, guest: _RemoteClient) -> None:
         descriptor = guest.wire.socket.fileno()
-        self._strangers.pop(descriptor, None)
+        self._unauthenticated.pop(descriptor, None)
         del self._guests[descriptor]
         guest.wire.close()
-        self._leave(guest)
+        self._disconnect_from_process(guest)
 
     def forget(self, memory: int) -> None:
         """Drop the per-process state of a memory that has been removed, including that of its heartbeats."""
@@ -310,9 +312,9 @@ class _Client:
     def __init__(self, address: str, part: int | None, process: int) -> None:
         endpoint, self._key, secret = address.split("|")
         self._host, self._port = host_and_port(endpoint)
-        self._says = ENCODE((secret, part, process))
+        self._identity = ENCODE((secret, part, process))
         self._wire: ConnectingWire | None = None
-        self._agreed = False  # whether the current connection has finished its handshake
+        self._handshake_done = False  # whether the current connection has finished its handshake
         self._waits_for = 0
         self._due = 0.0
         self._tries = 0  # connection attempts since the last successful handshake
@@ -334,26 +336,26 @@ class _Client:
         wire = self._wire
         if wire is None:
             self._connect()
-        elif self._agreed:  # otherwise the request is sent when the handshake finishes
+        elif self._handshake_done:  # otherwise the request is sent when the handshake finishes
             try:
                 wire.send(frame)
             except OSError:
-                return self._lose()
+                return self._disconnect()
             if self._waits_for != wire.events:
                 self._watch(wire)
 
     def take(self) -> bytes | None:
         """Return the next reply, or None if none has arrived. Reconnect if necessary."""
         wire = self._wire
-        if wire is None or not self._agreed:
-            self._agree()
-            return self.take() if self._agreed else None
-        if not (wire.come or self._events.poll(0, 1)):  # poll first: a receive without data raises, which is slower
+        if wire is None or not self._handshake_done:
+            self._advance_handshake()
+            return self.take() if self._handshake_done else None
+        if not (wire.buffered or self._events.poll(0, 1)):  # poll first: a receive without data raises, which is slower
             return None
         try:
             answer = wire.receive()
         except OSError:
-            self._lose()
+            self._disconnect()
             self._connect()
             return None
         if answer is not None and not (self._overtaken and self._is_late(answer)):
@@ -366,30 +368,32 @@ class _Client:
         """Return whether a reply is known to belong to an earlier request, so that the current one stays pending."""
         return False
 
-    def _agree(self) -> None:
+    def _advance_handshake(self) -> None:
         """Advance the connection attempt. Once the handshake has finished, send the waiting request."""
         if self._wire is not None:
             try:
-                self._agreed = self._wire.receive() is not None
-                if self._agreed:
+                self._handshake_done = self._wire.receive() is not None
+                if self._handshake_done:
                     self._tries = 0
                     if self._frame is not None:
                         self._wire.send(self._frame)
             except OSError:
-                self._lose()
+                self._disconnect()
         if self._wire is None or not self._wire.reached:
             self._connect()
         elif self._waits_for != self._wire.events:
             self._watch(self._wire)
 
     def _connect(self) -> None:
-        """Start a new connection attempt, unless the previous attempt started less than `AGAIN` seconds ago."""
+        """Start a new connection attempt, unless the previous attempt started less than `RECONNECT_INTERVAL_S` seconds
+        ago.
+        """
         if time.monotonic() < self._due:
             return
-        self._lose()
-        self._due, self._tries = time.monotonic() + AGAIN, self._tries + 1
+        self._disconnect()
+        self._due, self._tries = time.monotonic() + RECONNECT_INTERVAL_S, self._tries + 1
         with contextlib.suppress(OSError):
-            wire = self._wire = ConnectingWire(self._host, self._port, self._key, self._says)
+            wire = self._wire = ConnectingWire(self._host, self._port, self._key, self._identity)
             self._waits_for = wire.events
             self._events.register(wire.socket, self._waits_for)
 
@@ -397,15 +401,15 @@ class _Client:
         self._waits_for = wire.events
         self._events.modify(wire.socket, self._waits_for)
 
-    def _lose(self) -> None:
-        self._agreed = False
+    def _disconnect(self) -> None:
+        self._handshake_done = False
         if self._wire is not None:
             self._wire.close()
             self._wire = None
 
     def close(self) -> None:
         """Close the connection."""
-        self._lose()
+        self._disconnect()
         if "_events" in vars(self):
             self._events.close()
 
@@ -426,7 +430,7 @@ class TcpEnd(_Client):
 
     def __init__(self, address: str, part: int, process: int, life: int) -> None:
         super().__init__(address, part, process)
-        self._number = life * LIFE
+        self._number = life * COUNTS_PER_INCARNATION
 
     def number(self) -> int:
         """Return the sequence number for the next request."""
@@ -472,5 +476,5 @@ class TcpCaller(_Client):
         """Return the next response, None after ``seconds`` without one, or empty bytes if the process has exited."""
         deadline = time.monotonic() + seconds
         while (answer := self.take()) is None and (left := deadline - time.monotonic()) > 0:
-            self._events.poll(min(left, AGAIN))
+            self._events.poll(min(left, RECONNECT_INTERVAL_S))
         return answer

@@ -14,9 +14,9 @@ import ray
 from ray.cluster_utils import Cluster
 
 import rayrdma
-from rayrdma.actors.ray_support.cluster import _small
+from rayrdma.actors.ray_support.cluster import _minimal_ray
 from rayrdma.actors.ray_support.fork_server import ForkServer
-from rayrdma.actors.ray_support.nodes import NAMESPACE, addresses, named, this_machine
+from rayrdma.actors.ray_support.nodes import NAMESPACE, actor_names, addresses, this_node_id
 from tests.actors.leftovers import SHARED_MEMORY, wait_for
 from tests.actors.objects.hosting.test_manager_recovery import shop_in
 
@@ -29,7 +29,7 @@ def empty(shop: Any, nodes: Iterable[str]) -> None:
 
 
 def memory_hosts() -> set[str]:
-    return {name for name in named() if name.startswith("shop/memory-")}
+    return {name for name in actor_names() if name.startswith("shop/memory-")}
 
 
 def is_whole() -> bool:
@@ -45,13 +45,13 @@ def main(storage: Path) -> None:
     birth, hosts = shop._info.spec.birth, memory_hosts()
     wait_for(is_whole, "all replicas")
 
-    empty(shop, [this_machine()])  # the manager's node
+    empty(shop, [this_node_id()])  # the manager's node
     wait_for(lambda: memory_hosts() - hosts and is_whole(), "new memories on that node", 120)
     shop = rayrdma.get_actor("shop")
     assert (shop.sell(1), shop._info.spec.birth) == (2, birth), "the actor has kept running"
 
     empty(shop, addresses())
-    wait_for(lambda: not named(), "the actor's processes to end")
+    wait_for(lambda: not actor_names(), "the actor's processes to end")
     shop = rayrdma.get_actor("shop", storage_path=storage)
     assert shop.sell(1) == 3
     shop.stop()
@@ -60,7 +60,7 @@ def main(storage: Path) -> None:
 def run_on_three_nodes(program: Callable[[Path], None]) -> None:
     os.mkdir(folder := os.environ["RAY_TMPDIR"] + "/ray")
     (server := ForkServer(folder)).start()
-    with _small():
+    with _minimal_ray():
         cluster = Cluster()
         try:
             for _ in range(3):

@@ -6,7 +6,7 @@ import os
 from dataclasses import dataclass
 from typing import Any
 
-from rayrdma.replication.state_machine.context import is_inside
+from rayrdma.replication.state_machine.context import in_replicated_method
 
 UNREADABLE_IN = "RAYRDMA_TEST_UNREADABLE_IN"
 """The environment variable with the pid of that process."""
@@ -21,6 +21,6 @@ class Fragile:
 
 
 def _load(value: int) -> Fragile:
-    if os.environ.get(UNREADABLE_IN) == str(os.getpid()) and not is_inside():
+    if os.environ.get(UNREADABLE_IN) == str(os.getpid()) and not in_replicated_method():
         raise ModuleNotFoundError("No module named 'torch'")
     return Fragile(value)

@@ -17,9 +17,9 @@ from typing import Any
 import pytest
 
 import rayrdma
-from rayrdma.actors.objects.replica.status import NO_PART
+from rayrdma.actors.objects.replica.status import NOT_PARTICIPATING
 from rayrdma.actors.ray_support.cluster import ray_session
-from rayrdma.actors.ray_support.nodes import named
+from rayrdma.actors.ray_support.nodes import actor_names
 from tests.actors.leftovers import SHARED_MEMORY, wait_for
 from tests.actors.objects.hosting.test_manager_recovery import failures, remove_shared_memory, shop_in
 
@@ -60,7 +60,7 @@ def restart_all_on_a_full_dev_shm(shop: Any) -> None:
         wait_for(lambda: len({one.pid for one in shop.status().failures}) == len(pids), "each process to report")
         status = shop.status()
         assert failures(shop)["replica start"].startswith("/dev/shm is full on ")
-        assert {replica.process for replica in status.replicas.values() if replica} == {NO_PART}
+        assert {replica.process for replica in status.replicas.values() if replica} == {NOT_PARTICIPATING}
         assert not status.whole
     healthy(shop)
 
@@ -80,7 +80,7 @@ def main(storage: Path) -> None:
     restart_all_on_a_full_dev_shm(shop)
     assert shop.sell(1) == 3
     remove_shared_memory(shop)
-    wait_for(lambda: not named(), "the actor's processes to end")
+    wait_for(lambda: not actor_names(), "the actor's processes to end")
     restore_on(storage, storage, "No space left on device")
     restore_on(SHARED_MEMORY, storage, "^'shop' (cannot be restored|has no room).*/dev/shm")
     shop = rayrdma.get_actor("shop", storage_path=storage)

@@ -19,7 +19,7 @@ from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redir
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, Sessions
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.transports.local_socket import LocalSocket, LocalSocketClient
 
 _decode = msgspec.msgpack.Decoder(ClientRequest).decode
@@ -56,7 +56,7 @@ class LogDouble:
         self.error: Exception | None = None
         self.delay_s = 0.0
         self.put_aside: list[Command] = []
-        self._sessions = Sessions(ObjectMachine(Journal()), 100, MemorySet(0, (0,)), 1 << 20, 64)
+        self._sessions = Sessions(ActorMachine(Journal()), 100, MemorySet(0, (0,)), 1 << 20, 64)
         self._slot, self._applying = 0, threading.Lock()
         self._socket, self._closed = LocalSocket(self.path, first=1), False
         self._thread = threading.Thread(target=self._serve)

@@ -17,7 +17,7 @@ import ray
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.objects.refs.actor_ref import find
+from rayrdma.actors.objects.refs.actor_ref import find_running_actor
 from rayrdma.actors.ray_support.cluster import ray_session
 from rayrdma.results.quantities import percentile
 from tests.actors.bank import Account
@@ -135,7 +135,7 @@ def costs(count, folder):
     began = time.perf_counter()
     for a, b in zip(accounts, accounts[::-1], strict=True):
         a.send(b, 0)
-    wait_for(lambda: not find(account.status().pool).status().messages.due, "all messages")
+    wait_for(lambda: not find_running_actor(account.status().pool).status().messages.due, "all messages")
     print(f"{count / (time.perf_counter() - began):,.0f} calls a second that each send a message, with its delivery")
     neighbours(accounts, folder)
     if shutil.which("redis-server"):
@@ -149,7 +149,7 @@ def costs(count, folder):
     took, size = time.perf_counter() - began, memory(*(actor.pid() for actor in actors))
     print(f"{ACTORS} x Ray actor: made in {1e3 * took / ACTORS:.0f} ms each, {size / ACTORS / 1e3:,.0f} KB each")
     compare({"each Ray actor in turn": actors, "each Counter in turn": counters})
-    for each in *alone, find(first._actor.status().pool):
+    for each in *alone, find_running_actor(first._actor.status().pool):
         each.stop()
     for actor in actors:
         ray.kill(actor._actor)
@@ -175,7 +175,7 @@ def neighbours(accounts, folder):
             time.sleep(0.002)
         print(f"a neighbour {what}: others wait {longest:.2f} s at the most", flush=True)
         bad.stop()
-    find(accounts[0].status().pool).stop()
+    find_running_actor(accounts[0].status().pool).stop()
 
 
 def stored(count, folder):
@@ -186,7 +186,7 @@ def stored(count, folder):
     last = rayrdma.Counter(f"stored Counter {count - 1}", storage_path=folder)
     assert last.value() == 1
     print(f"their storage is opened in {time.perf_counter() - began:.1f} s")
-    find(last._actor.status().pool).stop()
+    find_running_actor(last._actor.status().pool).stop()
 
 
 def main():

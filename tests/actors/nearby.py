@@ -16,12 +16,12 @@ import pytest
 
 from rayrdma.actors.objects.api.decorator import ReplicatedClass, replicated
 from rayrdma.actors.objects.primitives import base
-from rayrdma.actors.objects.spec.arguments import packed
+from rayrdma.actors.objects.spec.arguments import pack_checked_arguments
 from rayrdma.replication.consensus.entries import Command
-from rayrdma.replication.consensus.interface import NEVER, Moment
+from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 
 
 class Nearby:
@@ -34,15 +34,17 @@ class Nearby:
     """
 
     def __init__(self, state: Any, reads: dict[str, bool], name: str) -> None:
-        self.machine, self._changed = ObjectMachine(state), threading.Condition()
+        self.machine, self._changed = ActorMachine(state), threading.Condition()
         self.ahead_ns = 0
         self.outages: tuple[tuple[int, int], ...] = ()
         self.before: Callable[[str], object] = lambda method: None
         self._sessions, self._answers = count(1), dict[int, bytes]()
         self.client = SimpleNamespace(ask=self._execute_once)
         birth = uuid.uuid4().hex
-        spec = SimpleNamespace(reads=reads, ttl=0, birth=birth, origin=birth, storage=None, pack=packed)
-        callers = SimpleNamespace(one=lambda: contextlib.nullcontext(self), take=lambda: self, release=lambda _: None)
+        spec = SimpleNamespace(reads=reads, ttl=0, birth=birth, origin=birth, storage=None, pack=pack_checked_arguments)
+        callers = SimpleNamespace(
+            borrow=lambda: contextlib.nullcontext(self), take=lambda: self, release=lambda _: None
+        )
         self._info = SimpleNamespace(name=name, address="", addressed=lambda call: call, callers=callers, spec=spec)
         self._router = SimpleNamespace(info=self._info, call=self._route, with_recovery=self._with_recovery)
 
@@ -61,7 +63,7 @@ class Nearby:
     def command(
         self, method: str, arguments: bytes, _: None, event: WaitCall | None, until: float, issued: list[Command]
     ) -> bytes:
-        """Act as `Caller.command`."""
+        """Act as `BlockingSession.command`."""
         issued.append(command := Command(next(self._sessions), 1, 1, method, arguments))
         if event is not None:
             self._wait(event, until)
@@ -74,7 +76,7 @@ class Nearby:
         self.before(method)
         with _as_replica(), self._changed:
             if not session or session not in self._answers:
-                moment = NEVER
+                moment = READ_MOMENT
                 if not self._info.spec.reads.get(method):
                     moment = Moment(time.time_ns() + self.ahead_ns, 0, self.outages)
                     self._changed.notify_all()
@@ -84,7 +86,7 @@ class Nearby:
     def _wait(self, call: WaitCall, until: float) -> None:
         with _as_replica(), self._changed:
             self._changed.wait_for(
-                lambda: digest_of(self.machine.call(call.method, call.arguments, NEVER)) != call.seen,
+                lambda: digest_of(self.machine.call(call.method, call.arguments, READ_MOMENT)) != call.seen,
                 min(until - time.monotonic(), threading.TIMEOUT_MAX),
             )
 
@@ -115,7 +117,7 @@ class Call:
 
 
 def nearby(storage_path: None, pool: str) -> Callable[[type], Any]:
-    """In place of `replicated`, for `ReadyMade`."""
+    """In place of `replicated`, for `Primitive`."""
 
     def decorate(kind: type) -> Any:
         made: ReplicatedClass = replicated()(kind)

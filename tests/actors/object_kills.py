@@ -181,11 +181,11 @@ class ObjectKills:
         replicas = wait_for(lambda: settled(tally), "all replicas, and one of them to lead")
         stops, kind = kind.startswith("stopped "), kind.removeprefix("stopped ")
         if kind == "memory":
-            folder = tally._info.folder()
+            folder = tally._info.log_directory()
             memory = folder.segments.attach(rng.choice(folder.segments.active_set.memories))
         elif kind in ("gateway", "manager"):
             gateways = tally._info.gateways
-            _, _, pid = ray.get((gateways.manager if kind == "manager" else gateways.present()).describe.remote(FORMAT))
+            _, _, pid = ray.get((gateways.manager if kind == "manager" else gateways.current()).describe.remote(FORMAT))
         else:
             pid = rng.choice([replica.pid for replica in replicas if replica.leads == (kind == "leader")])
         time.sleep(rng.random() / 10)  # at no special moment

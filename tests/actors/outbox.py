@@ -5,9 +5,17 @@ from msgspec.msgpack import decode
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import MemorySet, Open
 from rayrdma.replication.consensus.sessions import Sessions
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.outbox_records import ITSELF, MAIL, Collect, FallDue, Message, Receipt, Receive
+from rayrdma.replication.state_machine.outbox_records import (
+    ITSELF,
+    OUTBOX_PREFIX,
+    Collect,
+    FallDue,
+    Message,
+    Receipt,
+    Receive,
+)
 from tests.replication.pool_members import ROOMY, SECOND, Led
 
 
@@ -23,7 +31,7 @@ class Alone(Led):
         return self.ask(method, *args)
 
 
-class Outbox:
+class OutboxHarness:
     """A sender.
 
     Args:
@@ -35,21 +43,21 @@ class Outbox:
             self.led = Led(**load)
             self.origin = self.led.make(value, atomic=atomic)
         else:
-            self.led, self.origin = Alone((AtomicMachine if atomic else ObjectMachine)(value, **load)), ""
+            self.led, self.origin = Alone((AtomicMachine if atomic else ActorMachine)(value, **load)), ""
 
     def call(self, method, *args):
         return self.led.call(self.origin, method, *args)
 
     def wait(self, seconds):
         self.led.time += int(seconds * SECOND)
-        self.call(MAIL, ENCODE(FallDue()))
+        self.call(OUTBOX_PREFIX, ENCODE(FallDue()))
 
     def collect(self, receiver=ITSELF, receipts=(), attempt=1, last=False):
         command = Collect(receiver, receipts, attempt, last=last)
-        return decode(self.call(MAIL, ENCODE(command)), type=list[Message] | None)
+        return decode(self.call(OUTBOX_PREFIX, ENCODE(command)), type=list[Message] | None)
 
     def receive(self, messages):
-        return decode(self.call(MAIL + messages[0].method, ENCODE(Receive("", messages))), type=list[Receipt])
+        return decode(self.call(OUTBOX_PREFIX + messages[0].method, ENCODE(Receive("", messages))), type=list[Receipt])
 
     def deliver(self, seconds=0):
         """Let time pass, and deliver all messages to the actor itself."""

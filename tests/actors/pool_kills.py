@@ -16,7 +16,7 @@ from contextlib import suppress
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.refs.actor_ref import find
+from rayrdma.actors.objects.refs.actor_ref import find_running_actor
 from rayrdma.results.quantities import percentile
 from tests.actors.bank import Account
 from tests.actors.leftovers import wait_for
@@ -60,7 +60,7 @@ class PoolKills:
                 self._over.set()
         for caller in callers:
             caller.result()
-        pool = find(accounts[0].status().pool)
+        pool = find_running_actor(accounts[0].status().pool)
         wait_for(lambda: pool.status().leader and pool.status().messages == rayrdma.MailStatus(), "the last messages")
         assert sum(rayrdma.together(*(one.get for one in accounts))) == MONEY * len(accounts), "money is lost, or twice"
         assert not pool.status().objects.moved, "an object was taken for the cause of a death"

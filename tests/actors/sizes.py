@@ -13,7 +13,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.ray_support.cluster import ray_session
-from rayrdma.benchmarks.compare import DISK
+from rayrdma.benchmarks.compare import DURABLE_DIRECTORY
 from tests.actors.leftovers import wait_for
 from tests.actors.object_kills import settled
 
@@ -92,7 +92,7 @@ def messages():
 
 
 def first_answer(size):
-    with tempfile.TemporaryDirectory(dir=DISK) as folder:
+    with tempfile.TemporaryDirectory(dir=DURABLE_DIRECTORY) as folder:
         with ray_session():
             fill(rayrdma.Dict("shelf", storage_path=folder, shares=None).__setitem__, size)
         began = time.perf_counter()

@@ -11,7 +11,7 @@ import time
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.code.bundle import code_of
+from rayrdma.actors.objects.code.bundle import bundle_class
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import UPGRADE
 from tests.actors.leftovers import wait_for
@@ -54,7 +54,7 @@ class UpgradeKills:
         try:
             wait_for(lambda: tally.count("task") and tally.count("remote task"), "calls of all")
             tally.upgrade(Pairs)
-            codes = [ENCODE(code_of(kind, READS)) for kind in (Counts, Pairs)]
+            codes = [ENCODE(bundle_class(kind, READS)) for kind in (Counts, Pairs)]
             for upgrade in range(UPGRADES):
                 replicas = wait_for(lambda: settled(tally), "all replicas, and one of them to lead")
                 leads = rng.random() < 0.7

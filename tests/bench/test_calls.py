@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from rich.console import Console
 
 from rayrdma.actors.laboratory import call_benchmark
-from rayrdma.actors.laboratory.call_benchmark import Contender, called_actors
+from rayrdma.actors.laboratory.call_benchmark import Contender, actor_contenders
 from rayrdma.benchmarks import calls
-from rayrdma.benchmarks.calls import lose, time_calls
+from rayrdma.benchmarks.calls import measure_kill, time_calls
 from rayrdma.benchmarks.figures import Bench, Figure
 from rayrdma.benchmarks.servers import fields, message, read_number, servers
 from rayrdma.benchmarks.sqlite import sqlite
@@ -25,10 +25,10 @@ from rayrdma.benchmarks.terminal import show_tables
 
 @pytest.fixture
 def runner(monkeypatch: pytest.MonkeyPatch) -> Iterator[asyncio.Runner]:
-    monkeypatch.setattr(calls, "BEFORE", 0.05)
-    monkeypatch.setattr(calls, "AFTER", 0.05)
-    monkeypatch.setattr(calls, "TURNS", 1)
-    monkeypatch.setattr(call_benchmark, "MANY", 20)
+    monkeypatch.setattr(calls, "BEFORE_KILL_S", 0.05)
+    monkeypatch.setattr(calls, "AFTER_KILL_S", 0.05)
+    monkeypatch.setattr(calls, "BURSTS_PER_CONTENDER", 1)
+    monkeypatch.setattr(call_benchmark, "CONCURRENT_CALLS", 20)
     with asyncio.Runner() as runner:
         yield runner
 
@@ -56,7 +56,7 @@ class Fragile:
 @pytest.mark.parametrize(("forgets", "lost"), [(0, 0), (1, 0), (2, 1), (1_000, 999)])
 def test_lost_are_answered_calls_alone(runner: asyncio.Runner, forgets: int, lost: int) -> None:
     counter = Fragile(forgets)
-    gone, wait = lose(Contender("a counter", counter.add, counter.get, counter.kill), runner)
+    gone, wait = measure_kill(Contender("a counter", counter.add, counter.get, counter.kill), runner)
     assert (gone.name, gone.p50) == ("answered calls lost by kill -9: a counter", lost)
     assert gone.bare_p50 is not None
     assert gone.bare_p50 > 1_000
@@ -67,14 +67,14 @@ def test_lost_are_answered_calls_alone(runner: asyncio.Runner, forgets: int, los
 def test_actors_are_called_in_each_way_and_only_the_plain_one_loses_calls(
     on_ray: str, runner: asyncio.Runner, tmp_path: Path
 ) -> None:
-    with called_actors(tmp_path) as actors:
+    with actor_contenders(tmp_path) as actors:
         figures = time_calls(actors, runner, callers=(1, 3), seconds=0.01)
-        lost = [lose(each, runner)[0] for each in actors]
+        lost = [measure_kill(each, runner)[0] for each in actors]
     names = [each.name for each in actors]
     expected = [
         f"{what}, {who}: {name}" for who in ("1 caller", "3 callers") for what in ("a call", "a read") for name in names
     ]
-    expected += [f"{calls.MANY} calls at once: {each.name}" for each in actors if each.add_many]
+    expected += [f"{calls.CONCURRENT_CALLS} calls at once: {each.name}" for each in actors if each.add_many]
     assert [each.name for each in figures] == expected
     assert all(each.p50 > 0 and each.a_second for each in figures)
     assert {each.bare for each in figures} == {None, names[0]}

@@ -1,13 +1,13 @@
 import msgspec
 import pytest
 
-from rayrdma.benchmarks.arena import DECISION, MEMORIES, SETS, Arena
+from rayrdma.benchmarks.arena import DECISION_ROW_NAME, MEMORIES, MEMORY_SETS, ShmFixture
 from rayrdma.benchmarks.bench import shared_memory, simulator
 from rayrdma.benchmarks.carriers import direct_call
 from rayrdma.benchmarks.explorer import explorer
 from rayrdma.benchmarks.figures import Bench, Figure, against, figure
 from rayrdma.benchmarks.log import log
-from rayrdma.clusters.room import processors
+from rayrdma.clusters.capacity import processors
 from rayrdma.protocols import PROTOCOLS
 
 
@@ -50,7 +50,7 @@ def test_decisions_over_shared_memory_are_measured_beside_the_bare_copies() -> N
 @pytest.mark.live
 def test_the_log_is_measured_beside_single_decisions_and_with_two_followers() -> None:
     command, read, rate = log(bursts=3, batches=3)
-    assert command.bare == read.bare == DECISION
+    assert command.bare == read.bare == DECISION_ROW_NAME
     assert min(command.p50, read.p50, rate.p50) > 0
 
 
@@ -63,12 +63,12 @@ def test_the_stages_of_a_direct_call_make_up_all_of_it(on_ray: str) -> None:
 
 @pytest.mark.live
 def test_every_process_of_the_arena_decides_in_two_delays(tmp_path) -> None:  # type: ignore[no-untyped-def]
-    arena = Arena(str(tmp_path))
+    arena = ShmFixture(str(tmp_path))
     for instance in (1, 2):
         processes = arena.processes(instance)
         for process in processes:
             process.begin("v")
-        assert [(p.decision, p.decision_depth) for p in processes] == [("v", 2)] * SETS
+        assert [(p.decision, p.decision_depth) for p in processes] == [("v", 2)] * MEMORY_SETS
         assert all(len(p.memories) == MEMORIES for p in processes)
 
 

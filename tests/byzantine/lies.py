@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from rayrdma.faults.behaviour import Behaviour
-from rayrdma.faults.byzantine.generic import ANOTHER
+from rayrdma.faults.byzantine.generic import CONFLICTING_VALUE
 from rayrdma.model.regions import Value
 from rayrdma.model.signatures import Signed
 from rayrdma.protocols.automaton import EVERYBODY, Input
@@ -63,7 +63,7 @@ class SaysTwoThings(Forger):
 
     async def run(self, value: Value) -> None:
         half = self.plan.half(len(self.process.memories), "memories")
-        for said in (value, ANOTHER):
+        for said in (value, CONFLICTING_VALUE):
             slot = self.attested(said) if said == value or self.rng.random() < 0.7 else Slot(self.message(said))
             memories = self.rng.choice((None, half))
             self.show(self.process.id, slot, memories=memories)
@@ -80,4 +80,4 @@ class ShowsTwoThings(Forger):
         few = (len(memories) - 1) // 2
         await self.a_while()
         self.show(self.process.id, self.attested(value), memories=memories[:few])
-        self.show(self.process.id, self.attested(ANOTHER), memories=memories[-few:])
+        self.show(self.process.id, self.attested(CONFLICTING_VALUE), memories=memories[-few:])

@@ -10,9 +10,9 @@ from rayrdma.faults.byzantine.tampering import backup_of
 from rayrdma.faults.plan import Crash
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import ENCODE
-from rayrdma.model.signatures import REMEMBERED
+from rayrdma.model.signatures import MAX_CACHED_VERIFICATIONS
 from rayrdma.protocols import PBFT, CheapQuorum, FaB, FastAndRobust, PreferentialPaxos, RobustBackupPaxos
-from rayrdma.protocols.broadcast import MESSAGES, book_of, room
+from rayrdma.protocols.broadcast import MAX_MESSAGES_PER_ORIGIN, book_of, origin_budget_bytes
 from rayrdma.protocols.robust_backup import RobustBackup
 from rayrdma.simulator.kernel import World
 from tests.fuzz import Run
@@ -77,11 +77,11 @@ def overgrown(outcome: Run) -> str:
         transmitter = backup_of(own).transmitter
         links = transmitter.links
         within = {
-            "pages": all(len(page) <= MESSAGES for page in links.pages),
-            "messages": all(used <= room(process.n) for used in links._used),
+            "pages": all(len(page) <= MAX_MESSAGES_PER_ORIGIN for page in links.pages),
+            "messages": all(used <= origin_budget_bytes(process.n) for used in links._delivered_bytes),
             "book": len(ENCODE(links.pages)) <= process.regions[book_of(process.id)].register_bytes,
-            "peers": all(len(peer.waiting) + len(peer.right) <= MESSAGES for peer in transmitter.peers),
-            "signatures": len(process.signatures._known) <= REMEMBERED,
+            "peers": all(len(peer.waiting) + len(peer.right) <= MAX_MESSAGES_PER_ORIGIN for peer in transmitter.peers),
+            "signatures": len(process.signatures._known) <= MAX_CACHED_VERIFICATIONS,
         }
         for what, holds in within.items():
             if not holds:

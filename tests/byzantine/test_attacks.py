@@ -13,7 +13,7 @@ import pytest
 
 from rayrdma.faults.behaviour import Behaviour
 from rayrdma.faults.byzantine import attacks_on
-from rayrdma.faults.byzantine.generic import ANOTHER, Silent
+from rayrdma.faults.byzantine.generic import CONFLICTING_VALUE, Silent
 from rayrdma.faults.byzantine.tampering import backup_of
 from rayrdma.faults.byzantine.voting import TwoProposals
 from rayrdma.faults.plan import Byzantine
@@ -112,7 +112,8 @@ SHOWS: dict[str, Callable[[Run], bool]] = {
     ),
     "withholds-set-up": copied,
     "signs-many": lambda outcome: any(
-        brought.value.startswith(ANOTHER) and brought.evidence.leaders is not None for brought in inputs(outcome)
+        brought.value.startswith(CONFLICTING_VALUE) and brought.evidence.leaders is not None
+        for brought in inputs(outcome)
     ),
 }
 """What is to be seen of an attack for which nobody can be blamed."""

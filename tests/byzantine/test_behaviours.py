@@ -11,9 +11,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rayrdma import Experiment
-from rayrdma.faults.behaviour import Behaviour, Facade, Plan
+from rayrdma.faults.behaviour import Behaviour, CollusionPlan, Facade
 from rayrdma.faults.byzantine import BEHAVIOURS
-from rayrdma.faults.byzantine.generic import mutate, nonsense
+from rayrdma.faults.byzantine.generic import mutate, random_garbage
 from rayrdma.faults.plan import Byzantine
 from rayrdma.model.errors import ProtocolError, UsageError
 from rayrdma.model.operations import WRITE
@@ -85,17 +85,17 @@ def test_an_honest_execution_behind_a_facade_is_as_good_as_one_without() -> None
 
 
 def test_colluders_draw_the_same() -> None:
-    one, other = Plan([0, 1], "7"), Plan([0, 1], "7")
+    one, other = CollusionPlan([0, 1], "7"), CollusionPlan([0, 1], "7")
     assert one.half(5) == other.half(5)
     assert len(one.half(5)) == 2
-    assert Plan([0], "8").draw("x").random() != one.draw("x").random()
+    assert CollusionPlan([0], "8").draw("x").random() != one.draw("x").random()
 
 
 def test_a_plan_keeps_no_more_than_it_may() -> None:
-    plan = Plan([0], "0")
-    for _ in range(2 * Plan.KEPT):
+    plan = CollusionPlan([0], "0")
+    for _ in range(2 * CollusionPlan.MAX_KEPT):
         plan.keep(Record())
-    assert len(plan.kept) == Plan.KEPT
+    assert len(plan.kept) == CollusionPlan.MAX_KEPT
 
 
 WIRED = (PBFT, FaB, Paxos)  # the messages of the others are among these
@@ -160,7 +160,7 @@ def test_no_bytes_break_the_reading_of_a_register(region: Any, data: bytes) -> N
 def test_nonsense_fits_a_register_and_a_wire() -> None:
     rng = random.Random(0)
     for _ in range(500):
-        assert len(ENCODE(nonsense(rng))) <= 256
+        assert len(ENCODE(random_garbage(rng))) <= 256
 
 
 def test_the_common_case_needs_no_refusal() -> None:

@@ -9,11 +9,11 @@ import pytest
 
 from rayrdma import Experiment, RunConfig
 from rayrdma.checks.registry import check
-from rayrdma.faults.byzantine import BEHAVIOURS, made_for
+from rayrdma.faults.byzantine import BEHAVIOURS, attacked_protocol_names
 from rayrdma.faults.plan import Byzantine
 from rayrdma.model.errors import UsageError
 from rayrdma.protocols import NAMED
-from rayrdma.simulator.engine import kernel_of
+from rayrdma.simulator.engine import create_kernel
 from rayrdma.simulator.kernel import Kernel, World
 from rayrdma.simulator.run import observe
 from tests.fuzz import schedule
@@ -27,14 +27,16 @@ EVENTS = 1500
 def test_no_pair_ends_with_an_error(name):
     for behaviour in BEHAVIOURS.values():
         if behaviour.attacks and not issubclass(NAMED[name], behaviour.attacks):
-            with pytest.raises(UsageError, match=f"is an attack on {', '.join(made_for(behaviour))}, not on {name}; "):
+            with pytest.raises(
+                UsageError, match=f"is an attack on {', '.join(attacked_protocol_names(behaviour))}, not on {name}; "
+            ):
                 Experiment(name, faults=[Byzantine(0, behaviour)]).scenario()
             continue
         for seed in schedules(1):
             liar = random.Random(f"{seed}/{behaviour.name}").randrange(3)
             scenario, world = Experiment(name, faults=[Byzantine(liar, behaviour)]).scenario(), World()
             for round in seed, seed + 1:  # a liar may use in the second round what it has seen in the first
-                kernel = kernel_of(Kernel, scenario, schedule(round, scenario.n, scenario.memories), round, world)
+                kernel = create_kernel(Kernel, scenario, schedule(round, scenario.n, scenario.memories), round, world)
                 kernel.run(EVENTS)
                 kernel.close()
                 wrong = check(observe(kernel))
@@ -52,4 +54,4 @@ def test_the_manual_says_what_each_behaviour_is_for():
         r"^\| (any|`[^|]*`) \| (`.*`) \|$", (ROOT / "docs/laboratory/byzantine.md").read_text(), re.MULTILINE
     )
     told = {name: re.findall("`(.*?)`", whom) for whom, names in rows for name in re.findall("`(.*?)`", names)}
-    assert told == {name: made_for(behaviour) for name, behaviour in BEHAVIOURS.items()}
+    assert told == {name: attacked_protocol_names(behaviour) for name, behaviour in BEHAVIOURS.items()}

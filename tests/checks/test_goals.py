@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from rayrdma.checks import goals
-from rayrdma.checks.goals import goals_of, met
+from rayrdma.checks.goals import goals_met, goals_of
 from rayrdma.checks.observation import Observation
 from rayrdma.inputs.scenario import Scenario
 from rayrdma.model.operations import CHANGE_PERMISSION, WRITE, Kind
@@ -52,7 +52,7 @@ MEETS: list[tuple[str, list[Event]]] = [
     (goals.HALF_WRITTEN, [*write(0, 0), *write(0, 1, NAK)]),
     (goals.HALF_WRITTEN, [*write(0, 0, NAK), *write(0, 1)]),
     (goals.TOOK_OVER, [*take(1, 0), decided(1, "v1")]),
-    (goals.NOT_BELIEVED, [Refused(0, 1, 0, "a vote that its signer did not sign")]),
+    (goals.PROCESS_REJECTED, [Refused(0, 1, 0, "a vote that its signer did not sign")]),
 ]
 NEARLY: list[tuple[str, list[Event]]] = [
     (goals.LEADER_CHANGED, [decided(1, "v1"), LeaderChanged(0, 1, 1)]),
@@ -72,18 +72,18 @@ NEARLY: list[tuple[str, list[Event]]] = [
 
 @pytest.mark.parametrize(("goal", "trace"), MEETS)
 def test_a_goal_is_met(goal: str, trace: list[Event]) -> None:
-    assert met(observed(trace)) == {goal}
+    assert goals_met(observed(trace)) == {goal}
 
 
 @pytest.mark.parametrize(("goal", "trace"), NEARLY)
 def test_a_goal_is_nearly_met(goal: str, trace: list[Event]) -> None:
-    assert goal not in met(observed(trace))
+    assert goal not in goals_met(observed(trace))
 
 
 def test_the_common_case_meets_none() -> None:
     for protocol in (Paxos, DiskPaxos, ProtectedMemoryPaxos, CheapQuorum):
         for round in simulate(Scenario(protocol, ("v0", "v1", "v2"), 3 if protocol.needs_memories else 0)):
-            assert met(round.observation) == set()
+            assert goals_met(round.observation) == set()
 
 
 def test_goals_are_those_that_a_protocol_can_meet() -> None:
@@ -91,6 +91,6 @@ def test_goals_are_those_that_a_protocol_can_meet() -> None:
     assert goals.DEPOSED not in goals_of(DiskPaxos)
     assert {goals.DEPOSED, goals.TOOK_OVER} <= set(goals_of(ProtectedMemoryPaxos))
     assert goals.TOOK_OVER not in goals_of(FastAndRobust), "nobody takes a permission there, but from the leader"
-    assert goals.NOT_BELIEVED in goals_of(FastAndRobust)
+    assert goals.PROCESS_REJECTED in goals_of(FastAndRobust)
     everything = {goal for protocol in PROTOCOLS.values() for goal in goals_of(protocol)}
     assert everything == {goal for goal, _ in MEETS}

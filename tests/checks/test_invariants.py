@@ -18,7 +18,7 @@ from rayrdma.model.permissions import everyone, exclusive_writer
 from rayrdma.protocols import AlignedPaxos, DiskPaxos, FastPaxos, Paxos, ProtectedMemoryPaxos
 from rayrdma.protocols.disk_paxos import Block
 from rayrdma.protocols.dissemination import Decision
-from rayrdma.protocols.fast_paxos import FAST_ROUND, Proposal, Voted, classic_quorum, fast_quorum, tolerated
+from rayrdma.protocols.fast_paxos import FAST_ROUND, Proposal, Voted, classic_quorum, fast_quorum, max_crashes
 from rayrdma.protocols.paxos import Accept, Accepted, Prepare, Promise, Refused
 from rayrdma.protocols.protected_memory_paxos import Slot
 
@@ -340,7 +340,7 @@ def test_m1_two_writers() -> None:
 def test_quorums_of_fast_paxos_meet_as_they_must(n: int) -> None:
     """n > 2F and n > 2E + F; two classic quorums meet, and two fast ones meet inside every classic one."""
     for e in range((n + 1) // 2):
-        f = tolerated(n, e)
+        f = max_crashes(n, e)
         if f < e:  # more would have to be fast than may crash at all
             continue
         classic, fast = classic_quorum(n, e), fast_quorum(n, e)
@@ -348,5 +348,5 @@ def test_quorums_of_fast_paxos_meet_as_they_must(n: int) -> None:
         assert (classic, fast) == (n - f, n - e)
         assert 2 * classic > n
         assert 2 * fast + classic > 2 * n
-    assert tolerated(n) == (n - 1) // 2
+    assert max_crashes(n) == (n - 1) // 2
     assert fast_quorum(n) == n

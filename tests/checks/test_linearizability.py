@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 from rayrdma.checks import distinct, linearizability, search, specifications
 from rayrdma.checks.history import OK, UNKNOWN, History
-from rayrdma.checks.linearizability import SHOWN, HistoryVerdict, check_linearizability
+from rayrdma.checks.linearizability import MAX_SHOWN_ITEMS, HistoryVerdict, check_linearizability
 from rayrdma.checks.specifications import (
     APPEND,
     COMPARE_AND_SET,
@@ -384,9 +384,9 @@ def test_a_counterexample_is_short() -> None:
     history.invoke("reader", "x", READ)
     history.ok("reader", 99)
     lines = str(check_linearizability(history)).splitlines()
-    assert lines[2].endswith(f", {SHOWN - 2} and {51 - SHOWN} more")
-    assert len(lines) == SHOWN + 5
-    assert lines[-1] == f"    and {50 - SHOWN} more"
+    assert lines[2].endswith(f", {MAX_SHOWN_ITEMS - 2} and {51 - MAX_SHOWN_ITEMS} more")
+    assert len(lines) == MAX_SHOWN_ITEMS + 5
+    assert lines[-1] == f"    and {50 - MAX_SHOWN_ITEMS} more"
 
 
 CHECKERS: dict[str, tuple[ModuleType, list[tuple[str, str]]]] = {

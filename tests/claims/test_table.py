@@ -14,7 +14,7 @@ import rayrdma.studies.claims.measure as measure_module
 from rayrdma import EnvironmentProblem, UsageError
 from rayrdma.studies.claims.bounds import BOUNDS, BoundMeasured
 from rayrdma.studies.claims.cells import NOT_CLAIMED, Cell, Measurements
-from rayrdma.studies.claims.delays import CLAIMED
+from rayrdma.studies.claims.delays import CLAIMED_DELAYS
 from rayrdma.studies.claims.graph_bounds import graph_bounds
 from rayrdma.studies.claims.live import Kill, Latency
 from rayrdma.studies.claims.measure import measure_table
@@ -239,7 +239,7 @@ def test_every_figure_of_the_json_is_on_the_page(whole: Table) -> None:
             assert all(f"{finding.what} {finding.found}" in text for finding in cell.findings)
     for figure in ("27 µs", "440 µs", "830 µs", "2.17 ms", "71.6 ms", "p1: b, p2: b", "61.2 s", "p0@send:2"):
         assert figure in text
-    simulated = sum(bound.schedules for bound in whole.bounds) + 2 * len(CLAIMED)
+    simulated = sum(bound.schedules for bound in whole.bounds) + 2 * len(CLAIMED_DELAYS)
     assert f"{simulated:,} simulated runs" in text
     assert whole.versions["python"] in text
 

@@ -214,7 +214,7 @@ def test_a_protocol_that_misbehaves_is_one_line_and_65(rayrdma: Command, referen
 def test_a_protocol_that_never_gives_way_is_one_line_and_65(
     rayrdma: Command, command: tuple[object, ...], reference: str, line: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(watchdog, "SECONDS", 0.1)
+    monkeypatch.setattr(watchdog, "STEP_TIMEOUT_S", 0.1)
     rayrdma.fails(
         65, ("has not yielded for", "own.py, line", f"in propose: {line}", "process.sleep"), *command, reference
     )

@@ -14,7 +14,7 @@ from types import ModuleType
 import pytest
 
 from rayrdma.__main__ import main as start
-from rayrdma.cli.working import working
+from rayrdma.cli.output import progress_reporter
 from rayrdma.experiment import Experiment
 from tests.cli.command import Command, Finished, environment
 
@@ -99,9 +99,9 @@ def test_our_own_mistake_is_one_line_and_70(
 def test_a_log_is_told_how_far_the_work_is_though_nothing_new_begins(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("rayrdma.cli.working.SILENT_SECONDS", 0.001)
+    monkeypatch.setattr("rayrdma.cli.output.PROGRESS_LOG_INTERVAL_S", 0.001)
     told = ""
-    with working(lines=True) as tell:
+    with progress_reporter(lines=True) as tell:
         tell("counting [all] sheep", 2, 5)
         while "counting [all] sheep (2 of 5 parts done, 0 s)\n" not in told:
             told += capsys.readouterr().err

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.actors.objects.spec.limits import free_memory
+from rayrdma.actors.objects.spec.limits import free_memory_bytes
 from rayrdma.clusters import cgroups
-from rayrdma.clusters.room import bytes_available, processors
+from rayrdma.clusters.capacity import bytes_available, processors
 
 MB = 1 << 20
 Kernel = Callable[[str, str, dict[str, object]], None]
@@ -99,7 +99,7 @@ def test_the_tightest_limit_holds(
     kernel: Kernel, groups: str, mounts: str, files: dict[str, object], megabytes: int, count: int
 ) -> None:
     kernel(groups, mounts, files)
-    assert (bytes_available(), free_memory(shared=False), processors()) == (megabytes * MB, megabytes * MB, count)
+    assert (bytes_available(), free_memory_bytes(shared=False), processors()) == (megabytes * MB, megabytes * MB, count)
 
 
 @pytest.mark.parametrize(("groups", "root"), [("0::/other", "/a"), ("0::/../other", "/"), ("1:name=systemd:/", "/")])

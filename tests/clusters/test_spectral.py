@@ -67,7 +67,7 @@ def test_a_graph_in_parts_has_no_gap_and_no_more_than_half_is_certified() -> Non
 )
 def test_lanczos_is_on_the_safe_side_of_the_whole_spectrum(topology: Topology, monkeypatch: pytest.MonkeyPatch) -> None:
     whole = spectrum(topology)
-    monkeypatch.setattr(spectral, "DENSE", 0)
+    monkeypatch.setattr(spectral, "MAX_DENSE_PROCESSES", 0)
     by_lanczos = spectrum(topology)
     assert by_lanczos.gap <= whole.gap + 1e-6
     assert by_lanczos.lam >= whole.lam - 1e-6

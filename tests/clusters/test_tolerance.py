@@ -190,7 +190,7 @@ def test_a_partition_bound_that_is_too_hard_is_a_certificate_and_the_same_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Used when a protocol starts, so it must not depend on how fast the machine is."""
-    monkeypatch.setattr(tolerance, "NODES", 1)
+    monkeypatch.setattr(tolerance, "MAX_SOLVER_NODES", 1)
     topology = make_topology("random-regular", processes=48, degree=4, seed=1)
     bound = partition_bound(topology)
     assert bound == partition_bound(topology)

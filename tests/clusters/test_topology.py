@@ -10,7 +10,7 @@ import networkx as nx
 import numpy as np
 import pytest
 
-from rayrdma.clusters import generators, room
+from rayrdma.clusters import capacity, generators
 from rayrdma.clusters.topology import TOPOLOGIES, Topology, make_topology
 from rayrdma.model.errors import UsageError
 
@@ -181,7 +181,7 @@ def test_bad_parameters(parameters: dict[str, Any], said: str) -> None:
 
 
 def test_a_graph_too_large_for_the_memory_is_refused_with_the_estimate(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(room, "bytes_available", lambda: 3 << 30)
+    monkeypatch.setattr(capacity, "bytes_available", lambda: 3 << 30)
     with pytest.raises(UsageError) as error:
         make_topology("complete", processes=100_000)
     assert str(error.value) == (
@@ -203,8 +203,8 @@ def test_the_estimate_is_above_what_is_taken() -> None:
 
 
 def test_what_is_free_here_is_a_sensible_number() -> None:
-    assert 2**20 < room.bytes_available() < 2**50
-    assert [room.tell_bytes(count) for count in (5, 2048, 3 << 29)] == ["5.0 bytes", "2.0 KiB", "1.5 GiB"]
+    assert 2**20 < capacity.bytes_available() < 2**50
+    assert [capacity.format_byte_count(count) for count in (5, 2048, 3 << 29)] == ["5.0 bytes", "2.0 KiB", "1.5 GiB"]
 
 
 @pytest.mark.parametrize(

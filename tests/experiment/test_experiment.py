@@ -24,7 +24,7 @@ from rayrdma import (
     Value,
     replay,
 )
-from rayrdma.inputs.reference import refer, resolve
+from rayrdma.inputs.reference import reference_to, resolve
 from rayrdma.protocols.paxos import Paxos
 
 
@@ -126,8 +126,8 @@ def test_progress_is_told_after_each_round() -> None:
 def test_a_class_of_ones_own_is_recorded_by_its_file(tmp_path: Path) -> None:
     result = Experiment(Echo, ["same", "same"], run=RunConfig(storage=tmp_path)).run()
     assert result.verdict == "decided"
-    assert refer(Echo) == f"{inspect.getfile(Echo)}:Echo"
-    assert resolve(refer(Echo)).name == "echo"
+    assert reference_to(Echo) == f"{inspect.getfile(Echo)}:Echo"
+    assert resolve(reference_to(Echo)).name == "echo"
     assert result.folder is not None
     assert replay(f"{result.folder}/replay.json").decisions == {"p0": "same", "p1": "same"}
 

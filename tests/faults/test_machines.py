@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.actors.laboratory.partitions import CutConnection, LiveNetwork
+from rayrdma.actors.laboratory.partitions import LiveNetwork, PartitionedConnection
 from rayrdma.clusters.placement import Placement
 from rayrdma.experiment import Experiment, RunConfig, ScalingConfig, replay
 from rayrdma.faults.network import Network
@@ -19,7 +19,7 @@ from rayrdma.faults.plan import (
     MachineCrash,
     Partition,
     Pause,
-    on_parties,
+    expand_node_faults,
     parse_crashes,
     parse_partitions,
 )
@@ -29,7 +29,7 @@ from rayrdma.model.trace import TookEffect
 from rayrdma.protocols import ProtectedMemoryPaxos
 from rayrdma.results.result import Result
 from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.schedule import Constant, Parted
+from rayrdma.simulator.schedule import Constant, PartitionedSchedule
 from rayrdma.transports.connection import PENDING
 
 LEADER_APART = Partition((("node0",), ("node1", "node2")), 1, 60)
@@ -61,7 +61,7 @@ def test_partitions_and_lost_machines_in_words() -> None:
 
 
 def test_a_machine_stands_for_its_parties() -> None:
-    faults = on_parties([MachineCrash(1, 2), LEADER_APART, Pause(0, 1, 2)], MACHINES)
+    faults = expand_node_faults([MachineCrash(1, 2), LEADER_APART, Pause(0, 1, 2)], MACHINES)
     assert [str(fault) for fault in faults] == ["p1@2", "m1@2", "p0,m0|p1,m1,p2,m2@1-60", "p0@1-2"]
 
 
@@ -121,12 +121,12 @@ def test_a_placement_that_takes_another_number_of_machines() -> None:
 
 def test_what_a_cut_holds_up_and_who_is_not_concerned() -> None:
     network = Network([Partition((("p0", "m0"), ("p1",)), 2, 5), Partition((("p1",), ("m0",)), 2, 5, slow=0.5)])
-    assert [network.late("p0", "p1", now) for now in (1, 2, 4, 5)] == [0, 3, 1, 0]
-    assert network.late("m0", "p1", 3) == 2, "the longer of two"
-    assert network.late("p0", "m0", 3) == network.late("p0", "p2", 3) == 0
+    assert [network.extra_latency("p0", "p1", now) for now in (1, 2, 4, 5)] == [0, 3, 1, 0]
+    assert network.extra_latency("m0", "p1", 3) == 2, "the longer of two"
+    assert network.extra_latency("p0", "m0", 3) == network.extra_latency("p0", "p2", 3) == 0
     assert [network.leader(process, [0, 1, 2], 3) for process in range(3)] == [0, 1, 0]
     one_way = Network(parse_partitions("p0>p1@2-5"))
-    assert (one_way.late("p0", "p1", 3), one_way.late("p1", "p0", 3)) == (2, 0)
+    assert (one_way.extra_latency("p0", "p1", 3), one_way.extra_latency("p1", "p0", 3)) == (2, 0)
     assert [one_way.leader(process, [0, 1], 3) for process in range(2)] == [0, 1]
 
 
@@ -134,7 +134,7 @@ def test_what_a_cut_holds_up_and_who_is_not_concerned() -> None:
 def test_one_way_an_operation_takes_effect_if_its_request_gets_through(cut: str, takes_effect: bool) -> None:
     """In the simulator, and at once or not in the links of live processes. Its answer is late both times."""
     cuts = parse_partitions(cut)
-    schedule = Parted(Constant(), Network(cuts), 0)
+    schedule = PartitionedSchedule(Constant(), Network(cuts), 0)
     kernel = Kernel(ProtectedMemoryPaxos, ["v0"], 1, schedule, cuts, trace=True)
     kernel.run()
     kernel.close()
@@ -145,7 +145,7 @@ def test_one_way_an_operation_takes_effect_if_its_request_gets_through(cut: str,
     network = LiveNetwork(cuts)
     network.begin()
     memory = Mock(**{"post.return_value": ACK})
-    link = CutConnection(memory, network, 0, 0)
+    link = PartitionedConnection(memory, network, 0, 0)
     assert link.post(Mock()) is link.poll() is PENDING
     assert memory.post.called == takes_effect
 

@@ -62,7 +62,7 @@ def test_the_other_quorum_tolerates_all_that_the_graph_can(name: str) -> None:
 def test_a_diagram_shows_who_was_counted() -> None:
     """Answers for different memories are of one phase."""
     outcome = run_on(MMPaxos, ring(5), 0, inputs=values(5), by=Constant())
-    [first, *_] = Trace(outcome.kernel.trace or (), live=False).deciding()
+    [first, *_] = Trace(outcome.kernel.trace or (), live=False).decision_quorums()
     assert len(first.parties) == 3
 
 

@@ -12,9 +12,9 @@ from unittest.mock import patch
 
 import pytest
 
-from rayrdma.storage.epochs import claim
-from rayrdma.storage.files import files_in, run
-from rayrdma.storage.journal_writer import Journal, keep
+from rayrdma.storage.epochs import claim_epoch
+from rayrdma.storage.files import open_storage_files, run_storage_steps
+from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
 
 pytestmark = pytest.mark.machines
 IMAGE_BYTES = 16 << 20
@@ -53,22 +53,22 @@ def disk(tmp_path: Path) -> Iterator[Path]:
 @pytest.mark.parametrize("scheme", ["", "file://"])
 def test_acknowledged_calls_survive_the_death_of_a_leader_and_a_power_loss(disk: Path, scheme: str) -> None:
     place = f"{scheme}{disk}/storage/actor"
-    first, second = files_in(place), files_in(place)
-    run(first, claim("cluster"))
-    run(first, keep(1, 0, b"state"))
-    leader, successor = Journal(1, "leader"), Journal(1, "successor")
-    run(first, leader.begin(0))
-    run(first, leader.store([BATCH]))
+    first, second = open_storage_files(place), open_storage_files(place)
+    run_storage_steps(first, claim_epoch("cluster"))
+    run_storage_steps(first, write_snapshot(1, 0, b"state"))
+    leader, successor = JournalWriter(1, "leader"), JournalWriter(1, "successor")
+    run_storage_steps(first, leader.recover(0))
+    run_storage_steps(first, leader.store([BATCH]))
     with patch("os.fdatasync", side_effect=Killed), pytest.raises(Killed):
-        run(first, leader.store([BATCH]))
+        run_storage_steps(first, leader.store([BATCH]))
     with patch("os.ftruncate"):  # a dead process does not trim its stream
         try:
-            run(second, successor.begin(2))
-            run(second, successor.store([BATCH] * (3 - successor.stored)))
+            run_storage_steps(second, successor.recover(2))
+            run_storage_steps(second, successor.store([BATCH] * (3 - successor.stored)))
             image = Path(shutil.copy(disk.with_suffix(".image"), disk.with_name("rebooted.image")))
         finally:
             first.close()
             second.close()
     with mounted(image) as rebooted:
-        _, stored = run(files_in(f"{scheme}{rebooted}/storage/actor"), claim("next"))
+        _, stored = run_storage_steps(open_storage_files(f"{scheme}{rebooted}/storage/actor"), claim_epoch("next"))
     assert (stored.state, stored.batches) == (b"state", (BATCH,) * 3)

@@ -10,7 +10,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.model.signatures import REMEMBERED, Identity, Signatures, Signed, Signer, Verifier
+from rayrdma.model.signatures import MAX_CACHED_VERIFICATIONS, Identity, Signatures, Signed, Signer, Verifier
 
 SIGNERS = [Signer(process, bytes([process]) * 32) for process in range(3)]
 VERIFIER = Verifier({signer.process: signer.public for signer in SIGNERS})
@@ -88,9 +88,9 @@ def test_what_was_checked_is_not_checked_again() -> None:
 
 def test_a_flood_of_forgeries_takes_no_more_memory_than_it_may() -> None:
     own = signatures(0)
-    for number in range(REMEMBERED + 10):
+    for number in range(MAX_CACHED_VERIFICATIONS + 10):
         assert not own.valid("VAL", Signed(1, "VAL", number, bytes(64)))
-    assert len(own._known) <= REMEMBERED
+    assert len(own._known) <= MAX_CACHED_VERIFICATIONS
 
 
 def test_without_a_seed_keys_are_fresh() -> None:

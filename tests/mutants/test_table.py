@@ -16,7 +16,7 @@ from rayrdma.mutants import MUTANTS
 from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import Mutant, StaleMutant, mutate
 from rayrdma.protocols import disk_paxos
-from rayrdma.simulator.explore.case import PROTOCOL
+from rayrdma.simulator.explore.case import PROTOCOL_ERROR_CHECK
 from rayrdma.studies.mutation_score.score import HARMLESS, MISSED, REFUTED, Score, Verdict
 
 
@@ -29,7 +29,7 @@ def names_of_checks() -> set[str]:
     ]
     texts = [inspect.getsource(module) for module in folder]
     shown = {name for mutant in MUTANTS for name in mutant.shows}
-    return {name for name in shown if any(f'"{name}"' in text for text in texts)} | {PROTOCOL}
+    return {name for name in shown if any(f'"{name}"' in text for text in texts)} | {PROTOCOL_ERROR_CHECK}
 
 
 def test_every_diff_is_part_of_the_whole() -> None:

@@ -15,9 +15,9 @@ from rayrdma.transports.frames import FrameConnection, frame_bytes
 from rayrdma.transports.ray_channel import (
     ChannelEnd,
     ChannelServer,
-    forget_semaphores,
     make_channel,
     this_actor,
+    unlink_semaphores,
 )
 from rayrdma.transports.shm import Segment
 
@@ -43,7 +43,7 @@ class _Memory:
         return replies
 
     def forget(self) -> None:
-        forget_semaphores()
+        unlink_semaphores()
 
     def reset(self, instance: int) -> None:
         self._segment.reset(instance)
@@ -71,7 +71,7 @@ class _Party:
             end = ChannelEnd(requests, ray.get(memory.accept.remote(self._process, requests, this_actor(), here)))
             end.greet()
             ends.append(end)
-        forget_semaphores()
+        unlink_semaphores()
         ray.get([memory.forget.remote() for memory in memories])
         connections = [FrameConnection(end, REGIONS, instance) for end in ends]
         self._party = Party(self._process, connections, open_ledger(self._ledger))

@@ -8,14 +8,23 @@ from typing import Any, ClassVar
 
 import pytest
 
-from rayrdma.checks.broadcast import BROADCAST, COPIES, deliveries, i5_all_deliver_the_same
+from rayrdma.checks.broadcast import BROADCAST, COMMON_BROADCAST_CHECKS, deliveries, i5_all_deliver_the_same
 from rayrdma.faults.behaviour import Behaviour
 from rayrdma.faults.plan import Byzantine, Fault, Pause
 from rayrdma.model.process import Process
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Region, Value
 from rayrdma.model.trace import Noted
-from rayrdma.protocols.broadcast import MESSAGES, Broadcast, Certified, CopyThenScan, Sent, Slot, books, room
+from rayrdma.protocols.broadcast import (
+    MAX_MESSAGES_PER_ORIGIN,
+    Broadcast,
+    Certified,
+    CopyThenScan,
+    Sent,
+    Slot,
+    books,
+    origin_budget_bytes,
+)
 from rayrdma.simulator.schedule import Constant
 from tests.byzantine.attacks import attack
 from tests.byzantine.lies import Forger, SaysTwoThings, ShowsTwoThings
@@ -54,7 +63,7 @@ class Saying(Protocol):
 
 
 def saying(variant: type[Broadcast], says: Sequence[str] = ("one",), speakers: int = 1) -> type[Saying]:
-    checks = BROADCAST if variant is Certified else COPIES
+    checks = BROADCAST if variant is Certified else COMMON_BROADCAST_CHECKS
     return type("Said", (Saying,), {"variant": variant, "says": says, "speakers": speakers, "checks": checks})
 
 
@@ -186,9 +195,9 @@ class SaysTooMuch(Spoken):
 @pytest.mark.parametrize(
     ("says", "taken"),
     [
-        (["word"] * (MESSAGES + 5), MESSAGES),
-        (["x" * 3000] * 6, room(3) // 3006),
-        (["x" * room(3), "word"], 0),  # the second is not taken without the first
+        (["word"] * (MAX_MESSAGES_PER_ORIGIN + 5), MAX_MESSAGES_PER_ORIGIN),
+        (["x" * 3000] * 6, origin_budget_bytes(3) // 3006),
+        (["x" * origin_budget_bytes(3), "word"], 0),  # the second is not taken without the first
     ],
     ids=["too many", "too long", "too long at once"],
 )
@@ -208,8 +217,8 @@ def test_what_is_too_much_was_never_said_and_blocks_nobody(
 
 @pytest.mark.parametrize("variant", VARIANTS)
 def test_a_correct_process_says_no_more_than_others_take(variant: type[Broadcast]) -> None:
-    many = run(saying(variant, ["word"] * (MESSAGES + 5)), 3, 3, 0, by=Constant())
+    many = run(saying(variant, ["word"] * (MAX_MESSAGES_PER_ORIGIN + 5)), 3, 3, 0, by=Constant())
     long = run(saying(variant, ["x" * 3000] * 15), 3, 3, 0, by=Constant())
-    for outcome, count in ((many, MESSAGES), (long, room(3) // 3006)):
+    for outcome, count in ((many, MAX_MESSAGES_PER_ORIGIN), (long, origin_budget_bytes(3) // 3006)):
         assert not outcome.violations(), outcome
         assert [len(delivered(outcome)[process, 0]) for process in range(3)] == [count] * 3

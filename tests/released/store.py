@@ -20,7 +20,8 @@ from rayrdma.replication.packing import pack
 from rayrdma.transports.storage_places import place_of
 
 import rayrdma
-from rayrdma.actors.objects import checkpoints
+from rayrdma.actors.objects.node.dialing import LocalDialer
+from rayrdma.actors.objects.replica import checkpoints
 from tests.actors.leftovers import wait_for
 from tests.actors.objects.persistence.test_storing import log_of, lose
 from tests.actors.relay import Relay
@@ -43,8 +44,8 @@ def store_shop(folder: Path) -> None:
         )  # fmt: skip
         spec = begin_epoch(spec, storage)
         with log_of(spec) as log:
-            replica = LocalReplica(log, spec, partial(log.claim_id, process=0))
-            client = LogClient(log)
+            replica = LocalReplica(log, spec, partial(log.membership.claim_id, process=0))
+            client = LogClient(LocalDialer(log))
             session = client.open("a caller")
             for number in range(1, SOLD + 1):
                 result(client.ask(Command(session, number, number, "sell", pack(("apple", 1)))))

@@ -11,8 +11,8 @@ from contextlib import closing
 from pathlib import Path
 
 from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.benchmarks.log import REPLICAS, SteppedReplica, log_folder
-from rayrdma.simulator.explore.workers import processes
+from rayrdma.benchmarks.log import REPLICAS, SteppedReplica, temporary_log_directory
+from rayrdma.simulator.explore.workers import local_process_pool
 
 WARM = 0.2
 """So much of the day is over before the memory is looked at for the first time."""
@@ -55,14 +55,18 @@ def follow(name: str, id: int, commands: int) -> tuple[int, int]:
 
 def day(commands: int) -> list[tuple[int, int]]:
     """The memory of each replica, in bytes, early in the day and at its end."""
-    with log_folder() as folder, closing(SteppedReplica(folder, 0)) as leader, processes(REPLICAS - 1) as pool:
+    with (
+        temporary_log_directory() as folder,
+        closing(SteppedReplica(folder, 0)) as leader,
+        local_process_pool(REPLICAS - 1) as pool,
+    ):
         scale = Scale(commands)
         leader.open()
         followers = [pool.submit(follow, folder.path.name, id, commands) for id in range(1, REPLICAS)]
         while len(folder.membership.registered()) < REPLICAS:
             time.sleep(0.01)
         while not all(follower.done() for follower in followers):
-            leader.ask(commands)
+            leader.submit_batch(commands)
             leader.step()
             scale.look(leader.count)
         return [scale.end(), *(follower.result() for follower in followers)]

@@ -52,7 +52,7 @@ class Insatiable(Client):
         try:
             os.write(self._answers, struct.pack(TIME, time.monotonic()))
         except BrokenPipeError:
-            self._left = 0
+            self._remaining_requests = 0
         return swapped
 
 

@@ -9,31 +9,43 @@ import cloudpickle
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
 from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, key_of
+from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
 from rayrdma.replication.pools.members import pack_state
-from rayrdma.replication.pools.pool_machine import MAKE, Pool
-from rayrdma.replication.pools.sessions import sessions_of
+from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, Pool
+from rayrdma.replication.pools.sessions import create_sessions
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.methods import READS
+from rayrdma.replication.state_machine.methods import READ_ONLY_MARKER
 
 SECOND, ROOMY = 10**9, 1 << 40
 _origins = count(1)
 
 
 def pooled(kind, ready_made=False):
-    methods = {name: getattr(getattr(kind, name), READS, False) for name in dir(kind) if not name.startswith("_")}
+    methods = {
+        name: getattr(getattr(kind, name), READ_ONLY_MARKER, False) for name in dir(kind) if not name.startswith("_")
+    }
     return ENCODE(PooledClass(cloudpickle.dumps(kind), kind.__name__, methods, ready_made))
 
 
 def making(value, name="", ready_made=False, atomic=False, state_bytes=ROOMY, ttl=0.0):
     """The origin of a new member, and the arguments of the command that makes it."""
     origin, kind = f"{next(_origins):016x}", pooled(type(value), ready_made)
-    known = name or origin, origin, type(value).__name__, "", atomic, state_bytes, ttl, key_of(kind), not ready_made
+    known = (
+        name or origin,
+        origin,
+        type(value).__name__,
+        "",
+        atomic,
+        state_bytes,
+        ttl,
+        pooled_class_key(kind),
+        not ready_made,
+    )
     return origin, (ENCODE(MemberRecord(*known, pack_state(value))), kind)
 
 
 def replica(load=lambda code, alone: cloudpickle.loads(code), **options):
-    return sessions_of(Pool(load, lambda: False, **options), 9, MemorySet(0, (0,)), room=1 << 20, tidy=1 << 20)
+    return create_sessions(Pool(load, lambda: False, **options), 9, MemorySet(0, (0,)), room=1 << 20, tidy=1 << 20)
 
 
 class Led:
@@ -70,7 +82,7 @@ class Led:
 
     def make(self, value, **options):
         origin, arguments = making(value, **options)
-        self.ask(MAKE, *arguments)
+        self.ask(CREATE_MEMBER, *arguments)
         return origin
 
     def follower(self, **options):

@@ -19,11 +19,11 @@ from rayrdma.model.trace import Crashed, Decided, Delivered, Event, Issued, Note
 from rayrdma.protocols import PROTOCOLS
 from rayrdma.protocols.protected_memory_paxos import SLOTS, ProtectedMemoryPaxos, Slot
 from rayrdma.results.diagram import page
+from rayrdma.results.diagram.exchanges import messages_of
 from rayrdma.results.diagram.layout import lay_out
 from rayrdma.results.diagram.quorums import Trace
 from rayrdma.results.diagram.shapes import Layout, Mark
-from rayrdma.results.diagram.story import messages_of
-from rayrdma.results.diagram.timeline import MOST_EVENTS, aligned, window
+from rayrdma.results.diagram.timeline import MAX_DRAWN_EVENTS, align_clocks, window
 from tests.fuzz import Run, run
 from tests.scripted import Scripted
 
@@ -41,7 +41,7 @@ def laid_out(of: Run | Observation) -> Layout:
     observation = of.observation if isinstance(of, Run) else of
     live = observation.trace is None
     trace = Trace(observation.log if observation.trace is None else observation.trace, live)
-    return lay_out(observation, trace, trace.deciding())
+    return lay_out(observation, trace, trace.decision_quorums())
 
 
 def live_log(of: Run) -> Observation:
@@ -73,7 +73,7 @@ def test_every_operation_and_message_has_its_arrows() -> None:
     for name, seed in (("protected-memory-paxos", 3), ("paxos", 2), ("disk-paxos", 5)):
         played = run(PROTOCOLS[name], 3, 3 if PROTOCOLS[name].needs_memories else 0, seed)
         trace = played.kernel.trace
-        assert len(trace or ()) <= MOST_EVENTS, "else not all of it is drawn"
+        assert len(trace or ()) <= MAX_DRAWN_EVENTS, "else not all of it is drawn"
         arrows = [arrow for stroke in laid_out(played).strokes for arrow in stroke.arrows]
         arrived = [arrow.kind for arrow in arrows if not arrow.open]
         to_others = [
@@ -232,15 +232,17 @@ def test_of_a_long_trace_the_part_around_the_decisions_is_drawn() -> None:
     events.insert(1500, Decided(500, 0, "v", 2))
     observation = Observation(ProtectedMemoryPaxos, 2, 3, ProtectedMemoryPaxos.regions(2), ("v", "w"), [], trace=events)
     first, last = window(events)
-    assert last - first == MOST_EVENTS
+    assert last - first == MAX_DRAWN_EVENTS
     assert first < 1500 < last < 1600
     text = page(observation)
-    assert f"The trace has 3,001 events; the diagram shows {MOST_EVENTS:,} of them, {first + 1:,} to {last:,}" in text
+    assert (
+        f"The trace has 3,001 events; the diagram shows {MAX_DRAWN_EVENTS:,} of them, {first + 1:,} to {last:,}" in text
+    )
     assert len(text) < 600_000
-    assert window(events[:MOST_EVENTS]) == (0, MOST_EVENTS)
-    assert window(events, focus=1200) == (1241 - MOST_EVENTS, 1241), "what is to be seen"
-    assert window(events, focus=3) == (0, MOST_EVENTS)
-    assert window(events[1501:]) == (1500 - MOST_EVENTS, 1500), "nobody decided: the end"
+    assert window(events[:MAX_DRAWN_EVENTS]) == (0, MAX_DRAWN_EVENTS)
+    assert window(events, focus=1200) == (1241 - MAX_DRAWN_EVENTS, 1241), "what is to be seen"
+    assert window(events, focus=3) == (0, MAX_DRAWN_EVENTS)
+    assert window(events[1501:]) == (1500 - MAX_DRAWN_EVENTS, 1500), "nobody decided: the end"
 
 
 def test_of_many_parties_those_that_do_something_have_lanes() -> None:
@@ -281,7 +283,7 @@ def test_clocks_that_differ_are_set_right() -> None:
         msgspec.structs.replace(event, time=event.time - 40) if getattr(event, "process", 0) == 1 else event
         for event in live_log(take_over()).log
     ]
-    log, corrected = aligned(sorted(slow, key=lambda event: event.time))
+    log, corrected = align_clocks(sorted(slow, key=lambda event: event.time))
     assert list(corrected) == [1]
     assert 0 < corrected[1] <= 40.1
     for message in messages_of(log):
@@ -290,7 +292,7 @@ def test_clocks_that_differ_are_set_right() -> None:
     text = page(live_log_of(slow))
     assert f"p1 by {corrected[1]:.3g} s" in text
     right = live_log(take_over()).log
-    assert aligned(right) == (list(right), {})
+    assert align_clocks(right) == (list(right), {})
 
 
 def test_a_process_that_left_no_trace_is_named() -> None:

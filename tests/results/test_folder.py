@@ -21,7 +21,7 @@ def test_names_of_one_second_do_not_collide(tmp_path: Path) -> None:
 def _make(storage: Path) -> str:
     folder = RunFolder(storage, "paxos")
     folder.write("result.json", b"{}")
-    folder.become_latest()
+    folder.mark_latest()
     return str(folder.path)
 
 
@@ -38,9 +38,9 @@ def test_latest_appears_when_it_is_said_and_then_moves_on(tmp_path: Path) -> Non
     first, second = RunFolder(tmp_path, "paxos"), RunFolder(tmp_path, "paxos")
     latest = tmp_path / "paxos" / "latest"
     assert not latest.is_symlink()
-    first.become_latest()
+    first.mark_latest()
     assert latest.resolve() == first.path.resolve()
-    second.become_latest()
+    second.mark_latest()
     assert latest.resolve() == second.path.resolve()
 
 

@@ -19,7 +19,7 @@ from tests.scripted import Scripted
 
 
 def sentences(of: Run) -> list[str]:
-    return [str(each) for each in Trace(of.kernel.trace or (), live=False).deciding()]
+    return [str(each) for each in Trace(of.kernel.trace or (), live=False).decision_quorums()]
 
 
 @pytest.mark.parametrize(
@@ -57,7 +57,7 @@ def test_whatever_the_schedule_exactly_a_quorum_is_counted(protocol: str, quorum
     of = PROTOCOLS[protocol]
     for seed in range(30):
         played = run(of, of.usual_processes, 3 if of.needs_memories else 0, seed)
-        for each in Trace(played.kernel.trace or (), live=False).deciding():
+        for each in Trace(played.kernel.trace or (), live=False).decision_quorums():
             answered = [exchange.responded for exchange in each.exchanges]
             answered += [message.delivered for message in each.messages]
             assert each.told_by is not None or len(each.parties) == quorum, f"seed {seed}: {each}"
@@ -77,7 +77,7 @@ def disagreeing(name: str, seeds: int = 400) -> Run:
 def test_of_two_that_disagree_both_quorums_and_what_they_share_are_told() -> None:
     played = disagreeing("disk-paxos: a disk is read before it is written")
     trace = Trace(played.kernel.trace or (), live=False)
-    differing = disagreement(trace.deciding())
+    differing = disagreement(trace.decision_quorums())
     assert differing is not None
     one, other = differing
     (shared,) = set(one.parties) & set(other.parties)
@@ -101,14 +101,14 @@ def test_a_nak_that_was_counted_is_told() -> None:
 
 def test_what_a_trace_does_not_tell_is_not_guessed() -> None:
     alone: list[Event] = [Decided(0, 0, "a", 0)]
-    (of_itself,) = Trace(alone, live=False).deciding()
+    (of_itself,) = Trace(alone, live=False).decision_quorums()
     assert of_itself.unknown == "it had received no response and no message"
     assert "the trace does not show its quorum" in str(of_itself)
     later: list[Event] = [Delivered(1, 0, 1, "hello"), Decided(3, 0, "a", 0)]
-    assert Trace(later, live=False).deciding()[0].unknown
+    assert Trace(later, live=False).decision_quorums()[0].unknown
     deeper: list[Event] = [
         Issued(0, 0, 0, 1, CHANGE_PERMISSION, "r", 0, None),
         Responded(2, 0, 0, 1, ACK, 2),
         Decided(2, 0, "a", 5),
     ]
-    assert "5 delays deep" in Trace(deeper, live=False).deciding()[0].unknown
+    assert "5 delays deep" in Trace(deeper, live=False).decision_quorums()[0].unknown

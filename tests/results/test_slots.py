@@ -7,13 +7,13 @@ from dataclasses import replace
 
 import msgspec
 
-from rayrdma.model.operations import READS
+from rayrdma.model.operations import READ_KINDS
 from rayrdma.model.trace import Decided, TookEffect
 from rayrdma.replication.harness.replicated_log import ReplicatedLog
 from rayrdma.results.diagram import page
 from rayrdma.results.diagram.layout import lay_out
 from rayrdma.results.diagram.quorums import Trace
-from rayrdma.results.diagram.slots import without_vain_looks
+from rayrdma.results.diagram.slots import without_idle_reads
 from rayrdma.simulator.schedule import Constant
 from tests.fuzz import Run, run
 
@@ -40,9 +40,9 @@ def test_each_slot_is_told_with_its_commands_and_who_had_acknowledged_it() -> No
 
 def test_decisions_are_labelled_with_their_slot_and_clients_as_such() -> None:
     played = steady()
-    events, _ = without_vain_looks(played.kernel.trace or ())
+    events, _ = without_idle_reads(played.kernel.trace or ())
     trace = Trace(events, live=False)
-    layout = lay_out(played.observation, trace, trace.deciding())
+    layout = lay_out(played.observation, trace, trace.decision_quorums())
     assert [lane.party for lane in layout.lanes if "client" in lane.remarks] == ["p3", "p4"]
     first = next(label for label in layout.labels if label.kind == "event" and label.process == 0)
     assert first.text.startswith("slot 1 decided")
@@ -52,12 +52,12 @@ def test_decisions_are_labelled_with_their_slot_and_clients_as_such() -> None:
 
 def test_only_looks_that_find_nothing_new_are_left_out() -> None:
     whole = steady().kernel.trace or ()
-    events, vain = without_vain_looks(whole)
+    events, vain = without_idle_reads(whole)
     effects = [event for event in whole if isinstance(event, TookEffect)]
     kept = [event for event in events if isinstance(event, TookEffect)]
     assert len(effects) - len(kept) == vain > 0
-    assert [event for event in kept if event.operation not in READS] == [
-        event for event in effects if event.operation not in READS
+    assert [event for event in kept if event.operation not in READ_KINDS] == [
+        event for event in effects if event.operation not in READ_KINDS
     ]
 
 

@@ -22,9 +22,9 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Record, Region, Value
 from rayrdma.model.trace import Event
 from rayrdma.results.diagram import page
-from rayrdma.results.diagram.walk.knowledge import SECTIONS
+from rayrdma.results.diagram.walk.state_table import SECTIONS
 from rayrdma.results.diagram.walk.steps import Offer, Walk
-from rayrdma.results.finding import keep
+from rayrdma.results.finding import record_finding
 from rayrdma.results.result import Result
 from rayrdma.simulator.explore.hunt import Finding
 from rayrdma.simulator.explore.play import read_play
@@ -202,7 +202,7 @@ def test_a_play_that_was_made_is_walked_again_and_so_is_its_replay(tmp_path: Pat
     chosen = ["omega names p1 to p1", "p0 crashes"]
     told = read_play(play(walk, 1, *chosen, "and so on"))
     assert told.case.scenario.inputs == ('</script> # "a"', "b  \u2028\xa0", "c")
-    result = keep(Finding.of(told.case, told.run()), tmp_path)
+    result = record_finding(Finding.of(told.case, told.run()), tmp_path)
     again = of_result(result)
     assert (again.why, again.headers[:4], again.lines[:3]) == ("", walk.headers[:4], [walk.lines[0], *chosen])
     assert "p1 -> m0: permission slots" in offered(again, 2), "what a choice set off"

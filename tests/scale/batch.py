@@ -10,13 +10,13 @@ from typing import Any
 import numpy as np
 
 from rayrdma.simulator.batch.population import Population
-from rayrdma.simulator.batch.rounds import BatchRun, Here, ShardsLost, run_rounds
+from rayrdma.simulator.batch.rounds import BatchRun, LocalShards, ShardsLost, run_rounds
 from rayrdma.simulator.batch.shard import Setting, Shard
 
 from .naive import Graph
 
 
-class Listening(Here):
+class Listening(LocalShards):
     """Keeps the votes with which every phase began and what its steps returned, of all shards one after the other.
 
     Args:

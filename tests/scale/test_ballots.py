@@ -18,7 +18,7 @@ from rayrdma.model.trace import Decided, Delivered, Sent
 from rayrdma.protocols.mm_paxos import AcceptedBy, MMPaxos, Promised
 from rayrdma.protocols.paxos import Accept
 from rayrdma.simulator.batch import kernels
-from rayrdma.simulator.batch.ballots import answers, decide
+from rayrdma.simulator.batch.ballots import decide, ordered_responses
 from rayrdma.simulator.batch.population import Population
 from rayrdma.simulator.batch.shard import toss
 from rayrdma.simulator.kernel import Kernel
@@ -70,7 +70,9 @@ class InThatOrder(Constant):
         if asks and number == 0:
             return 1
         if phase not in self._orders:
-            pairs = zip(*(each.tolist() for each in answers(self._population, self._seed, phase)), strict=True)
+            pairs = zip(
+                *(each.tolist() for each in ordered_responses(self._population, self._seed, phase)), strict=True
+            )
             self._orders[phase] = {pair: position for position, pair in enumerate(pairs)}
         return 1 + self._orders[phase].get((process, spoken[number - asks]), 0)
 

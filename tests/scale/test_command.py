@@ -6,7 +6,7 @@ import re
 
 import pytest
 
-from rayrdma.clusters import room
+from rayrdma.clusters import capacity
 from tests.cli.command import Command
 from tests.cli.conftest import rayrdma
 
@@ -78,7 +78,7 @@ def test_what_does_not_fit_into_memory_is_refused_with_the_estimate(
     finished = rayrdma(*RUN, "--processes", "1000000000", "--degree", "16")
     assert finished.code == 64
     assert "1,000,000,000 processes" in finished.said()
-    monkeypatch.setattr(room, "bytes_available", lambda: 100_000)
+    monkeypatch.setattr(capacity, "bytes_available", lambda: 100_000)
     finished = rayrdma(*RUN)
     assert finished.code == 64
     assert re.fullmatch(

@@ -23,7 +23,7 @@ Heard = tuple[npt.NDArray[np.int32], ...]
 class HearsByHand(Shard):
     """Hears as `naive` does, so that one can make mistakes in it."""
 
-    def _listen(self, phase: int, messages: Votes) -> Heard:
+    def _receive(self, phase: int, messages: Votes) -> Heard:
         rows = [self._hear_one(phase, int(process), messages) for process in self.processes]
         taken, represented, counts = zip(*rows, strict=True)
         return np.array(taken, np.int32), np.array(represented, np.int32), np.array(counts, np.int32)

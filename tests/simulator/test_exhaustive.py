@@ -17,7 +17,7 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Region
 from rayrdma.mutants.mutant import Mutant
 from rayrdma.protocols import CheapQuorum, DiskPaxos, MMPaxos, Paxos, ProtectedMemoryPaxos
-from rayrdma.simulator.explore.draw import KINDS, Shape
+from rayrdma.simulator.explore.draw import EXPLORED_FAULT_KINDS, Shape
 from rayrdma.simulator.explore.exhaustive.exhaust import exhaust, rerun, scenarios_of
 from rayrdma.simulator.explore.exhaustive.space import Path, Traversal
 from rayrdma.simulator.explore.exhaustive.symmetry import Asymmetric
@@ -48,7 +48,7 @@ def outcomes(system: StateGraph, symmetric: bool = False) -> tuple[Traversal, se
         return False
 
     walk = Traversal(system, seen, symmetric)
-    walk.go_on()
+    walk.advance()
     assert walk.space.finished
     return walk, found
 
@@ -266,10 +266,10 @@ def test_bounds_that_make_no_sense(bounds: dict[str, int], says: str) -> None:
 
 
 def test_liars_lie_where_they_may() -> None:
-    assert len(scenarios_of(CheapQuorum, KINDS, Shape(3, 1))) > 20
+    assert len(scenarios_of(CheapQuorum, EXPLORED_FAULT_KINDS, Shape(3, 1))) > 20
     assert len(scenarios_of(CheapQuorum, ("crash",), Shape(3, 1))) == 1
 
 
 def test_on_a_graph_of_memories_a_mistake_shows() -> None:
     wrong = known("mm-paxos: the value that was accepted is not adopted")
-    assert exhaust(scenarios_of(wrong.build(), KINDS, Shape(2, 2)), Bounds(preemptions=0)).findings
+    assert exhaust(scenarios_of(wrong.build(), EXPLORED_FAULT_KINDS, Shape(2, 2)), Bounds(preemptions=0)).findings

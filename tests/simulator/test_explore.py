@@ -19,7 +19,7 @@ from rayrdma.protocols import PROTOCOLS, DiskPaxos, Paxos, ProtectedMemoryPaxos
 from rayrdma.simulator import watchdog
 from rayrdma.simulator.explore import hunt as hunting
 from rayrdma.simulator.explore import search
-from rayrdma.simulator.explore.draw import KINDS, STRATEGIES, Shape, draw, shapes_of
+from rayrdma.simulator.explore.draw import EXPLORED_FAULT_KINDS, STRATEGIES, Shape, draw, shapes_of
 from rayrdma.simulator.explore.hunt import Finding, Tally, hunt
 from rayrdma.simulator.explore.search import Budget, Search
 from rayrdma.simulator.explore.shrink import shrink, size
@@ -111,7 +111,7 @@ def test_what_should_happen_sometimes_happens(protocol: type[Protocol]) -> None:
 
 def test_a_finding_is_kept_where_other_runs_have_no_end(monkeypatch: pytest.MonkeyPatch) -> None:
     """Of one disk, a minority is none: a wait for it is over at once, again and again."""
-    monkeypatch.setattr(watchdog, "SECONDS", 0.1)
+    monkeypatch.setattr(watchdog, "STEP_TIMEOUT_S", 0.1)
     protocol = next(mutant for mutant in MUTANTS if mutant.name == "a minority of disks will do").build()
     shape = Shape(3, 1)
 
@@ -132,7 +132,7 @@ def test_a_finding_is_kept_where_other_runs_have_no_end(monkeypatch: pytest.Monk
 
 
 def test_what_shows_by_its_own_delays_alone_is_told_by_its_seed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(hunting, "by_choices", lambda drawn, course: None)
+    monkeypatch.setattr(hunting, "reproduce_from_choices", lambda drawn, course: None)
     protocol = next(mutant for mutant in MUTANTS if mutant.name == "a minority of acks decides").build()
     told = explore(protocol, "5000", jobs=1)
     assert told.violations == 1
@@ -157,11 +157,11 @@ def test_kinds_of_faults_are_on_in_some_runs_and_off_in_others(protocol: type[Pr
         "lost-completion": lambda fault: isinstance(fault, LostCompletion),
         "clock-skew": lambda fault: isinstance(fault, ClockSkew),
     }
-    assert {*planned, "partition", "restart"} == set(KINDS)
+    assert {*planned, "partition", "restart"} == set(EXPLORED_FAULT_KINDS)
     never = {"restart"} if protocol.byzantine else {"restart", "byzantine"}  # none of these recovers
     if protocol.needs_graph or not protocol.needs_memories:
         never |= {"memory-crash", "lost-completion"}
-    for kind in KINDS:
+    for kind in EXPLORED_FAULT_KINDS:
         some = sum(kind in one.kinds for one in draws)
         assert (some == 0) == (kind in never), kind
         assert some < len(draws), kind

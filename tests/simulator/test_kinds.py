@@ -14,16 +14,16 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.model.stable import Stable
 from rayrdma.model.trace import LeaderChanged, Restarted
 from rayrdma.protocols import PBFT, PROTOCOLS, AlignedPaxos, DiskPaxos, ProtectedMemoryPaxos
-from rayrdma.results.finding import keep
+from rayrdma.results.finding import record_finding
 from rayrdma.simulator.explore.case import Case
-from rayrdma.simulator.explore.choosers import Chaos, CutOff, Patience, RandomWalk
+from rayrdma.simulator.explore.choosers import AdversarialPrefix, LateTimers, PartitionChooser, RandomWalk
 from rayrdma.simulator.explore.draw import Draw, draw
-from rayrdma.simulator.explore.hunt import by_choices, hunt
-from rayrdma.simulator.explore.pending import TIMER, way_of, what
+from rayrdma.simulator.explore.hunt import hunt, reproduce_from_choices
+from rayrdma.simulator.explore.pending import TIMER, describe_pending, route_of
 from rayrdma.simulator.explore.shrink import shrink
 from rayrdma.simulator.process import SimulatedProcess
 from rayrdma.simulator.schedule import Jitter, OmegaOutput
-from rayrdma.simulator.stepper import Chooser, Entry, first
+from rayrdma.simulator.stepper import Chooser, Entry, choose_first
 from tests.protocols.published import Durable
 from tests.simulator.hidden import (
     TakesSilenceForDeath,
@@ -59,8 +59,8 @@ def test_nothing_goes_across_a_partition_before_it_heals(protocol: type[Protocol
     healed = other_way = 0
     for seed in range(20):
         seen: Seen = []
-        partition = CutOff(RandomWalk(f"{seed}"), side, both, begins, ends)
-        course = case(protocol).run(Chaos(watched(partition, seen), 100))
+        partition = PartitionChooser(RandomWalk(f"{seed}"), side, both, begins, ends)
+        course = case(protocol).run(AdversarialPrefix(watched(partition, seen), 100))
         assert (course.wrong, course.ended) == ((), True), seed
         for pending, chosen in seen[begins:ends]:
             if crosses(chosen, side, both):
@@ -72,7 +72,7 @@ def test_nothing_goes_across_a_partition_before_it_heals(protocol: type[Protocol
 
 
 def crosses(entry: Entry, side: set[str], both: bool) -> bool:
-    way = way_of(entry)
+    way = route_of(entry)
     return way is not None and ((way[0] in side) > (way[1] in side) or (both and (way[0] in side) < (way[1] in side)))
 
 
@@ -84,18 +84,18 @@ def test_time_outs_come_early_in_some_runs_and_late_in_others() -> None:
         found = []
         for seed in range(40):
             seen: Seen = []
-            course = Case(scenario, stabilises=200).run(Chaos(watched(chooser(f"{seed}"), seen), 100))
+            course = Case(scenario, stabilises=200).run(AdversarialPrefix(watched(chooser(f"{seed}"), seen), 100))
             assert (course.wrong, course.ended) == ((), True), seed
             found.append(sum(is_timer(chosen) and not all(map(is_timer, pending)) for pending, chosen in seen))
         return found
 
-    alone, patient = early(RandomWalk), early(lambda seed: Patience(RandomWalk(seed), seed))
+    alone, patient = early(RandomWalk), early(lambda seed: LateTimers(RandomWalk(seed), seed))
     assert min(alone) > sorted(patient)[len(patient) // 4]
     assert min(alone) < sorted(patient)[-len(patient) // 4]
 
 
 def is_timer(entry: Entry) -> bool:
-    return what(entry)[0] == TIMER
+    return describe_pending(entry)[0] == TIMER
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS.values(), ids=lambda protocol: protocol.name)
@@ -145,7 +145,7 @@ def wrong(draws: Iterable[Draw], check: str) -> list[Draw]:
     for one in draws:
         course = one.run()
         if any(violation.check == check for violation in course.wrong):
-            finding = by_choices(one, course)
+            finding = reproduce_from_choices(one, course)
             assert finding is not None
             assert finding.case.follow(finding.choices).wrong == finding.wrong
             found.append(one)
@@ -184,7 +184,7 @@ def test_wrong_clocks_show_who_trusts_them() -> None:
 def test_what_is_found_is_kept_and_replayed(protocol: type[Protocol], strategy: str, kind: str, tmp_path: Path) -> None:
     [finding] = hunt(protocol, range(1000), strategy, [kind], only=["agreement"]).findings.values()
     assert finding is not None
-    kept = keep(shrink(finding), tmp_path)
+    kept = record_finding(shrink(finding), tmp_path)
     assert kept is not None
     assert kept.folder is not None
     again = replay(Path(kept.folder) / "replay.json")
@@ -195,14 +195,14 @@ def test_omega_is_not_accurate_before_the_chaos_ends() -> None:
     """Neither at the time that was planned, nor because a crash is noticed after that. It has 8 events or more."""
     scenario = Scenario(ProtectedMemoryPaxos, ("a", "b", "c"), 3, (Crash(process=0, at=2.0),))
     for seed in range(50):
-        chaos = Case(scenario, stabilises=1, events=7).run(Chaos(RandomWalk(f"{seed}"), 7))
+        chaos = Case(scenario, stabilises=1, events=7).run(AdversarialPrefix(RandomWalk(f"{seed}"), 7))
         assert chaos.observation is not None
         assert not any(isinstance(event, LeaderChanged) for event in chaos.observation.trace or ()), seed
 
 
 def test_what_is_held_back_comes_if_there_is_nothing_else() -> None:
     everything = {"p0", "p1", "p2"}
-    course = case(ProtectedMemoryPaxos).run(CutOff(first, everything, both=True, begins=0, ends=10**6))
+    course = case(ProtectedMemoryPaxos).run(PartitionChooser(choose_first, everything, both=True, begins=0, ends=10**6))
     assert course.ended
     assert course.observation is not None
     assert len(course.observation.decisions) == 3

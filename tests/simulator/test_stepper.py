@@ -17,7 +17,7 @@ from rayrdma.protocols import PROTOCOLS, DiskPaxos, ProtectedMemoryPaxos
 from rayrdma.simulator.kernel import Kernel
 from rayrdma.simulator.run import observe
 from rayrdma.simulator.schedule import Adversary, Constant, OmegaOutput, Schedule
-from rayrdma.simulator.stepper import Chooser, Follow, Given, Stepper, Trail, first
+from rayrdma.simulator.stepper import Chooser, ReplayChoices, ReplayEventOrder, ScriptedOmega, Stepper, choose_first
 
 EVENT_LIMIT = 3_000
 ALL = pytest.mark.parametrize("protocol", PROTOCOLS.values(), ids=lambda protocol: protocol.name)
@@ -34,8 +34,8 @@ def made(engine: type[Kernel], protocol: type[Protocol], schedule: Schedule, fau
 def stepped(
     choose: Chooser, protocol: type[Protocol], schedule: Schedule | None = None, faults: Sequence[Fault] = ()
 ) -> Stepper:
-    stepper: Stepper = made(Stepper, protocol, schedule or Given(), faults)
-    stepper.run_by(choose, EVENT_LIMIT)
+    stepper: Stepper = made(Stepper, protocol, schedule or ScriptedOmega(), faults)
+    stepper.run_with_chooser(choose, EVENT_LIMIT)
     stepper.close()
     return stepper
 
@@ -55,7 +55,7 @@ def test_choosing_the_first_again_and_again_is_the_common_case(protocol: type[Pr
     kernel = made(Kernel, protocol, Constant())
     kernel.run()
     kernel.close()
-    stepper = stepped(first, protocol)
+    stepper = stepped(choose_first, protocol)
     assert stepper.choices == []
     assert encode_trace(trace(stepper)) == encode_trace(trace(kernel))
 
@@ -74,30 +74,30 @@ def test_the_choices_make_the_same_run_again(protocol: type[Protocol]) -> None:
     for seed in range(2):
         stepper = stepped(walk(seed), protocol)
         assert not stepper.choices or stepper.choices[-1] > 0
-        again = stepped(Follow(stepper.choices), protocol)
+        again = stepped(ReplayChoices(stepper.choices), protocol)
         assert encode_trace(trace(again)) == encode_trace(trace(stepper)), seed
 
 
 def test_what_a_schedule_did_can_be_told_by_choices() -> None:
     for seed in range(20):
         schedule = Adversary(seed, 3, 3)
-        by = stepped(first, DiskPaxos, schedule)
-        given = Given(schedule.leaderships(), schedule.stabilises)
-        told = stepped(Trail(by.numbers), DiskPaxos, given)
+        by = stepped(choose_first, DiskPaxos, schedule)
+        given = ScriptedOmega(schedule.leaderships(), schedule.stabilises)
+        told = stepped(ReplayEventOrder(by.numbers), DiskPaxos, given)
         assert told.numbers == by.numbers, seed
         assert [(d.process, d.value) for d in told.decisions] == [(d.process, d.value) for d in by.decisions], seed
-        again = stepped(Follow(told.choices), DiskPaxos, given)
+        again = stepped(ReplayChoices(told.choices), DiskPaxos, given)
         assert encode_trace(trace(again)) == encode_trace(trace(told)), seed
 
 
 def test_choices_that_fit_no_more_are_the_common_case() -> None:
-    assert trace(stepped(Follow([1000] * 10), DiskPaxos)) == trace(stepped(first, DiskPaxos))
+    assert trace(stepped(ReplayChoices([1000] * 10), DiskPaxos)) == trace(stepped(choose_first, DiskPaxos))
 
 
 def test_whoever_is_late_makes_time_go_on() -> None:
     """At each time effects come before deliveries, so a late effect is not of the time of a delivery before it."""
     stepper = stepped(lambda pending: len(pending) - 1, ProtectedMemoryPaxos)
-    assert stepper.now > len({event.time for event in trace(stepped(first, ProtectedMemoryPaxos))})
+    assert stepper.now > len({event.time for event in trace(stepped(choose_first, ProtectedMemoryPaxos))})
     assert check(observe(stepper)) == []
 
 
@@ -120,6 +120,8 @@ def test_no_pause_begins_after_its_end() -> None:
 def test_omega_stays_accurate() -> None:
     """Named is whoever is up and has the least number; what it was to say before comes too late."""
     leaderships = [OmegaOutput(1, process, 2) for process in range(3)]
-    stepper = stepped(last_first("elect"), ProtectedMemoryPaxos, Given(leaderships, 2), [Crash(process=0, at=0.0)])
+    stepper = stepped(
+        last_first("elect"), ProtectedMemoryPaxos, ScriptedOmega(leaderships, 2), [Crash(process=0, at=0.0)]
+    )
     assert {event.leader for event in trace(stepper) if isinstance(event, LeaderChanged)} == {1}
     assert {decided.value for decided in stepper.decisions} == {"v1"}

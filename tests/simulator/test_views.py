@@ -10,10 +10,10 @@ from rayrdma.model.trace import Restarted, Sent
 from rayrdma.protocols import PBFT, Paxos
 from rayrdma.protocols.pbft import COMMIT, Proposal, ViewChange
 from rayrdma.protocols.views import Vote
-from rayrdma.simulator.explore.draw import KINDS, draw
+from rayrdma.simulator.explore.draw import EXPLORED_FAULT_KINDS, draw
 from rayrdma.simulator.explore.hunt import hunt
 from rayrdma.simulator.explore.play import read_play, write_play
-from rayrdma.simulator.explore.views import CommonCase, Views, common_case
+from rayrdma.simulator.explore.views import CommonCase, ViewChooser, common_case
 from rayrdma.studies.exploration.exploration import explore
 from tests.protocols.published import Durable
 from tests.protocols.tendermint import Amnesia, OldPolka, Tendermint
@@ -29,9 +29,9 @@ class NotesNothing(Tendermint):
         process.note = lambda what, value: None
 
 
-def in_views(protocol, seeds, kinds=KINDS):
+def in_views(protocol, seeds, kinds=EXPLORED_FAULT_KINDS):
     draws = (draw(protocol, seed, "swarm", kinds) for seed in seeds)
-    return [one for one in draws if isinstance(one.choose, Views)]
+    return [one for one in draws if isinstance(one.choose, ViewChooser)]
 
 
 def test_a_lock_that_is_forgotten_shows_in_many_schedules() -> None:

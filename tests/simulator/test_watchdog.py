@@ -134,7 +134,7 @@ def case(protocol: type[Protocol], memories: int = 0) -> Case:
 
 @pytest.fixture
 def soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watchdog, "SECONDS", 0.1)
+    monkeypatch.setattr(watchdog, "STEP_TIMEOUT_S", 0.1)
 
 
 @pytest.mark.usefixtures("soon")
@@ -181,7 +181,7 @@ def test_it_ends_a_search() -> None:
 
 @pytest.mark.usefixtures("soon")
 def test_it_ends_a_check(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watchdog, "CHECK_SECONDS", 0.1)
+    monkeypatch.setattr(watchdog, "CHECK_TIMEOUT_S", 0.1)
 
     def endless(observation: Observation) -> None:
         while True:
@@ -205,8 +205,8 @@ def test_it_ends_an_exhaustive_search(protocol: type[Protocol]) -> None:
 
 
 def test_a_step_that_asks_for_too_much_is_ended_before_its_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watchdog, "SECONDS", 1.0)
-    monkeypatch.setattr(watchdog, "FLOOD", 1000)
+    monkeypatch.setattr(watchdog, "STEP_TIMEOUT_S", 1.0)
+    monkeypatch.setattr(watchdog, "MAX_EVENTS_PER_STEP", 1000)
     with pytest.raises(NotGivingWay, match=r"for 0\.[1-9] s"):
         case(Floods).run()
 

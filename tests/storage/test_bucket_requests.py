@@ -17,12 +17,12 @@ from urllib.parse import parse_qsl, unquote, urlsplit
 import pytest
 
 from rayrdma.storage import bucket as storage_bucket
-from rayrdma.storage.epochs import claim, end, forget, give_up
-from rayrdma.storage.files import Folder, files_in, run
-from rayrdma.storage.journal_reader import read_newest
-from rayrdma.storage.journal_writer import Journal, keep
+from rayrdma.storage.epochs import claim_epoch, delete_epochs_before, end_journal, withdraw_claim
+from rayrdma.storage.files import Folder, open_storage_files, run_storage_steps
+from rayrdma.storage.journal_reader import read_latest_state
+from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
 from rayrdma.storage.operations import Epochs
-from rayrdma.storage.paths import place_of, places_in
+from rayrdma.storage.paths import actor_path_of, list_actor_paths
 
 PLACE = "s3://bucket/storage/actor"
 REQUEST_SECONDS = 0.02
@@ -96,25 +96,25 @@ def bucket(monkeypatch: pytest.MonkeyPatch) -> SlowBucket:
     return bucket
 
 
-def store_calls(place: str, calls: int) -> Journal:
+def store_calls(place: str, calls: int) -> JournalWriter:
     """Store each call as a piece of its own, which is the worst case."""
-    files, journal = files_in(place), Journal(1, "leader")
-    run(files, claim("cluster"))
-    run(files, keep(1, 0, b"state"))
-    run(files, journal.begin(0))
+    files, journal = open_storage_files(place), JournalWriter(1, "leader")
+    run_storage_steps(files, claim_epoch("cluster"))
+    run_storage_steps(files, write_snapshot(1, 0, b"state"))
+    run_storage_steps(files, journal.recover(0))
     for number in range(calls):
-        run(files, journal.store([b"%d" % number]))
-    run(files, journal.sign("host", 1, 0.0))
+        run_storage_steps(files, journal.store([b"%d" % number]))
+    run_storage_steps(files, journal.write_heartbeat("host", 1, 0.0))
     return journal
 
 
 def test_a_failover_after_ten_thousand_calls_takes_few_rounds_of_requests(bucket: SlowBucket) -> None:
     store_calls(PLACE, 10_000)
     bucket.rounds = 0
-    files, successor = files_in(PLACE), Journal(1, "successor")
-    run(files, successor.begin(10_000))
-    run(files, successor.store([b"next"]))
-    run(files, successor.sign("host", 2, 0.0))
+    files, successor = open_storage_files(PLACE), JournalWriter(1, "successor")
+    run_storage_steps(files, successor.recover(10_000))
+    run_storage_steps(files, successor.store([b"next"]))
+    run_storage_steps(files, successor.write_heartbeat("host", 2, 0.0))
     assert successor.stored == 10_001
     assert bucket.rounds * REQUEST_SECONDS < 1.0, "half of two seconds is left for the election"
 
@@ -122,16 +122,16 @@ def test_a_failover_after_ten_thousand_calls_takes_few_rounds_of_requests(bucket
 def test_a_restore_reads_pieces_concurrently(bucket: SlowBucket) -> None:
     store_calls(PLACE, 640)
     bucket.rounds = 0
-    _, stored = run(files_in(PLACE), claim("next"))
+    _, stored = run_storage_steps(open_storage_files(PLACE), claim_epoch("next"))
     assert stored.batches == tuple(b"%d" % number for number in range(640))
     assert bucket.rounds < 640 / 8
 
 
 def test_a_restore_skips_the_pieces_that_a_snapshot_covers(bucket: SlowBucket) -> None:
     store_calls(PLACE, 3_200)
-    run(files_in(PLACE), keep(1, 3_200, b"idle"))
+    run_storage_steps(open_storage_files(PLACE), write_snapshot(1, 3_200, b"idle"))
     bucket.rounds = 0
-    _, stored = run(files_in(PLACE), claim("next"))
+    _, stored = run_storage_steps(open_storage_files(PLACE), claim_epoch("next"))
     assert (stored.state, stored.batches) == (b"idle", ())
     assert bucket.rounds < 40
 
@@ -139,20 +139,20 @@ def test_a_restore_skips_the_pieces_that_a_snapshot_covers(bucket: SlowBucket) -
 def test_garbage_collection_deletes_pieces_concurrently(bucket: SlowBucket) -> None:
     journal = store_calls(PLACE, 640)
     for slot in (640, 641):
-        run(files_in(PLACE), keep(1, slot, b"state"))
+        run_storage_steps(open_storage_files(PLACE), write_snapshot(1, slot, b"state"))
     bucket.rounds = 0
-    run(files_in(PLACE), journal.tidy())
+    run_storage_steps(open_storage_files(PLACE), journal.collect_garbage())
     assert not any(".batches" in name for name in bucket.objects)
     assert bucket.rounds < 640 / 8
 
 
 def test_the_directory_marker_of_a_withdrawn_claim_does_not_fence_the_owner(bucket: SlowBucket) -> None:
-    owner, files = store_calls(PLACE, 1), files_in(PLACE)
-    run(files, give_up(run(files, claim("other"))[0], "other"))
-    assert files.carry_out(Epochs()) == [1, 2]
-    run(files, owner.sign("host", 1, 0.0))
-    run(files, end(1))
-    assert run(files, claim("next"))[1] is None
+    owner, files = store_calls(PLACE, 1), open_storage_files(PLACE)
+    run_storage_steps(files, withdraw_claim(run_storage_steps(files, claim_epoch("other"))[0], "other"))
+    assert files.execute(Epochs()) == [1, 2]
+    run_storage_steps(files, owner.write_heartbeat("host", 1, 0.0))
+    run_storage_steps(files, end_journal(1))
+    assert run_storage_steps(files, claim_epoch("next"))[1] is None
 
 
 def test_requests_overlap() -> None:
@@ -205,13 +205,13 @@ def google_bucket(directory: Path) -> Iterator[str]:
 
 def test_an_actor_that_was_copied_to_a_google_bucket_is_found(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
-    store_calls(place_of(tmp_path / "storage", "shop"), 2)
+    store_calls(actor_path_of(tmp_path / "storage", "shop"), 2)
     with google_bucket(tmp_path) as options:
         uri = f"gs://anonymous@bucket/storage?{options}"
-        files = files_in(place_of(uri, "shop"))
-        assert files.carry_out(Epochs()) == files.carry_out(Epochs()) == [1]
-        assert run(files, read_newest([1])).batches == (b"0", b"1")
-        assert places_in(uri) == [place_of(uri, "shop")]
+        files = open_storage_files(actor_path_of(uri, "shop"))
+        assert files.execute(Epochs()) == files.execute(Epochs()) == [1]
+        assert run_storage_steps(files, read_latest_state([1])).batches == (b"0", b"1")
+        assert list_actor_paths(uri) == [actor_path_of(uri, "shop")]
 
 
 def test_an_actor_that_was_copied_from_a_bucket_to_a_folder_is_intact(bucket: SlowBucket, tmp_path: Path) -> None:
@@ -220,8 +220,8 @@ def test_an_actor_that_was_copied_from_a_bucket_to_a_folder_is_intact(bucket: Sl
     for name, content in bucket.objects.items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_bytes(content)
-    files = files_in(f"{tmp_path.as_uri()}/bucket/storage/actor")
+    files = open_storage_files(f"{tmp_path.as_uri()}/bucket/storage/actor")
     assert isinstance(files, Folder)
-    assert run(files, claim("next"))[1].batches == (b"0", b"1", b"2")
-    run(files, forget(2))
-    assert files.carry_out(Epochs()) == [2]
+    assert run_storage_steps(files, claim_epoch("next"))[1].batches == (b"0", b"1", b"2")
+    run_storage_steps(files, delete_epochs_before(2))
+    assert files.execute(Epochs()) == [2]

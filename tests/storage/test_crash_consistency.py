@@ -21,8 +21,8 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.mutants.mutant import mutate
 from rayrdma.storage import epochs, journal_reader, journal_writer
 from rayrdma.storage import folder as storage_folder
-from rayrdma.storage.files import StorageProblem, run
-from rayrdma.storage.journal import Stored
+from rayrdma.storage.files import StorageProblem, run_storage_steps
+from rayrdma.storage.journal import StoredState
 from rayrdma.storage.operations import Epochs, Get, Put
 from tests.merged_modules import merged, merged_mutant
 from tests.schedules import schedules
@@ -83,7 +83,9 @@ class Actor:
                 self._globals["os"] = self.disk.after_power_loss(survives)
                 files = self._folder()
                 try:
-                    stored = run(files, self._epochs.read_newest(sorted(files.carry_out(Epochs()), reverse=True)))
+                    stored = run_storage_steps(
+                        files, self._epochs.read_newest(sorted(files.carry_out(Epochs()), reverse=True))
+                    )
                 except EnvironmentProblem as error:
                     raise AssertionError(f"D1: the actor cannot be opened: {error}") from None
                 self._check(stored)
@@ -91,7 +93,7 @@ class Actor:
         finally:
             self._globals["os"] = self.disk
 
-    def _check(self, stored: Stored | None) -> list[bytes]:
+    def _check(self, stored: StoredState | None) -> list[bytes]:
         log = [] if stored is None else [*stored.state.split(), *stored.batches]
         assert log == self._log[: len(log)], "D2: this is no prefix of the log, or a stopped actor is back"
         assert len(log) >= self._acknowledged or (self._stopping and stored is None), "D1: a call is lost"
@@ -124,16 +126,16 @@ class Actor:
     def _lead(self, decided: int) -> tuple[Any, Any]:
         if self._leader is None:
             self._leader = files, journal = self._folder(), self._epochs.Journal(self._epoch, f"n{next(self._numbers)}")
-            run(files, journal.begin(decided))
+            run_storage_steps(files, journal.begin(decided))
         return self._leader
 
     def _start_epoch(self, files: Any, nonce: str) -> tuple[int, list[bytes]]:
-        epoch, stored = run(files, self._epochs.claim(nonce))
+        epoch, stored = run_storage_steps(files, self._epochs.claim(nonce))
         log = self._check(stored)
         try:
-            run(files, self._epochs.keep(epoch, len(log), b" ".join(log)))
+            run_storage_steps(files, self._epochs.keep(epoch, len(log), b" ".join(log)))
         except StorageProblem:
-            run(files, self._epochs.give_up(epoch, nonce))
+            run_storage_steps(files, self._epochs.give_up(epoch, nonce))
             raise
         return epoch, log
 
@@ -149,16 +151,16 @@ class Actor:
         self.fail_over()
         self._retry(start)
         self._acknowledged = len(self._log)  # readers may see all of it
-        self._attempt(lambda: run(self._folder(), self._epochs.forget(self._epoch - 1)))
+        self._attempt(lambda: run_storage_steps(self._folder(), self._epochs.forget(self._epoch - 1)))
 
     def abandoned_restore(self) -> None:
         """Another cluster starts a restore that fails at the end, if not earlier. The owner continues."""
         files, started = self._folder(), []
         self._may_be_fenced = False
         if self._attempt(lambda: started.append(self._start_epoch(files, "other")[0])):
-            self._retry(lambda: run(files, self._epochs.give_up(started[0], "other")))
+            self._retry(lambda: run_storage_steps(files, self._epochs.give_up(started[0], "other")))
         try:
-            self._retry(lambda: run(files, self._lead(len(self._log))[1].expect_epoch()), leader=True)
+            self._retry(lambda: run_storage_steps(files, self._lead(len(self._log))[1].check_ownership()), leader=True)
         except self._epochs.Moved:
             assert self._may_be_fenced, "a failed restore has fenced the owner"
             self.restore()
@@ -174,7 +176,7 @@ class Actor:
             files, journal = self._lead(next(terms))
             if journal.stored < len(self._log):
                 state, missing = b" ".join(self._log), self._log[journal.stored :]
-                run(files, journal.jump(len(self._log), state) if jump else journal.store(missing))
+                run_storage_steps(files, journal.jump(len(self._log), state) if jump else journal.store(missing))
 
         self._decide()
         self._retry(store, leader=True)
@@ -186,13 +188,13 @@ class Actor:
     def heartbeat(self) -> None:
         def sign() -> None:
             files, journal = self._lead(len(self._log))
-            run(files, journal.sign("host", 1, 0.0))
+            run_storage_steps(files, journal.sign("host", 1, 0.0))
 
         self._retry(sign, leader=True)
 
     def snapshot(self) -> None:
         steps = self._epochs.keep(self._epoch, len(self._log), b" ".join(self._log))
-        self._attempt(lambda: run(self._folder(), steps))
+        self._attempt(lambda: run_storage_steps(self._folder(), steps))
 
     def interrupted_snapshot(self) -> None:
         """A follower dies when its snapshot is visible, but not yet durable."""
@@ -212,11 +214,11 @@ class Actor:
         self._time += 2
         self._retry(lambda: self._lead(len(self._log)), leader=True)
         steps = self._lead(len(self._log))[1].tidy(self._time, self._keep)
-        self._attempt(lambda: run(self._folder(), steps))
+        self._attempt(lambda: run_storage_steps(self._folder(), steps))
 
     def stop(self) -> None:
         self._stopping = True
-        self._retry(lambda: run(self._folder(), self._epochs.end(self._epoch)))
+        self._retry(lambda: run_storage_steps(self._folder(), self._epochs.end(self._epoch)))
         self._stopping, self._log, self._acknowledged = False, [], 0
 
     def back_up(self) -> None:

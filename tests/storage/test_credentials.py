@@ -14,9 +14,9 @@ from rayrdma.actors.objects.node.shared_credentials import hide_credentials, sha
 from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.storage import bucket
 from rayrdma.storage.credentials import Credentials, keyring, split_credentials
-from rayrdma.storage.files import StorageProblem, files_in
+from rayrdma.storage.files import StorageProblem, open_storage_files
 from rayrdma.storage.operations import Epochs
-from rayrdma.storage.paths import absolute, place_of, places_in, without_keys
+from rayrdma.storage.paths import actor_path_of, display_path, list_actor_paths, normalize_storage_path
 from rayrdma.storage.snapshot_folder import SnapshotFolder
 from tests.storage.test_bucket_requests import SlowBucket
 
@@ -45,12 +45,12 @@ def empty_keyring(monkeypatch: pytest.MonkeyPatch) -> None:
     ],
 )
 def test_credentials_are_split_off_and_added_again(uri: str, public: str, opened: str | None) -> None:
-    assert absolute(uri) == public
+    assert normalize_storage_path(uri) == public
     assert keyring.preferred(public).add_to(public) == (opened or uri)
-    assert SECRET not in place_of(uri, "shop") + without_keys(uri) + repr(split_credentials(uri))
+    assert SECRET not in actor_path_of(uri, "shop") + display_path(uri) + repr(split_credentials(uri))
 
 
-@pytest.mark.parametrize("use", [places_in, files_in, lambda path: SnapshotFolder(path, "log")])
+@pytest.mark.parametrize("use", [list_actor_paths, open_storage_files, lambda path: SnapshotFolder(path, "log")])
 @pytest.mark.parametrize("uri", ["nope://key:{}@bucket/a", "nope://key:a/{}@bucket/a", "nope://key:{}@a b/?token={}"])
 def test_an_invalid_uri_is_refused_without_its_secret(use: Callable[[str], Any], uri: str) -> None:
     with pytest.raises(RayrdmaError, match="is not a usable storage path") as raised:
@@ -60,7 +60,7 @@ def test_an_invalid_uri_is_refused_without_its_secret(use: Callable[[str], Any],
 
 def test_a_uri_that_went_through_path_is_refused_without_its_secret() -> None:
     with pytest.raises(RayrdmaError, match=r"^the storage path lacks a slash"):
-        absolute(Path(f"s3://key:{SECRET}@bucket/a"))
+        normalize_storage_path(Path(f"s3://key:{SECRET}@bucket/a"))
 
 
 def test_a_rotated_key_replaces_one_that_is_refused(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -78,15 +78,15 @@ def test_a_rotated_key_replaces_one_that_is_refused(monkeypatch: pytest.MonkeyPa
 
     monkeypatch.setattr(bucket, "open_file_system", lambda uri: (Guarded(uri), "bucket/a"))
     monkeypatch.setattr(keyring, "fetch", lambda key: shared if key == "s3://bucket/a" else ())
-    files = files_in(place_of(f"s3://old:{SECRET}@bucket/a", "shop"))
-    assert files.carry_out(Epochs()) == []
+    files = open_storage_files(actor_path_of(f"s3://old:{SECRET}@bucket/a", "shop"))
+    assert files.execute(Epochs()) == []
     valid = {"new:secret"}
     with pytest.raises(StorageProblem, match=r"^storage at bucket/a failed: access denied for \*\*\*$") as raised:
-        files.carry_out(Epochs())
+        files.execute(Epochs())
     assert SECRET not in "".join(traceback.format_exception(raised.value))
     shared += Credentials("mistyped:key"), Credentials("new:secret")
-    assert files.carry_out(Epochs()) == []
-    assert keyring.preferred(place_of("s3://bucket/a", "shop")) == Credentials("new:secret")
+    assert files.execute(Epochs()) == []
+    assert keyring.preferred(actor_path_of("s3://bucket/a", "shop")) == Credentials("new:secret")
 
 
 @pytest.mark.parametrize(
@@ -102,7 +102,7 @@ def test_a_rotated_key_replaces_one_that_is_refused(monkeypatch: pytest.MonkeyPa
 )
 def test_a_malformed_uri_is_refused_without_its_secret(form):
     with pytest.raises(UsageError, match="seems to hold credentials") as refusal:
-        place_of(form.format("hunter2"), "shop")
+        actor_path_of(form.format("hunter2"), "shop")
     assert "hunter2" not in str(refusal.value)
 
 
@@ -117,7 +117,7 @@ def test_a_malformed_uri_is_refused_without_its_secret(form):
     ],
 )
 def test_colons_and_at_signs_are_told_apart(uri, public):
-    assert place_of(uri, "shop").rpartition("/")[0] == public
+    assert actor_path_of(uri, "shop").rpartition("/")[0] == public
 
 
 @pytest.fixture
@@ -144,7 +144,9 @@ def requested(monkeypatch: pytest.MonkeyPatch) -> list[str]:
     return paths
 
 
-@pytest.mark.parametrize("use", [absolute, places_in, files_in, hide_credentials, share_credentials])
+@pytest.mark.parametrize(
+    "use", [normalize_storage_path, list_actor_paths, open_storage_files, hide_credentials, share_credentials]
+)
 @pytest.mark.parametrize("secret", ["a@b/{}", "a@bucket/{}", "a@?{}", "a@b/c@d/{}", "a/b@c/{}", "a@b?token=c&{}"])
 def test_a_secret_that_looks_like_a_path_is_refused_without_any_part_of_it(requested, use, secret):
     uri = f"s3://key:{secret.format(SECRET)}@bucket/f"
@@ -163,22 +165,22 @@ def test_a_secret_that_looks_like_a_path_is_refused_without_any_part_of_it(reque
 )
 def test_malformed_credentials_are_refused_without_the_secret(requested, uri):
     with pytest.raises(UsageError) as refusal:
-        absolute(uri.format(SECRET))
+        normalize_storage_path(uri.format(SECRET))
     assert SECRET not in f"{refusal.value} {requested}"
 
 
 def test_the_rest_of_a_secret_option_with_an_ampersand_is_secret():
-    assert absolute(f"s3://bucket/f?region=x&secret_key=a&{SECRET}") == "s3://bucket/f?region=x"
+    assert normalize_storage_path(f"s3://bucket/f?region=x&secret_key=a&{SECRET}") == "s3://bucket/f?region=x"
 
 
 def test_such_a_secret_is_not_shown_after_it_went_through_path():
     with pytest.raises(UsageError, match=r"^the storage path lacks a slash"):
-        absolute(Path(f"s3://key:a@b/{SECRET}@bucket/f"))
+        normalize_storage_path(Path(f"s3://key:a@b/{SECRET}@bucket/f"))
 
 
 def test_an_at_sign_in_the_path_works_once_the_bucket_has_accepted_the_credentials(requested):
     uri = "s3://key:valid@bucket/a@b"
-    assert absolute(uri) == hide_credentials(uri) == "s3://bucket/a@b"
+    assert normalize_storage_path(uri) == hide_credentials(uri) == "s3://bucket/a@b"
     assert keyring.preferred("s3://bucket/a@b").add_to("s3://bucket/a@b") == uri
     assert requested == ["bucket"]
 

@@ -11,9 +11,9 @@ from typing import Any
 
 import pytest
 
-from rayrdma.storage.epochs import claim, end
-from rayrdma.storage.file_format import FORMER, MAGIC, piece_of, pieces_in
-from rayrdma.storage.files import Folder, StorageProblem, files_in, run
+from rayrdma.storage.epochs import claim_epoch, end_journal
+from rayrdma.storage.file_format import LEGACY_MAGIC, MAGIC, decode_pieces, encode_piece
+from rayrdma.storage.files import Folder, StorageProblem, open_storage_files, run_storage_steps
 from rayrdma.storage.operations import Append, Get, Put
 from rayrdma.storage.paths import is_bucket
 from tests.storage.test_bucket_requests import store_calls
@@ -25,7 +25,7 @@ STREAM = "00000001/1.batches"
 @pytest.mark.parametrize("next_stream", [STREAM, "00000001/2.batches"])
 def test_a_stale_descriptor_is_replaced(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, next_stream: str) -> None:
     folder, stale, close = Folder(tmp_path), set(), os.close
-    folder.carry_out(Append(STREAM, b"first"))
+    folder.execute(Append(STREAM, b"first"))
     stale.add(folder._stream._file)
 
     def unless_stale(function: Any) -> Any:
@@ -42,9 +42,9 @@ def test_a_stale_descriptor_is_replaced(tmp_path: Path, monkeypatch: pytest.Monk
     for name in "pwrite", "fdatasync", "ftruncate", "posix_fallocate", "close":
         monkeypatch.setattr(os, name, unless_stale(getattr(os, name)))
     with pytest.raises(StorageProblem, match=r" failed: Stale file handle$"):
-        folder.carry_out(Append(STREAM, b"second"))
-    folder.carry_out(Append(next_stream, b"second"))
-    intact = [piece for piece in folder.carry_out(Get(next_stream)) if piece is not None]  # the padding stays
+        folder.execute(Append(STREAM, b"second"))
+    folder.execute(Append(next_stream, b"second"))
+    intact = [piece for piece in folder.execute(Get(next_stream)) if piece is not None]  # the padding stays
     assert intact == [b"first", b"second"][next_stream != STREAM :]
 
 
@@ -63,8 +63,8 @@ def test_streams_grow_without_fallocate(tmp_path: Path, monkeypatch: pytest.Monk
     monkeypatch.setattr(os, "posix_fallocate", fallocate)
     folder, pieces = Folder(tmp_path), [bytes([number]) * 50_000 for number in range(1, 5)]
     for piece in pieces:
-        folder.carry_out(Append(STREAM, piece))
-    assert folder.carry_out(Get(STREAM)) == pieces
+        folder.execute(Append(STREAM, piece))
+    assert folder.execute(Get(STREAM)) == pieces
 
 
 FORK = f"""
@@ -85,7 +85,7 @@ else:
 @pytest.mark.live
 def test_a_forked_child_that_exits_does_not_truncate_the_stream_of_its_parent(tmp_path: Path) -> None:
     subprocess.run([sys.executable, "-c", FORK, tmp_path], check=True)
-    assert Folder(tmp_path).carry_out(Get(STREAM)) == [b"before", b"after"]
+    assert Folder(tmp_path).execute(Get(STREAM)) == [b"before", b"after"]
 
 
 def test_the_unfinished_files_of_dead_writers_fence_nobody_and_are_deleted(tmp_path: Path) -> None:
@@ -93,16 +93,16 @@ def test_the_unfinished_files_of_dead_writers_fence_nobody_and_are_deleted(tmp_p
     (tmp_path / "00000002").mkdir()
     for epoch in tmp_path.iterdir():
         (epoch / f"{'0' * 32}.new").touch()
-    run(Folder(tmp_path), owner.store([b"next"]))
-    run(Folder(tmp_path), end(1))
+    run_storage_steps(Folder(tmp_path), owner.store([b"next"]))
+    run_storage_steps(Folder(tmp_path), end_journal(1))
     assert not (tmp_path / "00000001").exists()
 
 
 def test_a_file_uri_is_a_folder(tmp_path: Path) -> None:
     uri = (tmp_path / "a b").as_uri()
-    files_in(uri).carry_out(Put("file", b"data"))
-    assert Folder(tmp_path / "a b").carry_out(Get("file")) == [b"data"]
-    assert (type(files_in(uri)), is_bucket(uri), is_bucket("s3://bucket")) == (Folder, False, True)
+    open_storage_files(uri).execute(Put("file", b"data"))
+    assert Folder(tmp_path / "a b").execute(Get("file")) == [b"data"]
+    assert (type(open_storage_files(uri)), is_bucket(uri), is_bucket("s3://bucket")) == (Folder, False, True)
 
 
 def test_a_damaged_last_piece_is_reported(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -111,19 +111,19 @@ def test_a_damaged_last_piece_is_reported(tmp_path: Path, caplog: pytest.LogCapt
     stream = next(tmp_path.rglob("*.batches"))
     content = bytearray(stream.read_bytes())
     stream.write_bytes(content + bytes(100))
-    assert run(Folder(tmp_path), claim("padded"))[1].batches == (b"0", b"1")
+    assert run_storage_steps(Folder(tmp_path), claim_epoch("padded"))[1].batches == (b"0", b"1")
     assert not caplog.messages
     content[-1] ^= 1
     stream.write_bytes(content + bytes(100))
-    assert run(Folder(tmp_path), claim("damaged"))[1].batches == (b"0",)
+    assert run_storage_steps(Folder(tmp_path), claim_epoch("damaged"))[1].batches == (b"0",)
     (warning,) = caplog.messages
     assert warning.startswith(f"ignoring {len(content) // 2} unreadable bytes at the end of {stream}: ")
 
 
 @pytest.mark.parametrize("former", [False, True])
 def test_a_damaged_version_byte_is_not_taken_for_a_newer_format(former: bool) -> None:
-    piece = piece_of(b"data")
-    content = bytearray(FORMER + piece[8:24] + b"data" if former else piece)
+    piece = encode_piece(b"data")
+    content = bytearray(LEGACY_MAGIC + piece[8:24] + b"data" if former else piece)
     for value in range(256):
         content[len(MAGIC) - 1] = value
-        assert pieces_in(bytes(content)) == [b"data"]
+        assert decode_pieces(bytes(content)) == [b"data"]

@@ -14,7 +14,7 @@ import pytest
 
 from rayrdma.mutants.diff import Patch, read_patches
 from rayrdma.storage import epochs, file_names, journal_reader, journal_writer
-from rayrdma.storage.journal import Claim, Incomplete, Moved
+from rayrdma.storage.journal import Claim, JournalIncomplete, Moved
 from rayrdma.storage.operations import Append, Delete, Epochs, Get, List, Operation, Put, Read
 from tests.merged_modules import merged, merged_mutant
 from tests.schedules import schedules
@@ -267,14 +267,14 @@ def damaged_only_copy(module: Any) -> None:
         raise AssertionError("D1: slots 1 to 3 were rolled back silently")
 
 
-def begun() -> tuple[Storage, journal_writer.Journal]:
+def begun() -> tuple[Storage, journal_writer.JournalWriter]:
     """An epoch that has stored two slots, and given a sign of life."""
-    storage, journal = Storage(), journal_writer.Journal(1, "a")
-    assert drive(storage, epochs.claim("a")) == (1, None)
-    drive(storage, journal_writer.keep(1, 0, b"first"))
-    drive(storage, journal.begin(0))
+    storage, journal = Storage(), journal_writer.JournalWriter(1, "a")
+    assert drive(storage, epochs.claim_epoch("a")) == (1, None)
+    drive(storage, journal_writer.write_snapshot(1, 0, b"first"))
+    drive(storage, journal.recover(0))
     drive(storage, journal.store([b"1", b"2"]))
-    drive(storage, journal.sign("here", 1, 0.0))
+    drive(storage, journal.write_heartbeat("here", 1, 0.0))
     return storage, journal
 
 
@@ -284,24 +284,24 @@ def test_each_state_can_be_had_again_as_long_as_it_is_kept() -> None:
         rng, storage, now = random.Random(seed), Storage(), 0
         keep, ends = rng.randint(1, 20), [0]
         for number in (1, 2, 3):
-            epoch, stored = drive(storage, epochs.claim("a", Claim(now)))
+            epoch, stored = drive(storage, epochs.claim_epoch("a", Claim(now)))
             assert (epoch, 0 if stored is None else int(stored.state) + len(stored.batches)) == (number, ends[-1])
-            drive(storage, journal_writer.keep(number, 0, b"%d" % now))
-            drive(storage, epochs.forget(number, now - keep))
-            journal = journal_writer.Journal(number, "a")
-            drive(storage, journal.begin(0))
+            drive(storage, journal_writer.write_snapshot(number, 0, b"%d" % now))
+            drive(storage, epochs.delete_epochs_before(number, now - keep))
+            journal = journal_writer.JournalWriter(number, "a")
+            drive(storage, journal.recover(0))
             for slot in range(1, rng.randint(2, 30)):
                 now += 1
                 drive(storage, journal.store([b"%d" % now]))
                 if rng.random() < 0.3:
-                    drive(storage, journal_writer.keep(number, slot, b"%d" % now))
+                    drive(storage, journal_writer.write_snapshot(number, slot, b"%d" % now))
                 if rng.random() < 0.3:
-                    drive(storage, journal.tidy(now, keep))
+                    drive(storage, journal.collect_garbage(now, keep))
             ends.append(now)
             for time in rng.sample(range(now + 1), min(now, 10)):
                 try:
-                    then = drive(storage, journal_reader.read_at(time, int))
-                except Incomplete:
+                    then = drive(storage, journal_reader.read_state_at(time, int))
+                except JournalIncomplete:
                     then = None
                 assert time < now - keep if then is None else int(then.state) + len(then.batches) == time
 
@@ -313,28 +313,28 @@ def test_deleted_files_are_missed(lost: str, told: str) -> None:
     storage, _ = begun()
     storage.files = {name: pieces for name, pieces in storage.files.items() if not name.endswith(lost)}
     there = {*storage.files}
-    with pytest.raises(Incomplete, match=told):
-        drive(storage, epochs.claim("b"))
+    with pytest.raises(JournalIncomplete, match=told):
+        drive(storage, epochs.claim_epoch("b"))
     assert {*storage.files} == there, "it takes its claim back"
 
 
 def test_what_was_stopped_does_not_come_back() -> None:
     storage, journal = begun()
-    stopping = epochs.end(1)
+    stopping = epochs.end_journal(1)
     answer = None
     while not isinstance(operation := stopping.send(answer), Delete):  # it is killed before it has deleted anything
         answer = storage.carry_out(operation)
-    assert drive(storage, epochs.claim("b")) == (3, None)
+    assert drive(storage, epochs.claim_epoch("b")) == (3, None)
     with pytest.raises(Moved):
-        drive(storage, journal.sign("here", 1, 0.0))
+        drive(storage, journal.write_heartbeat("here", 1, 0.0))
 
 
 def test_who_was_cut_off_stops_nothing_that_another_cluster_has() -> None:
     storage, _ = begun()
-    number, stored = drive(storage, epochs.claim("b"))
-    drive(storage, journal_writer.keep(number, 0, stored.state))
-    drive(storage, epochs.end(1))
-    assert drive(storage, epochs.claim("c"))[1].epoch == number
+    number, stored = drive(storage, epochs.claim_epoch("b"))
+    drive(storage, journal_writer.write_snapshot(number, 0, stored.state))
+    drive(storage, epochs.end_journal(1))
+    assert drive(storage, epochs.claim_epoch("c"))[1].epoch == number
 
 
 def test_what_a_deposed_leader_adds_stays_until_its_successor_has_it() -> None:
@@ -347,28 +347,28 @@ def test_a_deposed_leader_does_not_delete_the_stream_of_its_successor() -> None:
 
 @pytest.mark.parametrize(("keep", "max_snapshots"), [(0, 3), (400, 4 + journal_writer.CHECKPOINTS_PER_RETENTION + 1)])
 def test_frequent_snapshots_do_not_accumulate(keep: int, max_snapshots: int) -> None:
-    storage, journal = Storage(), journal_writer.Journal(1, "a")
-    drive(storage, epochs.claim("a"))
-    drive(storage, journal_writer.keep(1, 0, b"0"))
-    drive(storage, journal.begin(0))
+    storage, journal = Storage(), journal_writer.JournalWriter(1, "a")
+    drive(storage, epochs.claim_epoch("a"))
+    drive(storage, journal_writer.write_snapshot(1, 0, b"0"))
+    drive(storage, journal.recover(0))
     for now in range(1, 601):
         drive(storage, journal.store([b"%d" % now]))
-        drive(storage, journal_writer.keep(1, now, b"%d" % now))
-        drive(storage, journal.tidy(now, keep))
+        drive(storage, journal_writer.write_snapshot(1, now, b"%d" % now))
+        drive(storage, journal.collect_garbage(now, keep))
         assert sum(name.endswith(".snapshot") for name in storage.files) <= max_snapshots
     assert sum(name.endswith(".batches") for name in storage.files) <= 1 + keep * 1.25
     for time in range(600 - keep, 601, 20):
-        then = drive(storage, journal_reader.read_at(time, int))
+        then = drive(storage, journal_reader.read_state_at(time, int))
         assert int(then.state) + len(then.batches) == time
 
 
 def test_a_new_leader_resumes_before_a_gap() -> None:
     storage, journal = begun()
-    drive(storage, journal.tidy())
+    drive(storage, journal.collect_garbage())
     drive(storage, journal.store([b"3"]))
     del storage.files[min(name for name in storage.files if name.endswith(".batches"))]
-    successor = journal_writer.Journal(1, "b")
-    drive(storage, successor.begin(3))
+    successor = journal_writer.JournalWriter(1, "b")
+    drive(storage, successor.recover(3))
     assert successor.stored == 0
 
 

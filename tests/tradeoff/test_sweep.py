@@ -22,7 +22,7 @@ from rayrdma.studies.tradeoff.points import (
     as_expected,
     percent,
 )
-from rayrdma.studies.tradeoff.sweep import check_sweep, look_at, run_hbo, sweep
+from rayrdma.studies.tradeoff.sweep import analyse_graph, check_sweep, run_hbo, sweep
 
 
 def naive_tolerance(topology: Topology) -> int:
@@ -78,7 +78,7 @@ def test_the_ends_are_the_formulas(swept: Tradeoff) -> None:
 def test_what_is_said_of_a_small_graph_is_true(n: int, degree: int, seed: int) -> None:
     if degree >= n or n * degree % 2:
         return
-    point = look_at(n, degree, seed, NicCache())
+    point = analyse_graph(n, degree, seed, NicCache())
     asked = {} if degree == n - 1 else {"degree": degree}
     topology = make_topology("random-regular" if asked else "complete", processes=n, seed=seed, **asked)  # type: ignore[arg-type]
     exact = naive_tolerance(topology)
@@ -101,7 +101,7 @@ def test_runs_are_at_both_sides_of_the_bound(swept: Tradeoff) -> None:
 
 
 def test_a_run_that_does_not_end_as_its_bound_says_is_told() -> None:
-    point = look_at(10, 4, 0, NicCache())
+    point = analyse_graph(10, 4, 0, NicCache())
     assert as_expected([point])
     assert point.inside is not None
     wrong = msgspec.structs.replace(point, inside=msgspec.structs.replace(point.inside, verdict="blocked"))
@@ -125,7 +125,7 @@ def test_the_same_sweep_finds_the_same() -> None:
 
 
 def test_the_complete_graph_of_many_is_not_made() -> None:
-    point = look_at(100_000, 99_999, 0, NicCache())
+    point = analyse_graph(100_000, 99_999, 0, NicCache())
     assert (point.tolerated, point.connections, point.inside, point.beyond) == (99_999, 4_999_950_000, None, None)
     assert point.seconds < 1
 
@@ -164,7 +164,7 @@ def test_what_breaks_a_sweep_off_leaves_no_empty_folder(tmp_path: Path, monkeypa
     def full(*graph: object) -> Point:
         raise EnvironmentProblem("no room")
 
-    monkeypatch.setattr("rayrdma.studies.tradeoff.sweep.look_at", full)
+    monkeypatch.setattr("rayrdma.studies.tradeoff.sweep.analyse_graph", full)
     with pytest.raises(EnvironmentProblem, match="no room"):
         sweep((10,), (4,), storage=tmp_path)
     assert list((tmp_path / "tradeoff").iterdir()) == []

@@ -91,7 +91,7 @@ class World:
         self.clock = 0
         self.history: list[Call] = []
         self.set(CRASH_WORD, -1)
-        for where, what in self.layout.beginning(self.base, 0):
+        for where, what in self.layout.initial_contents(self.base, 0):
             self.ram[where : where + len(what)] = what
         self._code = compiled(source or SOURCE)
 

@@ -11,7 +11,7 @@ from zmq.utils.monitor import recv_monitor_message
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Record
 from rayrdma.transports.guard import admit
-from rayrdma.transports.links import AHEAD, EARLY, MESSAGE_BYTES, Envelope, Inbox, Outbox
+from rayrdma.transports.links import MAX_EARLY_MESSAGES, MAX_INSTANCES_AHEAD, MESSAGE_BYTES, Envelope, Inbox, Outbox
 from rayrdma.transports.sockets import new_key
 
 KEYS = {process: new_key() for process in (3, 7, 8)}
@@ -78,9 +78,9 @@ def test_a_flood_of_later_messages_takes_so_much_and_no_more(pair: tuple[Inbox, 
     other = Outbox(3, {0: inbox.address}, KEYS[3])
     stranger = Outbox(8, {0: inbox.address}, KEYS[8])
     inbox.start(1)
-    for number in range(2 * EARLY):
+    for number in range(2 * MAX_EARLY_MESSAGES):
         flooder.send(0, 2, 0, Note(str(number)))
-    for instance in (1 + AHEAD, 2 + AHEAD, 10**15):
+    for instance in (1 + MAX_INSTANCES_AHEAD, 2 + MAX_INSTANCES_AHEAD, 10**15):
         flooder.send(0, instance, 0, Note("late"))
     stranger.send(0, 1, 0, Note("from nobody"))
     other.send(0, 2, 0, Note("mine"))
@@ -92,10 +92,10 @@ def test_a_flood_of_later_messages_takes_so_much_and_no_more(pair: tuple[Inbox, 
     kept = []
     while (envelope := inbox.receive()) is not None:
         kept.append((envelope.sender, text(envelope)))
-    assert sorted(kept) == sorted([(7, str(number)) for number in range(EARLY)] + [(3, "mine")])
-    inbox.start(1 + AHEAD)
+    assert sorted(kept) == sorted([(7, str(number)) for number in range(MAX_EARLY_MESSAGES)] + [(3, "mine")])
+    inbox.start(1 + MAX_INSTANCES_AHEAD)
     assert text(next_of(inbox)) == "late"
-    inbox.start(2 + AHEAD)
+    inbox.start(2 + MAX_INSTANCES_AHEAD)
     assert inbox.receive() is None
     for sender in (other, stranger):
         sender.close()

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 from ray.exceptions import RayChannelError, RayChannelTimeoutError
 
-from rayrdma.transports.ray_channel import PATIENCE, ChannelEnd, ChannelServer
+from rayrdma.transports.ray_channel import MAX_FAST_POLLS, ChannelEnd, ChannelServer
 
 
 class Silent:
@@ -65,7 +65,7 @@ def test_a_process_that_is_not_answered_looks_rarely() -> None:
     for _ in range(50_000):
         assert end.take() is None
     waited = time.monotonic() - start
-    assert PATIENCE < replies.looks <= PATIENCE + 2 + waited / 0.001
+    assert MAX_FAST_POLLS < replies.looks <= MAX_FAST_POLLS + 2 + waited / 0.001
 
 
 class Taken(Silent):

@@ -22,7 +22,7 @@ from rayrdma.transports.connection import PENDING
 from rayrdma.transports.shm import BadSegment, Endpoint, NoRoom, Segment, ShmConnection, ShmFan, compiled, words
 from rayrdma.transports.shm.context import new_context, read_permission
 from rayrdma.transports.shm.layout import encode_rights
-from rayrdma.transports.shm.segment import Opening
+from rayrdma.transports.shm.segment import InstanceSwitch
 from tests.parity.party import Op
 
 N = 3
@@ -286,7 +286,7 @@ def test_instances_count_upwards(segment: Segment) -> None:
 
 def test_an_opening_that_was_cut_short_is_done_again(segment: Segment) -> None:
     """Between two regions: the first has gone over, the second has not."""
-    Opening(segment, "slots", 1).run()
+    InstanceSwitch(segment, "slots", 1).run()
     assert endpoints(segment, NOTES)[0].write(0, b"old") is ACK
     segment.reset(1)
     assert endpoints(segment, NOTES, 1)[0].read(0) is None

@@ -61,7 +61,7 @@ def test_what_is_sent_again_over_another_connection_is_carried_out_once() -> Non
         end.submit(operation)
         while len(slow.frames) < count:
             end.take()
-        end._lose()
+        end._disconnect()
         slow.may_go_on.set()
         wait_for(end, operation)
     assert slow.frames == [frame((3 << 40) + 1), frame((3 << 40) + 2)]
@@ -94,7 +94,7 @@ def test_a_late_answer_is_not_taken_for_that_to_the_next_operation() -> None:
     end.submit(frame(2))
     slow.may_go_on.set()
     wait_for(end, frame(1))
-    end._lose()
+    end._disconnect()
     wait_for(end, frame(2))
     end.close()
 
@@ -116,7 +116,7 @@ def test_a_server_that_comes_back_is_found_by_its_address() -> None:
 
 
 def test_strangers_are_not_served_and_hold_up_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tcp, "STRANGERS", 3)
+    monkeypatch.setattr(tcp, "MAX_UNAUTHENTICATED", 3)
     slow = Slow()
     slow.may_go_on.set()
     server, address = serve(slow)
@@ -191,17 +191,17 @@ def test_what_was_recorded_means_nothing_later() -> None:
 def test_a_sealed_message_is_a_box_of_pynacl_and_opens_only_as_it_was_sent(message: bytes) -> None:
     mine, theirs = PrivateKey.generate(), PrivateKey.generate()
     seal = Seal(mine, bytes(theirs.public_key), 0)
-    first, second = bytes(seal.close(message)), bytes(seal.close(message))
+    first, second = bytes(seal.encrypt(message)), bytes(seal.encrypt(message))
     assert Box(theirs, mine.public_key).decrypt(second, (2).to_bytes(Box.NONCE_SIZE, "little")) == message
-    assert Seal(theirs, bytes(mine.public_key), 1).open(first) == message
+    assert Seal(theirs, bytes(mine.public_key), 1).decrypt(first) == message
     for other in (second, first[:-1], first + b"\0", first[:-1] + bytes([first[-1] ^ 1]), b""):
         with pytest.raises(ConnectionError, match="modified or is out of sequence"):
-            Seal(theirs, bytes(mine.public_key), 1).open(other)
+            Seal(theirs, bytes(mine.public_key), 1).decrypt(other)
 
 
 @pytest.mark.parametrize("piece", [1, 3, 20, 21, 25, 1000])
 def test_messages_come_whole_however_the_network_cuts_them(monkeypatch: pytest.MonkeyPatch, piece: int) -> None:
-    monkeypatch.setattr(sealed, "PIECE", piece)
+    monkeypatch.setattr(sealed, "RECEIVE_BYTES", piece)
     key, messages = new_key(), [b"a", b"", b"hello", bytes(100), b"z"]
     with socket.create_server(("127.0.0.1", 0)) as listens:
         here = ConnectingWire(*listens.getsockname(), public(key), b"it is I")

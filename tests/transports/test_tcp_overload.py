@@ -58,7 +58,7 @@ class Node:
 
         def sent() -> bool:
             assert caller.receive(0) is None
-            return caller._agreed and caller._wire is not None and not caller._wire._unsent
+            return caller._handshake_done and caller._wire is not None and not caller._wire._unsent
 
         poll_until(sent, "the server to take a request")
         return caller
@@ -99,7 +99,7 @@ def test_callers_beyond_the_backlog_wait_without_stalling_the_memory(node: Node)
 
 
 def test_a_large_request_waits_without_stalling_the_memory(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(local_socket, "BUSY", 3600)
+    monkeypatch.setattr(local_socket, "REQUEST_SEND_TIMEOUT_S", 3600)
     request = bytes(range(256)) * 8_000
     caller = node.call(request)
     poll_until(lambda: caller.delivered, "the request to arrive")
@@ -120,7 +120,7 @@ def test_queued_callers_that_disconnect_are_dropped(node: Node) -> None:
 def test_queued_callers_are_notified_when_the_process_ends(node: Node) -> None:
     callers = [node.call(number) for number in range(CALLERS)]
     node.check_memory_responds()
-    node.process._listens.close()
+    node.process._listener.close()
     assert [caller.receive(30) for caller in callers] == [b""] * CALLERS
 
 

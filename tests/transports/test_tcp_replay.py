@@ -12,7 +12,7 @@ from nacl.public import Box, PrivateKey
 from rayrdma.model.regions import ENCODE
 from rayrdma.transports import tcp
 from rayrdma.transports.endpoints import host_and_port
-from rayrdma.transports.sealed import LENGTH, ConnectingWire, new_key, public
+from rayrdma.transports.sealed import LENGTH_PREFIX_BYTES, ConnectingWire, new_key, public
 from rayrdma.transports.tcp import TcpServer
 from tests.transports.test_tcp import ended
 from tests.transports.test_tcp_overload import Echo, poll_until
@@ -39,7 +39,7 @@ class Recording:
         """Send the hello on a new connection. Return the connection and the server's welcome."""
         connection = self._connections.enter_context(socket.create_connection(self._endpoint))
         connection.sendall(self.hello)
-        length = int.from_bytes(connection.recv(LENGTH, socket.MSG_WAITALL), "little")
+        length = int.from_bytes(connection.recv(LENGTH_PREFIX_BYTES, socket.MSG_WAITALL), "little")
         return connection, connection.recv(length, socket.MSG_WAITALL)
 
 
@@ -57,14 +57,16 @@ def test_welcomes_to_one_hello_share_no_key_stream(recording: Recording) -> None
 
 
 def test_a_replayed_hello_counts_as_unauthenticated(recording: Recording, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(tcp, "STRANGERS", 3)
+    monkeypatch.setattr(tcp, "MAX_UNAUTHENTICATED", 3)
     connections = [recording.replay()[0] for _ in range(10)]
     assert recording.opened == []
     assert all(map(ended, connections[:7]))
 
 
 @pytest.mark.parametrize(
-    "data", [(1 << 30).to_bytes(LENGTH, "little"), (32).to_bytes(LENGTH, "little") + bytes(32)], ids=["long", "forged"]
+    "data",
+    [(1 << 30).to_bytes(LENGTH_PREFIX_BYTES, "little"), (32).to_bytes(LENGTH_PREFIX_BYTES, "little") + bytes(32)],
+    ids=["long", "forged"],
 )
 def test_a_replayed_hello_admits_no_further_frame(recording: Recording, data: bytes) -> None:
     connection, _ = recording.replay()
@@ -79,7 +81,7 @@ def test_the_real_client_is_served_after_replays_and_not_evicted(
     recording.replay()
     poll_until(lambda: recording.client.receive() == b"", "the welcome")
     poll_until(lambda: recording.opened, "the server to open the memory")
-    monkeypatch.setattr(tcp, "STRANGERS", 1)
+    monkeypatch.setattr(tcp, "MAX_UNAUTHENTICATED", 1)
     first, *_ = [recording.replay()[0] for _ in range(4)]
     assert ended(first)
     recording.client.send(operation := ENCODE((1, 0)))
@@ -90,7 +92,7 @@ def test_a_client_refuses_its_own_hello_as_a_welcome() -> None:
     with socket.create_server(("127.0.0.1", 0)) as listener:
         client = ConnectingWire(*listener.getsockname(), public(new_key()), b"identity")
         with contextlib.closing(client), listener.accept()[0] as mirror:
-            box = bytes(client._unsent[LENGTH + PrivateKey.SIZE :])
-            mirror.sendall(len(box).to_bytes(LENGTH, "little") + box)
+            box = bytes(client._unsent[LENGTH_PREFIX_BYTES + PrivateKey.SIZE :])
+            mirror.sendall(len(box).to_bytes(LENGTH_PREFIX_BYTES, "little") + box)
             with pytest.raises(ConnectionError, match="welcome is not valid"):
                 poll_until(lambda: client.receive() is not None, "the welcome")

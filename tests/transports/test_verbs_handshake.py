@@ -12,7 +12,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.model.regions import ENCODE, UNREADABLE
+from rayrdma.model.regions import ENCODE, MALFORMED_DATA_ERRORS
 from rayrdma.transports.sockets import connect
 from rayrdma.transports.verbs import handshake
 from rayrdma.transports.verbs.handshake import (
@@ -243,7 +243,7 @@ def test_no_bytes_raise_anything_but_that_they_are_unreadable(frame: bytes) -> N
     for decode in (handshake._decode_request, handshake._decode_reply, handshake._decode_any):
         try:
             decode(frame)
-        except UNREADABLE:
+        except MALFORMED_DATA_ERRORS:
             continue
 
 
@@ -262,7 +262,7 @@ def test_a_changed_byte_makes_another_request_or_none(
     frame[position % len(frame)] = byte
     try:
         request = handshake._decode_request(bytes(frame))
-    except UNREADABLE:
+    except MALFORMED_DATA_ERRORS:
         return
     assert isinstance(request, HandshakeRequest)
     assert not isinstance(request.what, Connect) or 0 <= request.what.address.number < 2**24

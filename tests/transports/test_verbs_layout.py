@@ -12,7 +12,7 @@ from rayrdma.model.permissions import Permission, everyone, exclusive_write_to_c
 from rayrdma.model.regions import Region
 from rayrdma.transports.verbs.layout import (
     INLINE_BYTES,
-    PACKET,
+    PACKET_BYTES,
     TORN,
     WORD_BYTES,
     Committed,
@@ -211,8 +211,8 @@ def test_the_memory_itself_makes_something_of_any_bytes(junk: bytes, register: i
 @pytest.mark.parametrize(
     ("permission", "policy", "register_bytes", "expected"),
     [
-        (exclusive_writer(0, N), None, PACKET - 16, InPlace),
-        (exclusive_writer(0, N), None, PACKET - 15, Committed),
+        (exclusive_writer(0, N), None, PACKET_BYTES - 16, InPlace),
+        (exclusive_writer(0, N), None, PACKET_BYTES - 15, Committed),
         (exclusive_writer(0, N), exclusive_write_to_caller, 1, InPlace),
         (exclusive_writer(0, N), lambda *_: True, 1, Committed),
         (Permission(read=range(N)), None, 1, InPlace),
@@ -227,4 +227,4 @@ def test_in_place_where_one_writes_at_a_time_and_a_record_fits_a_packet(
     region = Region("r", 2, permission, register_bytes=register_bytes, **more)  # type: ignore[arg-type]
     layout = layout_of(region, N)
     assert type(layout) is expected
-    assert isinstance(layout, Committed) or layout.stride <= PACKET
+    assert isinstance(layout, Committed) or layout.stride <= PACKET_BYTES

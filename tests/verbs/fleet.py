@@ -19,9 +19,9 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any
 
-from rayrdma.actors.laboratory.devices import use_device, why_no_device
-from rayrdma.actors.laboratory.hosted_process import MemoryConnections, Ports
-from rayrdma.actors.laboratory.loop import Loop
+from rayrdma.actors.laboratory.devices import shared_device, why_no_device
+from rayrdma.actors.laboratory.hosted_process import DevicePorts, MemoryConnections
+from rayrdma.actors.laboratory.loop import ProcessLoop
 from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring, observe
 from rayrdma.checks.observation import Observation
 from rayrdma.inputs.scenario import Scenario
@@ -103,7 +103,7 @@ def serve(pipe: Any, make: Callable[..., Any], arguments: tuple[Any, ...]) -> No
     """Make somebody, and call it as the pipe says, until that is closed."""
     die_with_parent()
     signal.signal(signal.SIGINT, signal.SIG_IGN)
-    use_device.cache_clear()  # a device can not be shared with the parent
+    shared_device.cache_clear()  # a device can not be shared with the parent
     why_no_device.cache_clear()
     try:
         called = make(*arguments)
@@ -134,7 +134,7 @@ class Host:
     def __init__(self, wiring: Wiring, number: int, known: Mapping[int, str], address: str = HERE) -> None:
         by_secret = {secret: process for process, secret in known.items()}
         self._memories = {
-            part: VerbsMemory(use_device(), address, regions, by_secret, n=wiring.scenario.n)
+            part: VerbsMemory(shared_device(), address, regions, by_secret, n=wiring.scenario.n)
             for part, regions in wiring.parts_of(number).items()
         }
         for part, memory in self._memories.items():
@@ -168,7 +168,7 @@ class Host:
             memory.close()
 
 
-class Member(Loop):
+class Member(ProcessLoop):
     """A process, in the loop that steps it in an actor."""
 
     def __init__(self, wiring: Wiring, id: int) -> None:
@@ -178,15 +178,15 @@ class Member(Loop):
 
     def dial(self, agents: Sequence[Sequence[str]], secret: str) -> None:
         """Connect to every part of every memory; beyond its reach, too, for whoever tries it there."""
-        (seat,) = self._seats.values()
-        seat.ports = ports = Ports(secret)
+        (seat,) = self._hosted.values()
+        seat.ports = ports = DevicePorts(secret)
         for memory, endpoints in enumerate(agents):
             parts = self._wiring.parts_of(memory).items()
             protocol, *pulse = [
                 ports.connect(seat.id, part, endpoint, regions, self._scenario.n)
                 for (part, regions), endpoint in zip(parts, endpoints, strict=True)
             ]
-            seat.dialled.append(MemoryConnections(protocol, pulse[0] if pulse else None))
+            seat.connections.append(MemoryConnections(protocol, pulse[0] if pulse else None))
 
     def begin_round(self, instance: int, timeout: float, epoch_ns: int) -> None:
         """Start a round, and go on taking calls."""
@@ -200,8 +200,8 @@ class Member(Loop):
 
     def looks(self) -> dict[str, Any]:
         """What its connections know about themselves."""
-        (seat,) = self._seats.values()
-        connections = [dialled.protocol for dialled in seat.dialled]
+        (seat,) = self._hosted.values()
+        connections = [dialled.protocol for dialled in seat.connections]
         assert all(isinstance(connection, VerbsConnection) for connection in connections)
         return {
             "lost": [connection.lost for connection in connections],

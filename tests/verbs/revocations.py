@@ -42,16 +42,16 @@ from rayrdma.transports.verbs.device import (
     set_target,
 )
 from rayrdma.transports.verbs.handshake import Address
-from rayrdma.transports.verbs.layout import PACKET
+from rayrdma.transports.verbs.layout import PACKET_BYTES
 from tests.parity.forked import ForkedWorker
 
 TAKERS = 2
 """Processes that take the permission from each other."""
-REGION = Region("raced", 1, Permission(readwrite=[0]), register_bytes=PACKET - 16)
+REGION = Region("raced", 1, Permission(readwrite=[0]), register_bytes=PACKET_BYTES - 16)
 LIST = 2
 """Writes that are posted at once."""
 PATTERNS = [
-    b"".join(bytes([1 + LIST * step + number]) * PACKET for number in range(LIST)) for step in range(255 // LIST)
+    b"".join(bytes([1 + LIST * step + number]) * PACKET_BYTES for number in range(LIST)) for step in range(255 // LIST)
 ]
 """What list after list brings: a late one does not bring what is there."""
 _TURN, _KEY, _POSTED, _STOP, _WORDS = range(5)
@@ -91,7 +91,7 @@ class Writer:
         domain = self._device.domain()
         self._completions = self._device.completions()
         self._pairs = [Unreliable(self._device, domain, self._completions, NOTHING) for _ in range(TAKERS)]
-        self._memory = DeviceMemory(LIST * PACKET)
+        self._memory = DeviceMemory(LIST * PACKET_BYTES)
         self._registration = Registration(domain, self._memory, 0)
 
     def call(self, function: Callable[..., Any], *arguments: Any) -> Any:
@@ -109,7 +109,7 @@ class Writer:
         words, poll, staging = self._words, self._completions.queue.poll, self._memory.bytes
         made: list[Any] = []
         for number in reversed(range(LIST)):
-            local = self._memory.address + number * PACKET, PACKET, self._registration.local_key
+            local = self._memory.address + number * PACKET_BYTES, PACKET_BYTES, self._registration.local_key
             made.insert(0, request(PUT, local, signalled=not made, then=made[0] if made else None))
         key, number, post = 0, 0, self._pairs[0].post
         while not words[_STOP]:
@@ -169,7 +169,7 @@ class Taker:
     def race(self, races: int, seed: int = 0) -> Account:
         """So many races."""
         account, rng, words = Account(), random.Random(seed), self._words
-        memory = memoryview(self._part.memory.bytes)[:PACKET]
+        memory = memoryview(self._part.memory.bytes)[:PACKET_BYTES]
         permissions = [Permission(readwrite=[process]) for process in range(TAKERS)]
         self._writer.begin(Writer.write)
         holder = 0
@@ -187,7 +187,7 @@ class Taker:
             self._until(lambda posted=posted: words[_POSTED] >= posted + 2)
             account.races += 1
             account.late += bytes(memory) != then
-            account.torn += then.count(then[0]) < PACKET
+            account.torn += then.count(then[0]) < PACKET_BYTES
         words[_STOP] = 1
         self._writer.result()
         return account

@@ -7,7 +7,7 @@ from contextlib import closing
 import pytest
 
 from rayrdma.model.outcomes import ACK
-from rayrdma.transports.verbs.handshake import ChangeAccess, HandshakeClient, HandshakeReply, Learn, Question
+from rayrdma.transports.verbs.handshake import AgentRequest, ChangeAccess, HandshakeClient, HandshakeReply, Learn
 from tests.parity.party import take, write
 from tests.verbs.together import Together, secret, wait_until
 
@@ -36,7 +36,7 @@ def reply(caller: HandshakeClient) -> HandshakeReply:
 def test_a_request_that_was_overtaken_is_not_carried_out_again() -> None:
     with Together() as four, calling(four) as old, calling(four) as new:
 
-        def ask(caller: HandshakeClient, what: Question) -> HandshakeReply:
+        def ask(caller: HandshakeClient, what: AgentRequest) -> HandshakeReply:
             caller.ask(four.instance, what)
             return reply(caller)
 

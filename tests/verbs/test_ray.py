@@ -11,7 +11,7 @@ import pytest
 import ray
 
 from rayrdma.actors.laboratory.coordinator_actor import CoordinatorHost
-from rayrdma.actors.laboratory.participants import Party
+from rayrdma.actors.laboratory.participants import Participant
 from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.experiment import Experiment, RunConfig, ScalingConfig
 from rayrdma.transports.verbs.here import VARIABLE
@@ -80,15 +80,15 @@ def some_without_device() -> Any:
 
     class Mixed(CoordinatorHost):
         def __init__(self, wiring: Wiring, nodes: Sequence[str]) -> None:
-            def make(actor: Any, _: Any) -> list[Party]:
+            def make(actor: Any, _: Any) -> list[Participant]:
                 without = actor.options(runtime_env={"env_vars": {VARIABLE: "none"}})
                 return [
-                    Party(made_by.remote(self._parties._wiring, members), members)
+                    Participant(made_by.remote(self._parties._wiring, members), members)
                     for made_by, members in ((actor, WITH_DEVICE), (without, WITHOUT))
                 ]
 
             super().__init__(wiring, nodes)
-            self._parties._make = make  # type: ignore[method-assign]
+            self._parties._create_actors = make  # type: ignore[method-assign]
 
     return ray.remote(num_cpus=0, max_restarts=0, max_task_retries=0, max_concurrency=4)(Mixed)
 

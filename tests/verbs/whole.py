@@ -13,19 +13,19 @@ from rayrdma.model.regions import Region
 from rayrdma.transports.connection import PENDING
 from rayrdma.transports.verbs.connection import VerbsConnection
 from rayrdma.transports.verbs.device import Device
-from rayrdma.transports.verbs.layout import INLINE_BYTES, PACKET, TORN, InPlace
+from rayrdma.transports.verbs.layout import INLINE_BYTES, PACKET_BYTES, TORN, InPlace
 from rayrdma.transports.verbs.lines import Port
 from tests.parity.party import Op
 from tests.verbs.together import secret
 
 N = 2
 REGISTERS = 3
-RECORD = PACKET - InPlace.header
+RECORD = PACKET_BYTES - InPlace.header
 ONE = Permission(readwrite=[0], read=[1])
 REGIONS = (
     Region("a packet", REGISTERS, ONE, of=bytes, register_bytes=RECORD),
     Region("in the word and not", REGISTERS, everyone(N), of=bytes, register_bytes=2 * INLINE_BYTES),
-    Region("three packets", REGISTERS, ONE, of=bytes, register_bytes=3 * PACKET),
+    Region("three packets", REGISTERS, ONE, of=bytes, register_bytes=3 * PACKET_BYTES),
     Region("64 KiB", REGISTERS, everyone(N), of=bytes, register_bytes=1 << 16),
 )
 HEADING = 5

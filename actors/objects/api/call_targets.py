@@ -10,7 +10,7 @@ from typing import Any
 class ActorWrapper:
     """The base of client classes, such as the primitives, whose methods wrap calls to a replicated actor."""
 
-    def _as_message(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...]]:
+    def _as_actor_call(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...]]:
         """Translate a call of one of this wrapper's methods into a single call to the underlying actor.
 
         Returns:
@@ -21,7 +21,9 @@ class ActorWrapper:
         raise NotImplementedError
 
 
-def as_call(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
+def resolve_call_target(
+    method: Any, args: tuple[Any, ...], kwargs: dict[str, Any]
+) -> tuple[Any, tuple[Any, ...], dict[str, Any]]:
     """Resolve a call that a user passed to `send` or `transaction` into ``(method, args, kwargs)``.
 
     A `functools.partial` is unwrapped, and a method of an `ActorWrapper` is replaced by the actor's method behind it.
@@ -29,5 +31,5 @@ def as_call(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple
     if isinstance(method, partial):
         method, args, kwargs = method.func, method.args + args, method.keywords | kwargs
     if inspect.ismethod(method) and isinstance(method.__self__, ActorWrapper):
-        return *method.__self__._as_message(method.__name__, args, kwargs), {}
+        return *method.__self__._as_actor_call(method.__name__, args, kwargs), {}
     return method, args, kwargs

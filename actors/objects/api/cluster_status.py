@@ -6,18 +6,18 @@ import contextlib
 
 import ray
 
-from rayrdma.actors.objects.directory.namespaces import names
-from rayrdma.actors.objects.directory.pool_registry import find_member, some_names
-from rayrdma.actors.objects.node.errors import ObjectStopped
-from rayrdma.actors.objects.persistence.pool_replay import PREFIX
-from rayrdma.actors.objects.refs.actor_ref import find
-from rayrdma.actors.objects.replica.status import ALL, Status
+from rayrdma.actors.objects.directory.namespaces import running_actor_names
+from rayrdma.actors.objects.directory.pool_registry import describe_running_actors, find_member
+from rayrdma.actors.objects.node.errors import ActorStopped
+from rayrdma.actors.objects.persistence.pool_replay import POOL_NAME_PREFIX
+from rayrdma.actors.objects.refs.actor_ref import find_running_actor
+from rayrdma.actors.objects.replica.status import ALL_MEMBERS, Status
 from rayrdma.actors.ray_support.head import get
-from rayrdma.actors.ray_support.nodes import named
+from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.model.errors import UsageError
 
 
-def overview(name: str | None) -> list[Status]:
+def collect_statuses(name: str | None) -> list[Status]:
     """Return the status of one actor, or of all actors in the cluster.
 
     A pool's status is followed by that of each actor in it. One request to the pool fetches them all.
@@ -27,25 +27,27 @@ def overview(name: str | None) -> list[Status]:
     Raises:
         UsageError: no actor has this name.
     """
-    running = names()
+    running = running_actor_names()
     # A pool's name in storage lacks the suffix that its name in the cluster has. Accept both.
-    if name is not None and name.startswith(PREFIX) and name not in running:
+    if name is not None and name.startswith(POOL_NAME_PREFIX) and name not in running:
         name = next((each for each in running if each.startswith(f"{name}.")), name)
     if name is not None and name not in running:
         try:
-            member = find_member(name, name, named(), wait=False)
+            member = find_member(name, name, actor_names(), wait=False)
         # A pool that is blocked on its storage cannot serve the lookup, but its status still lists its actors.
         except ray.exceptions.GetTimeoutError:
-            if reported := [each for each in overview(None) if each.name == name]:
+            if reported := [each for each in collect_statuses(None) if each.name == name]:
                 return reported
-            member = find_member(name, name, named())
+            member = find_member(name, name, actor_names())
         if member is not None:
             return [member.status()]
-        raise UsageError(f"no actor is named {name!r}. Existing actors: {some_names() if running else 'none'}")
+        raise UsageError(
+            f"no actor is named {name!r}. Existing actors: {describe_running_actors() if running else 'none'}"
+        )
     statuses = []
     for each in running if name is None else [name]:
         # Skip an actor that has stopped since the names were listed.
-        with contextlib.suppress(ValueError, ObjectStopped, ray.exceptions.ActorDiedError):
-            status: Status = get(find(each).gateways.present().status.remote(ALL))
+        with contextlib.suppress(ValueError, ActorStopped, ray.exceptions.ActorDiedError):
+            status: Status = get(find_running_actor(each).gateways.current().status.remote(ALL_MEMBERS))
             statuses += [status.without_members(), *status.members()]
     return statuses

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from rayrdma.actors.objects.persistence.storage_config import JobStorage, expect_seconds, set_job_storage
-from rayrdma.storage.paths import absolute
+from rayrdma.actors.objects.persistence.storage_config import JobStorage, check_seconds_options, set_job_storage
+from rayrdma.storage.paths import normalize_storage_path
 
 
 def init(storage_path: str | Path, flush_seconds: float | None = None, keep: float | None = None) -> None:
@@ -24,5 +24,5 @@ def init(storage_path: str | Path, flush_seconds: float | None = None, keep: flo
     Raises:
         UsageError: the storage path is a file, or ``flush_seconds`` or ``keep`` is not a non-negative number.
     """
-    expect_seconds(flush_seconds=flush_seconds, keep=keep)
-    set_job_storage(JobStorage(absolute(storage_path), flush_seconds, keep))
+    check_seconds_options(flush_seconds=flush_seconds, keep=keep)
+    set_job_storage(JobStorage(normalize_storage_path(storage_path), flush_seconds, keep))

@@ -39,50 +39,50 @@ from ray.actor import ActorClass
 # Stored pickles refer to `Handle` and `Method` through this module, so it must keep exporting both.
 from rayrdma.actors.objects.api.handle import Handle as Handle
 from rayrdma.actors.objects.api.handle import Method as Method
-from rayrdma.actors.objects.code.bundle import code_of, modules_in
+from rayrdma.actors.objects.code.bundle import bundle_class, user_modules_in
 from rayrdma.actors.objects.code.class_inspection import methods_of
-from rayrdma.actors.objects.code.reference_check import expect_lasting
+from rayrdma.actors.objects.code.reference_check import check_no_transient_refs
 from rayrdma.actors.objects.directory.create import (
     NewMember,
-    as_found,
+    accept_existing,
+    check_name_not_reserved,
     check_pool_name,
-    expect_free,
-    known_member,
-    make_alone,
-    make_member,
+    create_pooled,
+    create_stand_alone,
+    find_in_known_pool,
 )
-from rayrdma.actors.objects.directory.lookup import NamedObject, find_or_restore, spec_of
-from rayrdma.actors.objects.directory.namespaces import split
-from rayrdma.actors.objects.directory.ray_client import inside
+from rayrdma.actors.objects.directory.lookup import NamedActor, build_actor_spec, find_or_restore
+from rayrdma.actors.objects.directory.namespaces import resolve_namespace
+from rayrdma.actors.objects.directory.ray_client import run_in_cluster
 from rayrdma.actors.objects.node.shared_credentials import hide_credentials, share_credentials
-from rayrdma.actors.objects.persistence.pool_replay import USUAL
-from rayrdma.actors.objects.persistence.storage_config import expect_folder, expect_seconds, storage_of
-from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
-from rayrdma.actors.objects.refs.pooled_ref import ORIGIN
+from rayrdma.actors.objects.persistence.pool_replay import DEFAULT_SETTINGS
+from rayrdma.actors.objects.persistence.storage_config import check_seconds_options, check_storage_path, resolve_storage
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS
 from rayrdma.actors.objects.spec.actor_spec import Storage
-from rayrdma.actors.objects.spec.limits import NO_LIMIT, room, shape_for
-from rayrdma.actors.objects.spec.names import SEPARATOR, expect_name, full_name
+from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for, state_capacity_bytes
+from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR, check_actor_name, full_name
 from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.actors.ray_support.ray_private import is_called_by_ray_remote
-from rayrdma.model.errors import UsageError, whole
+from rayrdma.model.errors import UsageError, require_integer
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import StateTooLarge
-from rayrdma.replication.pools.dry_run import LARGE
-from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, key_of
-from rayrdma.replication.pools.members import first_state
+from rayrdma.replication.pools.dry_run import MAX_MEMBER_BYTES
+from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
+from rayrdma.replication.pools.members import pack_initial_state
 from rayrdma.replication.serde import pickling
-from rayrdma.replication.serde.values import expect_copies
-from rayrdma.replication.state_machine.context import expect_outside, is_inside
-from rayrdma.replication.state_machine.methods import READS
+from rayrdma.replication.serde.values import check_copyable
+from rayrdma.replication.state_machine.context import forbid_call_in_method, in_replicated_method
+from rayrdma.replication.state_machine.methods import READ_ONLY_MARKER
 
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
-OWN_PROCESSES = "replicas", "memories", "machines", "resources", "labels"
+STANDALONE_OPTIONS = "replicas", "memories", "machines", "resources", "labels"
 """The options that configure an actor's own processes. A pooled actor has none, so they conflict with ``pool=``."""
-SMALL = 1 << 16
+SMALL_STATE_BYTES = 1 << 16
 """An initial state below this size is accepted without checking how much memory the node has free."""
-_told: set[type] = set()
+_warned_classes: set[type] = set()
 """The classes for which this process has already warned that an actor runs a different version."""
 
 
@@ -168,10 +168,10 @@ def replicated(
             f"replicas and memories must be integers >= 1, not {replicas!r} and {memories!r}. The default is 3 of each."
         )
 
-    expect_seconds(flush_seconds=flush_seconds, keep=keep)
+    check_seconds_options(flush_seconds=flush_seconds, keep=keep)
     if machines is not None:
-        whole(machines, "the number of machines", least=1)
-    shape_for(whole(state_bytes, "state_bytes"))  # called only to reject an invalid limit early
+        require_integer(machines, "the number of machines", least=1)
+    shape_for(require_integer(state_bytes, "state_bytes"))  # called only to reject an invalid limit early
     settings = Settings(
         replicas,
         memories,
@@ -182,14 +182,14 @@ def replicated(
         atomic,
         flush_seconds,
         keep,
-        _ttl(ttl),
+        _validated_ttl(ttl),
     )
     pool = _pool_argument(pool, shares)
     _check_pool(pool, settings)
     return lambda kind: ReplicatedClass(kind, settings, storage_path, pool=pool)
 
 
-def _ttl(ttl: float | None) -> float:
+def _validated_ttl(ttl: float | None) -> float:
     if ttl is not None and (isinstance(ttl, bool) or not (isinstance(ttl, int | float) and 0 < ttl < math.inf)):
         raise UsageError(
             f"ttl must be a positive number of seconds, not {ttl!r}. Omit it if the actor must not expire."
@@ -213,17 +213,17 @@ def check_same_pool(pool: str | None, shares: str | None) -> None:
 def _check_pool(pool: str | None, settings: Settings) -> None:
     """Raise UsageError if the pool name is invalid, or if the settings require a stand-alone actor."""
     check_pool_name(pool)
-    for option in OWN_PROCESSES:
-        if pool is not None and getattr(settings, option) != getattr(USUAL, option):
-            raise either_or(option)
+    for option in STANDALONE_OPTIONS:
+        if pool is not None and getattr(settings, option) != getattr(DEFAULT_SETTINGS, option):
+            raise pool_conflict_error(option)
 
 
-def either_or(option: str) -> UsageError:
-    """Return the error for an actor that is given both a pool and one of the options in `OWN_PROCESSES`."""
+def pool_conflict_error(option: str) -> UsageError:
+    """Return the error for an actor that is given both a pool and one of the options in `STANDALONE_OPTIONS`."""
     return UsageError(f"{option}= applies only to a stand-alone actor and cannot be used with pool=. Remove {option}=.")
 
 
-def _also_ray_remote(class_name: str) -> UsageError:
+def _ray_remote_error(class_name: str) -> UsageError:
     """Return the error for a class that has both decorators, in either order."""
     return UsageError(f"{class_name} has both @rayrdma.replicated and @ray.remote. Remove @ray.remote.")
 
@@ -239,7 +239,7 @@ def read(method: T) -> T:
     Returns:
         The method itself.
     """
-    setattr(method, READS, True)
+    setattr(method, READ_ONLY_MARKER, True)
     return method
 
 
@@ -266,9 +266,9 @@ def get_actor(
         UsageError: ``name`` or ``namespace`` is invalid.
         EnvironmentProblem: the actor exists in storage but cannot be restored.
     """
-    if is_inside():
-        expect_name(name, namespace)
-        return cast(Handle, NamedObject(name if namespace is None else f"{namespace}{SEPARATOR}{name}"))
+    if in_replicated_method():
+        check_actor_name(name, namespace)
+        return cast(Handle, NamedActor(name if namespace is None else f"{namespace}{NAMESPACE_SEPARATOR}{name}"))
     # An actor that is already running may need new storage credentials after a key rotation.
     share_credentials(storage_path)
     return Handle(find_or_restore(name, namespace, storage_path, take_over))
@@ -293,7 +293,7 @@ class ReplicatedClass:
         pool: str | None = None,
     ) -> None:
         if isinstance(kind, ActorClass):
-            raise _also_ray_remote(type(kind).__name__.removeprefix("ActorClass(").removesuffix(")"))
+            raise _ray_remote_error(type(kind).__name__.removeprefix("ActorClass(").removesuffix(")"))
         self._kind, self._settings = kind, settings
         self._shares = _pool_argument(pool, shares)  # the pool name; stored pickles fix the attribute's name
         self._storage_path = hide_credentials(storage_path)
@@ -322,7 +322,7 @@ class ReplicatedClass:
         def __getattr__(self, name: str) -> NoReturn:
             # `ray.remote` has no hook, but it looks for `__func__` before it rejects an argument that is not a class.
             if name == "__func__" and is_called_by_ray_remote():
-                raise _also_ray_remote(self._kind.__name__)
+                raise _ray_remote_error(self._kind.__name__)
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
 
     def options(
@@ -361,18 +361,18 @@ class ReplicatedClass:
             UsageError: an option is invalid, the name is reserved for rayrdma, or ``pool`` conflicts with an option of
                 `replicated` that needs a stand-alone actor.
         """
-        expect_seconds(flush_seconds=flush_seconds, keep=keep)
+        check_seconds_options(flush_seconds=flush_seconds, keep=keep)
         configured = copy.copy(self)
         if name is not None:
-            expect_name(name, namespace)
-            expect_free(name)
+            check_actor_name(name, namespace)
+            check_name_not_reserved(name)
             configured._name, configured._get_if_exists, configured._namespace = name, get_if_exists, namespace
         if (pool := _pool_argument(pool, shares)) is not None:
             _check_pool(pool, self._settings)
             configured._shares = pool
         if storage_path is not None:
             configured._storage_path = hide_credentials(storage_path)
-        given = {"flush_seconds": flush_seconds, "keep": keep, "ttl": _ttl(ttl) or None}
+        given = {"flush_seconds": flush_seconds, "keep": keep, "ttl": _validated_ttl(ttl) or None}
         given = {option: value for option, value in given.items() if value is not None}
         configured._settings = msgspec.structs.replace(self._settings, **given)
         return configured
@@ -392,51 +392,55 @@ class ReplicatedClass:
                 another class; or the cluster has too few nodes.
             ValueError: the name is taken and ``get_if_exists`` is False, as with Ray actors.
         """
-        expect_outside()
-        expect_folder(self._storage_path)
-        space, name = split(self._name, self._namespace) if self._name else (None, "")
+        forbid_call_in_method()
+        check_storage_path(self._storage_path)
+        space, name = resolve_namespace(self._name, self._namespace) if self._name else (None, "")
         if self._storage_path and not name:
             raise UsageError("a stored actor needs a name, by which it is restored. Add .options(name=...).")
-        storage = storage_of(full_name(space or "", name), self._storage_path, self._settings)
-        if self._shares and name and (known := known_member(self._shares, full_name(space or "", name), storage)):
-            info = as_found(known, self.label, storage, self._get_if_exists)
-            return self._handle(info, _as_pooled(self._kind, b"", self.ready_made)[2])
+        storage = resolve_storage(full_name(space or "", name), self._storage_path, self._settings)
+        if self._shares and name and (known := find_in_known_pool(self._shares, full_name(space or "", name), storage)):
+            info = accept_existing(known, self.label, storage, self._get_if_exists)
+            return self._make_handle(info, _describe_for_pool(self._kind, b"", self.ready_made)[2])
         value = self._kind(*args, **kwargs)
-        if self._shares and (handle := self._make_member(self._shares, value, space, name, storage)) is not None:
+        if self._shares and (handle := self._create_in_pool(self._shares, value, space, name, storage)) is not None:
             return handle
-        expect_copies(value)
+        check_copyable(value)
         name = name or f"{self._kind.__name__}-{uuid.uuid4().hex[:8]}"
-        first = self._checked(value, pickling.dumps(value), storage)
-        code = code_of(self._kind, self._reads, value)
-        spec = spec_of(self.label, first, code, self._settings, storage, space)
-        return self._handle(inside(make_alone, name, spec, self._get_if_exists, self._storage_path == ""), code.version)
+        first = self._validated_state(value, pickling.dumps(value), storage)
+        code = bundle_class(self._kind, self._reads, value)
+        spec = build_actor_spec(self.label, first, code, self._settings, storage, space)
+        return self._make_handle(
+            run_in_cluster(create_stand_alone, name, spec, self._get_if_exists, self._storage_path == ""), code.version
+        )
 
-    def _checked(self, value: Any, first: bytes, storage: Storage | None) -> bytes:
+    def _validated_state(self, value: Any, first: bytes, storage: Storage | None) -> bytes:
         """Return ``first``, the pickle of the initial state ``value``, after validating it.
 
         Raises:
             UsageError: the state holds a reference that may not last, such as an ObjectRef.
             StateTooLarge: the state exceeds ``state_bytes``, or what the node's free memory allows.
         """
-        expect_lasting(value, first, "the first state", storage is not None)
+        check_no_transient_refs(value, first, "the first state", storage is not None)
         max_bytes = shape_for(self._settings.state_bytes).limit
-        if len(first) > (max_bytes := max_bytes if len(first) < SMALL else min(max_bytes, room())):
+        if len(first) > (
+            max_bytes := max_bytes if len(first) < SMALL_STATE_BYTES else min(max_bytes, state_capacity_bytes())
+        ):
             raise StateTooLarge(len(first), max_bytes)
         return first
 
-    def _make_member(
+    def _create_in_pool(
         self, pool: str, value: Any, space: str | None, name: str, storage: Storage | None
     ) -> Handle | None:
         """Create an actor with the initial state ``value`` in a pool, and return its handle.
 
         Return None if the actor must be stand-alone instead, for example because its state is too large for a pool.
         """
-        state = self._checked(value, first_state(value), storage)
-        if len(state) > LARGE:
+        state = self._validated_state(value, pack_initial_state(value), storage)
+        if len(state) > MAX_MEMBER_BYTES:
             return None
-        origin, settings = secrets.token_hex(ORIGIN // 2), self._settings
+        origin, settings = secrets.token_hex(POOLED_ACTOR_ID_DIGITS // 2), self._settings
         name = name or f"{self._kind.__name__}-{origin}"
-        key, pooled, version = _as_pooled(self._kind, state, self.ready_made)
+        key, pooled, version = _describe_for_pool(self._kind, state, self.ready_made)
         record = MemberRecord(
             name=full_name(space or "", name),
             origin=origin,
@@ -450,10 +454,10 @@ class ReplicatedClass:
             state=state,
         )
         new = NewMember(pool, record, pooled, storage)
-        info = inside(make_member, name, new, self._get_if_exists, self._storage_path == "")
-        return None if info is None else self._handle(info, version)
+        info = run_in_cluster(create_pooled, name, new, self._get_if_exists, self._storage_path == "")
+        return None if info is None else self._make_handle(info, version)
 
-    def _handle(self, info: ObjectInfo, version: str) -> Handle:
+    def _make_handle(self, info: ActorRef, version: str) -> Handle:
         """Return a handle to an actor that was just created or found.
 
         Warn, once per class, if the actor does not run ``version``, which is this process's version of the class.
@@ -463,8 +467,8 @@ class ReplicatedClass:
         if info.spec.present.version == version:
             if info.spec.reads != self._reads:
                 info.spec = replace(info.spec, reads=self._reads)
-        elif info.spec.present.version and self._kind not in _told:
-            _told.add(self._kind)
+        elif info.spec.present.version and self._kind not in _warned_classes:
+            _warned_classes.add(self._kind)
             logger.warning(
                 "%r runs a different version of %s, or of its module, than this program. To deploy this version, "
                 "call upgrade(%s) on its handle.",
@@ -473,7 +477,7 @@ class ReplicatedClass:
         return Handle(info)
 
 
-def _as_pooled(kind: type, state: bytes, ready_made: bool) -> tuple[str, bytes, str]:
+def _describe_for_pool(kind: type, state: bytes, ready_made: bool) -> tuple[str, bytes, str]:
     """Return what a pool needs to load a class: its key, its encoded `PooledClass`, and its version.
 
     Args:
@@ -482,18 +486,18 @@ def _as_pooled(kind: type, state: bytes, ready_made: bool) -> tuple[str, bytes, 
     """
     if ready_made:
         return _pooled_class(kind, b"", (), True)
-    return _pooled_class(kind, cloudpickle.dumps(kind), modules_in(state, kind), False)
+    return _pooled_class(kind, cloudpickle.dumps(kind), user_modules_in(state, kind), False)
 
 
 @lru_cache(maxsize=256)
 def _pooled_class(kind: type, packed: bytes, others: tuple[str, ...], ready_made: bool) -> tuple[str, bytes, str]:
-    """Build and cache the result of `_as_pooled`.
+    """Build and cache the result of `_describe_for_pool`.
 
     Args:
         packed: the pickled class, used only as part of the cache key. For a class defined in a script, it changes when
             the globals that the class uses change.
         others: the names of additional modules to ship.
     """
-    code = code_of(kind, methods_of(kind), others=others)
+    code = bundle_class(kind, methods_of(kind), others=others)
     encoded = ENCODE(PooledClass(ENCODE(code), code.version, code.methods, ready_made))
-    return key_of(encoded), encoded, code.version
+    return pooled_class_key(encoded), encoded, code.version

@@ -18,14 +18,14 @@ from rayrdma.actors.objects.api.joined import Joined, join_actor
 from rayrdma.actors.objects.api.subscriptions import read_now, watch
 from rayrdma.actors.objects.api.upgrade import upgrade_actor
 from rayrdma.actors.objects.directory.call_router import CallRouter
-from rayrdma.actors.objects.directory.recovery import GONE, can_restore
-from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
+from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_restore
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import MoveFailed
 from rayrdma.actors.objects.replica.status import Status
-from rayrdma.actors.objects.spec.arguments import packed
+from rayrdma.actors.objects.spec.arguments import pack_checked_arguments
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.state_machine.context import expect_no_step, is_inside
+from rayrdma.replication.state_machine.context import forbid_in_method, in_replicated_method
 from rayrdma.storage.journal import Moved
 
 LOCATE_BEFORE_STOP_TIMEOUT_S = 2.0
@@ -42,24 +42,26 @@ class Handle:
     # A public attribute of this class would hide a user's method of the same name. `RESERVED_NAMES` lists the names
     # that replicated classes therefore cannot use.
 
-    def __init__(self, info: ObjectInfo) -> None:
+    def __init__(self, info: ActorRef) -> None:
         self._router = CallRouter(info)
         # The actor's own `upgrade` method takes precedence. Users can still call Handle.upgrade(handle, cls).
         if "upgrade" in info.spec.reads:
             vars(self)["upgrade"] = Method(self, "upgrade")
 
     @property
-    def _info(self) -> ObjectInfo:
+    def _info(self) -> ActorRef:
         """The actor's last known location."""
-        return self._router.info
+        return self._router.ref
 
     def __getattr__(self, method: str) -> Method:
         if method not in self._info.spec.reads and not method.startswith("_"):
-            if is_inside():  # an upgrade may have added the method, but a replicated method cannot check that
+            if (
+                in_replicated_method()
+            ):  # an upgrade may have added the method, but a replicated method cannot check that
                 return Method(self, method)
             self._router.refresh_version()
         # Called for its side effect: an unknown method raises an AttributeError that lists the known ones.
-        self._info.spec.only_reads(method)
+        self._info.spec.is_read_only(method)
         found = vars(self)[method] = Method(self, method)  # cached, so the next lookup skips __getattr__
         return found
 
@@ -90,7 +92,7 @@ class Handle:
         Returns:
             A `Joined`, which has the actor's methods. Use it in a ``with`` block to stop the replica afterwards.
         Raises:
-            OtherCode: this process has a different version of the actor's class.
+            CodeUnavailable: this process has a different version of the actor's class.
             EnvironmentProblem: the actor does not run on this node, or it already has the maximum of 16 replicas.
         """
         return join_actor(self._router, leads)
@@ -119,7 +121,7 @@ class Handle:
 
     def status(self) -> Status:
         """Return the actor's `Status`: its leader, each replica's progress, and the nodes that it runs on."""
-        status = self._router.with_recovery(lambda router: router.info.status(), repeatable=True)
+        status = self._router.with_recovery(lambda router: router.ref.status(), repeatable=True)
         return status.with_local_failures(self._info.spec.origin)
 
     def stop(self) -> None:
@@ -130,15 +132,15 @@ class Handle:
         Raises:
             UsageError: called from a replicated method.
         """
-        expect_no_step("stop an actor")
+        forbid_in_method("stop an actor")
         router = self._router
         # Only an actor's own processes delete its stored data, so a stored actor that is not running is restored first.
         if can_restore(self._info):
             # These errors mean that the actor was already stopped, belongs to another cluster, or can be stopped at its
             # last known location.
-            with contextlib.suppress(*GONE, Moved, MoveFailed, GetTimeoutError):
+            with contextlib.suppress(*ACTOR_GONE_ERRORS, Moved, MoveFailed, GetTimeoutError):
                 router = router.locate(LOCATE_BEFORE_STOP_TIMEOUT_S)
-        router.info.stop()
+        router.ref.stop()
 
 
 class Method:
@@ -170,7 +172,7 @@ class Method:
         Raises:
             UsageError: ``stale`` is True and the method is not marked with ``@rayrdma.read``.
         """
-        if stale and not self._handle._info.spec.only_reads(self._name):
+        if stale and not self._handle._info.spec.is_read_only(self._name):
             raise UsageError(f"stale=True needs a read-only method. Mark {self._name} with @rayrdma.read.")
         method = copy.copy(self)
         method._timeout, method._stale = timeout, stale
@@ -217,15 +219,15 @@ class Method:
             UsageError: the method is not marked with ``@rayrdma.read``.
         """
         info = self._handle._info
-        if not info.spec.only_reads(self._name):
+        if not info.spec.is_read_only(self._name):
             raise UsageError(f"on_change needs a read-only method. Mark {self._name} with @rayrdma.read.")
-        call = WaitCall(self._name, packed(args, kwargs), seen=b"")
-        tried: set[ObjectInfo] = set()
+        call = WaitCall(self._name, pack_checked_arguments(args, kwargs), seen=b"")
+        tried: set[ActorRef] = set()
 
-        def read(router: CallRouter) -> tuple[ObjectInfo, bytes]:
+        def read(router: CallRouter) -> tuple[ActorRef, bytes]:
             # A second attempt at the same location means that the pool's leader could not load the actor. A call
             # through the log either loads it or raises the reason.
-            if (info := router.info) in tried:
+            if (info := router.ref) in tried:
                 router.call_once(self._name, args, kwargs, None, False, logged=True)
             tried.add(info)
             return info, read_now(info, call)

@@ -9,19 +9,19 @@ from functools import partial
 from typing import Any
 
 from rayrdma.actors.objects.client.blocking import result
-from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.create import leave_pool
 from rayrdma.actors.objects.directory.lookup import DIRECTORY
-from rayrdma.actors.objects.directory.recovery import GONE, unknown
+from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, outcome_unknown_error
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.actors.objects.refs.pooled_ref import MemberInfo
+from rayrdma.actors.objects.refs.pooled_ref import PooledRef
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.replica.status import ReplicaStatus
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 
-FOLDER_CHECK_INTERVAL_S = 0.01
+AVAILABILITY_CHECK_INTERVAL_S = 0.01
 """The minimum time between two checks that a stored actor is still running. A check costs more than a local call."""
 
 
@@ -36,7 +36,7 @@ class Joined:
         self,
         name: str,
         folder: LogDirectory,
-        spec: ObjectSpec,
+        spec: ActorSpec,
         replica: LocalReplica,
         rejoin: Callable[[], Joined] | None = None,
     ) -> None:
@@ -49,27 +49,27 @@ class Joined:
         """
         self._name, self._folder, self._spec = name, folder, spec
         self._replica, self._rejoin = replica, rejoin
-        self._callers = Callers(name, LocalDialer(folder), replica.calls, spec.birth)
-        self._checked, self._rejoining = 0.0, threading.RLock()
+        self._callers = SessionPool(name, LocalDialer(folder), replica.calls, spec.birth)
+        self._checked_at, self._rejoin_lock = 0.0, threading.RLock()
 
     def __getattr__(self, method: str) -> Callable[..., Any]:
-        reads, repeatable = self._spec.skips_log(method), self._spec.only_reads(method)
+        reads, repeatable = self._spec.skips_log(method), self._spec.is_read_only(method)
 
         def call(*args: Any, **kwargs: Any) -> Any:
             return result(self._callers.call(method, self._spec.pack(args, kwargs), reads))
 
         def call_stored(*args: Any, **kwargs: Any) -> Any:
-            if time.monotonic() > self._checked + FOLDER_CHECK_INTERVAL_S:
+            if time.monotonic() > self._checked_at + AVAILABILITY_CHECK_INTERVAL_S:
                 self._rejoin_if_lost()
             callers = self._callers
             try:
                 answer = callers.call(method, self._spec.pack(args, kwargs), reads)
-            except GONE:
+            except ACTOR_GONE_ERRORS:
                 self._rejoin_if_lost()
                 if self._callers is callers:
                     raise
                 if not repeatable:
-                    raise unknown(self._name) from None
+                    raise outcome_unknown_error(self._name) from None
                 return call_stored(*args, **kwargs)
             return result(answer)
 
@@ -78,17 +78,17 @@ class Joined:
         return found
 
     def _rejoin_if_lost(self) -> None:
-        with self._rejoining:
+        with self._rejoin_lock:
             try:
                 self._folder.check_available()
-            except GONE:
+            except ACTOR_GONE_ERRORS:
                 if self._rejoin is None:
                     raise
                 new = self._rejoin()
                 self._leave()
                 self._folder, self._spec = new._folder, new._spec
                 self._replica, self._callers = new._replica, new._callers
-            self._checked = time.monotonic()
+            self._checked_at = time.monotonic()
 
     def status(self) -> ReplicaStatus:
         """Return the `ReplicaStatus` of the replica in this process, including whether it leads and its progress."""
@@ -117,14 +117,14 @@ def join_actor(router: CallRouter, leads: bool) -> Joined:
     """
 
     def attempt(current: CallRouter) -> Joined:
-        if isinstance(current.info, MemberInfo):
+        if isinstance(current.ref, PooledRef):
             current.wait_for_ray_calls()
-            current.switch_to(leave_pool(current.info, "a process has joined it"))
-        # May restore the actor, which replaces `current.info`, so it must come first.
+            current.switch_to(leave_pool(current.ref, "a process has joined it"))
+        # May restore the actor, which replaces `current.ref`, so it must come first.
         version = current.refresh_version()
-        spec, folder = current.info.spec_to_begin().upgraded(version), current.info.folder()
+        spec, folder = current.ref.fetch_full_spec().upgraded(version), current.ref.log_directory()
         replica = LocalReplica(folder, spec, partial(folder.membership.claim_id, leads), directory=DIRECTORY)
         rejoin = None if spec.storage is None else partial(join_actor, current, leads)
-        return Joined(current.info.name, folder, spec, replica, rejoin)
+        return Joined(current.ref.name, folder, spec, replica, rejoin)
 
     return router.with_recovery(attempt, repeatable=True)

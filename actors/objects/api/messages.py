@@ -1,8 +1,8 @@
 """`send` and `cancel`, with which a replicated method schedules calls to other actors, to Ray, or to itself.
 
 What happens after `rayrdma.send(account.charge, 10)`:
-1. When the method ends, every replica adds the message to the sender's outbox (`Mail`), which is part of its state.
-2. The leader's dispatcher (`Courier`) collects the message with one command, and delivers it with another.
+1. When the method ends, every replica adds the message to the sender's outbox (`Outbox`), which is part of its state.
+2. The leader's dispatcher (`OutboxDispatcher`) collects the message with one command, and delivers it with another.
 3. The dispatcher returns a receipt to the sender, which then deletes the message.
 
 Until the receipt arrives, the dispatcher repeats step 2, and so does its successor after a failover.
@@ -20,20 +20,20 @@ import cloudpickle
 from ray.actor import ActorMethod
 from ray.remote_function import RemoteFunction
 
-from rayrdma.actors.objects.api.call_targets import as_call
+from rayrdma.actors.objects.api.call_targets import resolve_call_target
 from rayrdma.actors.objects.api.handle import Method
-from rayrdma.actors.objects.code.reference_check import expect_lasting
+from rayrdma.actors.objects.code.reference_check import check_no_transient_refs
 from rayrdma.actors.objects.directory.lookup import NamedMethod, receiver_of
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.values import PICKLED, load
-from rayrdma.replication.state_machine.context import MethodContext, running
-from rayrdma.replication.state_machine.outbox import MOST
+from rayrdma.replication.serde.values import PICKLE_PREFIX, load
+from rayrdma.replication.state_machine.context import MethodContext, command_context
+from rayrdma.replication.state_machine.outbox import MAX_PENDING_MESSAGES
 from rayrdma.replication.state_machine.outbox_records import ITSELF, Message, Receiver, Timer
 
-SHORTEST, LONGEST = 0.001, 1e9
+MIN_PERIOD_S, MAX_SEND_DELAY_S = 0.001, 1e9
 """The shortest allowed ``every``, and the longest allowed ``after`` or ``every``, in seconds."""
 
 
@@ -70,13 +70,15 @@ def send(
             not a valid receiver, or does not accept the arguments; ``after`` or ``every`` is out of range; or the actor
             already has 100,000 pending messages.
     """
-    context = _sender("send()")
-    period = 0 if every is None else _nanoseconds("every", every, SHORTEST)
+    context = _sender_context("send()")
+    period = 0 if every is None else _nanoseconds("every", every, MIN_PERIOD_S)
     delay = period if after is None else _nanoseconds("after", after, 0)
-    receiver, message = _message(context, *as_call(method, args, kwargs), _then(context, then))
-    if context.waiting + len(context.outgoing) >= MOST:
+    receiver, message = _build_message(
+        context, *resolve_call_target(method, args, kwargs), _pack_callback(context, then)
+    )
+    if context.pending_at_start + len(context.outgoing) >= MAX_PENDING_MESSAGES:
         raise UsageError(
-            f"this actor already has {MOST:,} pending messages. Run `rayrdma status` to see which receiver is behind."
+            f"this actor already has {MAX_PENDING_MESSAGES:,} pending messages. Run `rayrdma status` to see which receiver is behind."
         )
     time, seed = context.moment.time_ns, context.moment.seed
     name = f"{time:016x}-{seed:020x}-{len(context.outgoing):05x}"
@@ -104,7 +106,7 @@ def cancel(name: str) -> bool:
     Raises:
         UsageError: the caller is not a replicated method, or is read-only or ``__init__``; or ``name`` is not a string.
     """
-    context = _sender("cancel()")
+    context = _sender_context("cancel()")
     if not isinstance(name, str):
         raise UsageError(f"cancel() takes the name that send() returned, not {name!r}")
     # This call is replayed from a journal of storage format 3, whose `cancel` removed only timers and returned None. A
@@ -112,24 +114,24 @@ def cancel(name: str) -> bool:
     if context.moment.legacy:
         context.outgoing.append(name)
         return None  # type: ignore[return-value]
-    return context.mail.cancel(name, context.outgoing)
+    return context.outbox.cancel(name, context.outgoing)
 
 
-def _sender(what: str) -> MethodContext:
-    if (context := running(what)) is None:
+def _sender_context(what: str) -> MethodContext:
+    if (context := command_context(what)) is None:
         raise UsageError(f"{what} must be called from a method of a replicated actor, other than __init__")
     return context
 
 
 def _nanoseconds(option: str, seconds: float, min_seconds: float) -> int:
-    if not (isinstance(seconds, int | float) and min_seconds <= seconds <= LONGEST):
+    if not (isinstance(seconds, int | float) and min_seconds <= seconds <= MAX_SEND_DELAY_S):
         raise UsageError(
-            f"{option} must be a number of seconds from {min_seconds:g} to {LONGEST:,.0f}, not {seconds!r}"
+            f"{option} must be a number of seconds from {min_seconds:g} to {MAX_SEND_DELAY_S:,.0f}, not {seconds!r}"
         )
     return int(seconds * 1e9)
 
 
-def _own(context: MethodContext, method: Any) -> str:
+def _own_method_name(context: MethodContext, method: Any) -> str:
     """Return the public name of ``method`` if it is a method of the sending actor, or "" if it is anything else.
 
     Raises:
@@ -144,43 +146,43 @@ def _own(context: MethodContext, method: Any) -> str:
     raise UsageError(f"only public methods can receive messages. Rename {method.__name__} without the leading _.")
 
 
-def _then(context: MethodContext, then: Any) -> tuple[str, bytes] | None:
+def _pack_callback(context: MethodContext, then: Any) -> tuple[str, bytes] | None:
     if then is None:
         return None
     method, args, kwargs = (then.func, then.args, then.keywords) if isinstance(then, partial) else (then, (), {})
-    if not (name := _own(context, method)):
+    if not (name := _own_method_name(context, method)):
         raise UsageError(
             "then= must be a method of this actor, such as self.paid or functools.partial(self.paid, order)"
         )
-    _expect_fit(method, (*args, None), kwargs, " followed by the message's result")
+    _check_signature(method, (*args, None), kwargs, " followed by the message's result")
     return name, pack(args, kwargs)
 
 
-def _expect_fit(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], hint: str = "") -> None:
+def _check_signature(method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], hint: str = "") -> None:
     try:
         inspect.signature(method, follow_wrapped=False).bind(*args, **kwargs)
     except TypeError as error:
         raise UsageError(f"{method.__qualname__} does not take these arguments{hint}: {error}") from None
 
 
-def _message(
+def _build_message(
     context: MethodContext, method: Any, args: tuple[Any, ...], kwargs: dict[str, Any], then: tuple[str, bytes] | None
 ) -> tuple[Receiver, Message]:
     callee = b""
-    if name := _own(context, method):
+    if name := _own_method_name(context, method):
         receiver = ITSELF
-        _expect_fit(method, args, kwargs)
+        _check_signature(method, args, kwargs)
     elif isinstance(method, Method):
         receiver, name = receiver_of(method._handle._info), method._name
     elif isinstance(method, NamedMethod):
         receiver, name = Receiver(method.object), method.name
     elif isinstance(method, RemoteFunction):
         receiver, callee = Receiver(method._function_name, plain=True), cloudpickle.dumps(method)
-        _expect_number(receiver.name, inspect.signature(method._function).parameters.values(), kwargs)
+        _check_number_parameter(receiver.name, inspect.signature(method._function).parameters.values(), kwargs)
     elif isinstance(method, ActorMethod):
         receiver, name = Receiver(repr(method._actor), plain=True), method._method_name
         callee = cloudpickle.dumps(method._actor)
-        _expect_number(name, method._signature, kwargs)
+        _check_number_parameter(name, method._signature, kwargs)
     else:
         raise UsageError(
             f"cannot send a message to this {type(method).__name__}. Pass an actor's method, such as self.remind or "
@@ -189,7 +191,7 @@ def _message(
     arguments = pack(args, kwargs)
     # Another replicated actor may write the arguments to storage, so they must stay valid in a later cluster.
     if receiver != ITSELF and not receiver.plain:
-        expect_lasting((args, kwargs), arguments, "a message", stored=True)
+        check_no_transient_refs((args, kwargs), arguments, "a message", stored=True)
     return receiver, Message(name, arguments, then, callee)
 
 
@@ -201,12 +203,12 @@ def _digest(receiver: Receiver, message: Message) -> int:
     data = message.arguments
     # Equal values can have different pickles in different processes, so hash the value instead. Arguments with a Ray
     # actor handle are left out, because everything about a handle differs between processes.
-    if data[:1] == PICKLED:
+    if data[:1] == PICKLE_PREFIX:
         data = b"" if b"ActorHandle" in data else digest(load(data)).to_bytes(8)
     return crc32(ENCODE((receiver, message.method, data)))
 
 
-def _expect_number(name: str, parameters: Any, kwargs: dict[str, Any]) -> None:
+def _check_number_parameter(name: str, parameters: Any, kwargs: dict[str, Any]) -> None:
     if "number" in kwargs or not any(each.name == "number" or each.kind is each.VAR_KEYWORD for each in parameters):
         raise UsageError(
             f"{name} may receive a message twice, so rayrdma passes the message's number to it. Give it a last "

@@ -18,9 +18,9 @@ import msgspec
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
-from rayrdma.actors.objects.directory.recovery import GONE, is_final, relocate
-from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
-from rayrdma.actors.objects.refs.pooled_ref import TICK, require_here
+from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, is_final, relocate
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.pooled_ref import MOVE_POLL_INTERVAL_S, require_here
 from rayrdma.actors.ray_support.ray_private import never_start_ray
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
 from rayrdma.replication.pools.member_table import NotHere
@@ -36,16 +36,16 @@ class LoopThread:
 
     def __init__(self) -> None:
         self.forked()
-        forks.tell(self)
+        forks.register(self)
 
     def forked(self) -> None:
         """Reset to the unstarted state. Also called in a forked child, which does not inherit the parent's thread."""
-        self._turn = threading.Lock()
+        self._lock = threading.Lock()
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def run(self, coroutine: Coroutine[Any, Any, Any]) -> Future[Any]:
         """Schedule a coroutine on the loop, and return its future. Start the thread if necessary."""
-        with self._turn:
+        with self._lock:
             if self._loop is None:
                 self._loop = asyncio.new_event_loop()
                 threading.Thread(target=self._loop.run_forever, name="changes", daemon=True).start()
@@ -55,7 +55,7 @@ class LoopThread:
 _thread = LoopThread()
 
 
-def read_now(info: ObjectInfo, call: WaitCall) -> bytes:
+def read_now(info: ActorRef, call: WaitCall) -> bytes:
     """Return the current encoded response to a watched read.
 
     Args:
@@ -66,7 +66,7 @@ def read_now(info: ObjectInfo, call: WaitCall) -> bytes:
     return require_here(info.wait(call, math.inf))
 
 
-def watch(info: ObjectInfo, call: WaitCall, present: bytes, callback: Callable[[Any], None]) -> Callable[[], None]:
+def watch(info: ActorRef, call: WaitCall, present: bytes, callback: Callable[[Any], None]) -> Callable[[], None]:
     """Start a watch, and return the function that ends it.
 
     Args:
@@ -74,7 +74,7 @@ def watch(info: ObjectInfo, call: WaitCall, present: bytes, callback: Callable[[
         present: the read's current encoded response, which is not reported.
         callback: receives each later result.
     """
-    running = _thread.run(Changes(info, call, present, callback).run())
+    running = _thread.run(ChangeWatch(info, call, present, callback).run())
 
     def stop() -> None:
         running.cancel()
@@ -82,10 +82,10 @@ def watch(info: ObjectInfo, call: WaitCall, present: bytes, callback: Callable[[
     return stop
 
 
-class Changes:
+class ChangeWatch:
     """A single watch. It follows its actor through moves and restores, and retries until the actor is gone for good."""
 
-    def __init__(self, info: ObjectInfo, call: WaitCall, present: bytes, callback: Callable[[Any], None]) -> None:
+    def __init__(self, info: ActorRef, call: WaitCall, present: bytes, callback: Callable[[Any], None]) -> None:
         self._info, self._callback = info, callback
         self._call = msgspec.structs.replace(call, seen=digest_of(present))
         self._actor_id = info.spec.origin
@@ -135,9 +135,9 @@ class Changes:
         while True:
             info = self._info
             try:
-                return require_here(await info.wait_in_loop(call))
-            except (NotHere, *GONE) as error:
+                return require_here(await info.wait_async(call))
+            except (NotHere, *ACTOR_GONE_ERRORS) as error:
                 self._info = await asyncio.to_thread(relocate, info, error)
             # The actor has not moved, but its pool's leader cannot load it yet. Pause before retrying.
             if self._info is info:
-                await asyncio.sleep(TICK)
+                await asyncio.sleep(MOVE_POLL_INTERVAL_S)

@@ -6,16 +6,16 @@ from typing import Any
 
 import ray
 
-from rayrdma.actors.objects.api.call_targets import as_call
+from rayrdma.actors.objects.api.call_targets import resolve_call_target
 from rayrdma.actors.objects.api.handle import Handle, Method
-from rayrdma.actors.objects.directory.recovery import GONE, can_restore
-from rayrdma.actors.objects.refs.pooled_ref import MemberInfo
+from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_restore
+from rayrdma.actors.objects.refs.pooled_ref import PooledRef
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.members import apart
-from rayrdma.replication.pools.pool_machine import TOGETHER
+from rayrdma.replication.pools.members import not_in_pool_error
+from rayrdma.replication.pools.pool_machine import TRANSACTION
 from rayrdma.replication.serde.calls import unpack
-from rayrdma.replication.state_machine.context import is_inside
+from rayrdma.replication.state_machine.context import in_replicated_method
 
 
 def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
@@ -35,9 +35,9 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
             replicated method, which can call the actors of its pool directly.
         GetTimeoutError: the timeout has expired. The transaction may still be executed afterwards.
     """
-    if is_inside():
+    if in_replicated_method():
         raise UsageError("a replicated method is already a transaction over its pool. Call the actors directly.")
-    parts = [_part(call) for call in calls]
+    parts = [_parse_call(call) for call in calls]
     if not parts:
         return []
     handles = [handle for handle, *_ in parts]
@@ -45,25 +45,25 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
         handle._router.wait_for_ray_calls()
     handles[0]._router.probe_if_idle(timeout)
     # The pool may have been restored, with some handles still referring to the old one. Refresh them before giving up.
-    if _first_apart(handles) is not None:
+    if _first_outside_pool(handles) is not None:
         for handle in handles:
             if can_restore(handle._info):
                 handle._router.locate(timeout)
-    if (outsider := _first_apart(handles)) is not None:
-        raise apart(outsider._info.name)
+    if (outsider := _first_outside_pool(handles)) is not None:
+        raise not_in_pool_error(outsider._info.name)
     first, packed = handles[0]._info, []
-    assert isinstance(first, MemberInfo)
+    assert isinstance(first, PooledRef)
     for handle, method, args, kwargs in parts:
         info = handle._info
         packed.append((info.name, info.spec.origin, method, info.spec.pack(args, kwargs)))
     while True:
         try:
-            return [unpack(response) for response in first.pool.ask(TOGETHER, packed, timeout=timeout)]
+            return [unpack(response) for response in first.pool.call(TRANSACTION, packed, timeout=timeout)]
         # Instead of executing the transaction, the leader moved or stopped one of the actors. The retry raises an error
         # that names it.
         except NotHere:
             continue
-        except GONE as error:
+        except ACTOR_GONE_ERRORS as error:
             handles[0]._router.recover(first, error, repeatable=False)
 
 
@@ -71,26 +71,31 @@ together = transaction
 """The former name of `transaction`."""
 
 
-def _first_apart(handles: list[Handle]) -> Handle | None:
+def _first_outside_pool(handles: list[Handle]) -> Handle | None:
     """Return the first handle whose actor is stand-alone or in another pool than the first; None if there is none."""
     birth = handles[0]._info.spec.birth
-    return next((h for h in handles if not isinstance(h._info, MemberInfo) or h._info.spec.birth != birth), None)
+    return next((h for h in handles if not isinstance(h._info, PooledRef) or h._info.spec.birth != birth), None)
 
 
-def _part(call: Any) -> tuple[Handle, str, tuple[Any, ...], dict[str, Any]]:
+def _parse_call(call: Any) -> tuple[Handle, str, tuple[Any, ...], dict[str, Any]]:
     """Split one argument of `transaction` into a handle, a method name, arguments and keyword arguments.
 
     Arguments that are ObjectRefs are replaced by their values.
     """
     method, *rest = call if isinstance(call, tuple | list) and call else (call,)
-    method, args, kwargs = as_call(method, tuple(rest), {})
+    method, args, kwargs = resolve_call_target(method, tuple(rest), {})
     if not isinstance(method, Method):
         raise UsageError(
             "transaction takes actor methods with their arguments, as in transaction((a.take, 3), (b.put, 3)), not "
             f"{call!r:.60}"
         )
-    return method._handle, method._name, tuple(map(_value, args)), {name: _value(each) for name, each in kwargs.items()}
+    return (
+        method._handle,
+        method._name,
+        tuple(map(_resolve_object_ref, args)),
+        {name: _resolve_object_ref(each) for name, each in kwargs.items()},
+    )
 
 
-def _value(argument: Any) -> Any:
+def _resolve_object_ref(argument: Any) -> Any:
     return ray.get(argument) if isinstance(argument, ray.ObjectRef) else argument

@@ -14,19 +14,19 @@ from typing import Any
 
 import ray
 
-from rayrdma.actors.objects.code.bundle import read_code, upgraded_code
+from rayrdma.actors.objects.code.bundle import bundle_upgrade, read_code
 from rayrdma.actors.objects.code.class_inspection import methods_of
 from rayrdma.actors.objects.directory.call_router import CallRouter
-from rayrdma.actors.objects.directory.recovery import RECOVERABLE
+from rayrdma.actors.objects.directory.recovery import RECOVERABLE_ERRORS
 from rayrdma.actors.objects.hosting.gateway import gateways_of
-from rayrdma.actors.objects.node.errors import ObjectStopped
-from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
-from rayrdma.actors.objects.refs.pooled_ref import MemberInfo, pool_of
+from rayrdma.actors.objects.node.errors import ActorStopped
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.pooled_ref import PooledRef, pool_of
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import UPGRADE
 from rayrdma.replication.pools.member_record import PooledClass
-from rayrdma.replication.pools.pool_machine import LIST, MOST, read_list
+from rayrdma.replication.pools.pool_machine import LIST_MEMBERS, MAX_POOL_MEMBERS, read_member_list
 from rayrdma.replication.serde.calls import unpack
 from rayrdma.replication.serde.values import load
 from rayrdma.version import VERSION
@@ -43,50 +43,50 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
         upgrade_actor(current, cls, timeout)
         router.refresh_version()
         return None
-    if isinstance(info := router.info, MemberInfo) and cls is None:
-        return renew(gateways_of(info.pool.info.name), timeout)
-    if not isinstance(info, MemberInfo):
-        info.expect()
+    if isinstance(info := router.ref, PooledRef) and cls is None:
+        return rolling_restart(gateways_of(info.pool.ref.name), timeout)
+    if not isinstance(info, PooledRef):
+        info.require_gateways()
     if cls is None:
-        return renew(gateways_of(info.name), timeout)
+        return rolling_restart(gateways_of(info.name), timeout)
     cls = cls if isinstance(cls, type) else getattr(cls, "_kind", cls)
     if not isinstance(cls, type):
         raise UsageError(f"upgrade() takes the new version of the class, not {cls!r}")
     if not (methods := methods_of(cls)):
         raise UsageError(
-            f"{cls.__name__} has no public method, so {router.info.name!r} could no longer be called. Add one."
+            f"{cls.__name__} has no public method, so {router.ref.name!r} could no longer be called. Add one."
         )
     if info.spec.is_pool:
         return _upgrade_members(info, cls, timeout)
     running = router.refresh_version()
-    old_code = read_code(running) if running else router.info.gateways.spec.code
-    code = upgraded_code(cls, methods, old_code)
-    if code is not None and isinstance(info, MemberInfo):  # the pool's leader does the dry run, on a shadow copy
+    old_code = read_code(running) if running else router.ref.gateways.spec.code
+    code = bundle_upgrade(cls, methods, old_code)
+    if code is not None and isinstance(info, PooledRef):  # the pool's leader does the dry run, on a shadow copy
         try:
             router.call_once(UPGRADE, (ENCODE(PooledClass(ENCODE(code), code.version, methods)),), {}, None, False)
         # Retrying is safe: the retry compares versions first, and does nothing if this attempt succeeded.
-        except RECOVERABLE as error:
+        except RECOVERABLE_ERRORS as error:
             return upgrade_actor(router.recover(info, error, repeatable=True), cls, timeout)
     elif code is not None:
         version, gateways = ENCODE(code), gateways_of(info.name)
         state = next(filter(None, (ray.get(gateway.snapshot.remote()) for gateway in gateways.values())))
-        expect_upgrade(gateways, state, version, timeout)
+        dry_run_on_gateways(gateways, state, version, timeout)
         router.call(UPGRADE, (version,), {}, None, False)
     router.refresh_version()
 
 
-def _upgrade_members(info: ObjectInfo, cls: type, timeout: float) -> None:
+def _upgrade_members(info: ActorRef, cls: type, timeout: float) -> None:
     """Upgrade, one at a time, each actor of a pool whose class has the same module and name as ``cls``."""
     pool, label = pool_of(info), f"{cls.__module__}.{cls.__qualname__}"
-    members = [facts for facts in read_list(pool.ask(LIST, MOST)) if facts.kind == label]
+    members = [facts for facts in read_member_list(pool.call(LIST_MEMBERS, MAX_POOL_MEMBERS)) if facts.kind == label]
     if not members:
         raise UsageError(f"pool {info.name!r} has no actor of class {label}. Its status().objects lists its classes.")
     for facts in members:
-        with contextlib.suppress(ObjectStopped):
-            upgrade_actor(CallRouter(MemberInfo(facts, pool.packed)), cls, timeout)
+        with contextlib.suppress(ActorStopped):
+            upgrade_actor(CallRouter(PooledRef(facts, pool.packed)), cls, timeout)
 
 
-def expect_upgrade(gateways: Mapping[str, Any], state: bytes, version: bytes, timeout: float) -> None:
+def dry_run_on_gateways(gateways: Mapping[str, Any], state: bytes, version: bytes, timeout: float) -> None:
     """Dry-run an upgrade on every gateway, and raise an exception unless all of them produce the same state.
 
     If the new code raises an exception on every gateway, that exception is raised here.
@@ -116,7 +116,7 @@ def expect_upgrade(gateways: Mapping[str, Any], state: bytes, version: bytes, ti
         )
 
 
-def renew(gateways: Mapping[str, Any], timeout: float) -> None:
+def rolling_restart(gateways: Mapping[str, Any], timeout: float) -> None:
     """Restart gateways one at a time, so that they run this process's version of rayrdma.
 
     The other gateways keep the actor available meanwhile. A gateway that already runs this version is skipped.

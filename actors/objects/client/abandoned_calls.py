@@ -20,7 +20,7 @@ from weakref import WeakValueDictionary
 import ray
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.objects.client.blocking import LogClient, nothing
+from rayrdma.actors.objects.client.blocking import LogClient, noop_for
 from rayrdma.actors.ray_support.nodes import connection
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused
@@ -67,7 +67,7 @@ class AbandonedCommands:
                 # An earlier sequence number was rejected, so this command can never execute.
                 with contextlib.suppress(AskAgain):
                     if isinstance(client.ask(command, seconds_until(deadline)), RequestRefused):
-                        client.ask(nothing(command), seconds_until(deadline))
+                        client.ask(noop_for(command), seconds_until(deadline))
                 self.discard(command)
         except GetTimeoutError:
             raise GetTimeoutError(f"the actor did not respond within {timeout} seconds") from None
@@ -124,7 +124,7 @@ class AbandonedRayCalls(threading.local):
             raise GetTimeoutError(f"the actor did not respond within {timeout} seconds")
         return seconds_until(deadline)
 
-    async def wait_in_loop(self, actor_id: str, sender: object) -> None:
+    async def wait_async(self, actor_id: str, sender: object) -> None:
         """Wait until the abandoned call to an actor finishes, unless ``sender`` sent it, without blocking the event
         loop.
         """

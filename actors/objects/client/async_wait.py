@@ -17,7 +17,13 @@ from typing import Any
 import msgspec
 
 from rayrdma.actors.objects.client.abandoned_calls import AbandonedCommands
-from rayrdma.actors.objects.client.blocking import MOST_PATIENCE, RETRY_DELAY_S, more_patience, nothing, read_reply
+from rayrdma.actors.objects.client.blocking import (
+    MAX_ATTEMPT_TIMEOUT_S,
+    RETRY_DELAY_S,
+    decode_reply,
+    next_attempt_timeout,
+    noop_for,
+)
 from rayrdma.actors.objects.common.threads import in_new_thread
 from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.replication.consensus.entries import Command, Open
@@ -27,7 +33,7 @@ from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.transports.tcp import TcpCaller
 
 
-class LoopClient:
+class AsyncLogClient:
     """An async client that sends one request at a time to the leader. Cancelling a request closes its connection.
 
     Attributes:
@@ -36,7 +42,7 @@ class LoopClient:
 
     def __init__(self, dialer: Dialer) -> None:
         self._dialer, self._leader = dialer, dialer.next_candidate(-1)
-        self._slow = False  # whether the last attempt reached a replica and timed out
+        self._timed_out = False  # whether the last attempt reached a replica and timed out
         self.repeated = False
 
     async def ask(self, request: Open | Command | WaitCall) -> Any:
@@ -45,27 +51,27 @@ class LoopClient:
         A `WaitCall` gets its response as soon as the result of its read differs from the one that the caller has seen.
         """
         self.repeated = False
-        started_at, timeout_s = time.monotonic(), MOST_PATIENCE
+        started_at, timeout_s = time.monotonic(), MAX_ATTEMPT_TIMEOUT_S
         while True:
-            reply = await self._try(request, timeout_s)
+            reply = await self._attempt(request, timeout_s)
             if isinstance(reply, Response):
                 if reply.answer is not None:  # None means that the long poll has expired and must be sent again
                     return reply.answer
                 self.repeated, started_at = False, time.monotonic()
                 continue
             self.repeated = True
-            timeout_s = more_patience(timeout_s, time.monotonic() - started_at) if self._slow else timeout_s
+            timeout_s = next_attempt_timeout(timeout_s, time.monotonic() - started_at) if self._timed_out else timeout_s
             self._dialer.check_available()
             if self._dialer.moved:
                 self._dialer = self._dialer.reload()
             self._leader = self._dialer.next_candidate(self._leader) if reply is None else reply.leader
             await asyncio.sleep(RETRY_DELAY_S)
 
-    async def _try(self, request: Open | Command | WaitCall, timeout_s: float) -> Response | Redirect | None:
+    async def _attempt(self, request: Open | Command | WaitCall, timeout_s: float) -> Response | Redirect | None:
         """Send a request to the presumed leader on a new connection. Return its reply, or None if there is none in
         time.
         """
-        self._slow = False
+        self._timed_out = False
         try:
             connection = self._dialer.connect(self._leader)
         except OSError:
@@ -79,16 +85,16 @@ class LoopClient:
                 while (data := connection.receive(0)) is None:
                     readable.clear()
                     await readable.wait()
-            return read_reply(data) if data else None
+            return decode_reply(data) if data else None
         except TimeoutError:
-            self._slow = not isinstance(connection, TcpCaller) or connection.delivered
+            self._timed_out = not isinstance(connection, TcpCaller) or connection.delivered
             return None
         finally:
             loop.remove_reader(descriptor)
             connection.close()
 
 
-class LoopWaiter:
+class AsyncWaitSession:
     """A session for commands that wait until they can succeed, such as a get from an empty queue.
 
     Only one coroutine at a time may use it.
@@ -100,9 +106,9 @@ class LoopWaiter:
     """
 
     def __init__(self, dialer: Dialer, abandoned: AbandonedCommands, settle: Callable[[], None]) -> None:
-        self._dialer, self._client = dialer, LoopClient(dialer)
+        self._dialer, self._client = dialer, AsyncLogClient(dialer)
         self._abandoned, self._settle = abandoned, settle
-        self._session = self._last = 0
+        self._session = self._last_sequence_number = 0
 
     async def command(
         self,
@@ -130,14 +136,14 @@ class LoopWaiter:
                 opened = await self._client.ask(Open(uuid.uuid4().hex))
                 if isinstance(opened, RequestRefused):
                     return opened
-                self._session, self._last = opened.session, 0
-            command = self._next(method, arguments)
+                self._session, self._last_sequence_number = opened.session, 0
+            command = self._next_command(method, arguments)
             issued.append(command)
             try:
-                response = await self._hold(command, event, until)
+                response = await self._wait_then_execute(command, event, until)
             except BaseException:
                 # Settling this no-op also fills the gap in the session's sequence numbers.
-                self._abandoned.add(nothing(command))
+                self._abandoned.add(noop_for(command))
                 raise
             # The sequence number may be unused, which would block later commands, so start a new session.
             if isinstance(response, RequestRefused | UnknownSession):
@@ -145,11 +151,11 @@ class LoopWaiter:
             if not isinstance(response, UnknownSession) or self._client.repeated:
                 return response
 
-    def _next(self, method: str, arguments: bytes) -> Command:
-        self._last += 1
-        return Command(self._session, self._last, self._last, method, arguments)
+    def _next_command(self, method: str, arguments: bytes) -> Command:
+        self._last_sequence_number += 1
+        return Command(self._session, self._last_sequence_number, self._last_sequence_number, method, arguments)
 
-    async def _hold(self, command: Command, event: WaitCall, until: float) -> Any:
+    async def _wait_then_execute(self, command: Command, event: WaitCall, until: float) -> Any:
         """Wait for an event or until the deadline, then execute the command and return its response.
 
         On a single-node log, the command is attached to the wait, and the leader executes it as soon as the event

@@ -4,7 +4,7 @@ The client follows redirects, and tries the next replica when one dies or does n
 is safe, because the log executes each (session, sequence number) at most once.
 
 Threads and locks: this module starts no threads. A `LogClient` has no lock, and must be used by one thread at a time. A
-`Teller` has a lock and may be shared.
+`BestEffortSender` has a lock and may be shared.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from ray.exceptions import GetTimeoutError
 
 from rayrdma.actors.objects.common.spin import BusyWait
 from rayrdma.actors.objects.node.dialing import Dialer
-from rayrdma.actors.process.omega import is_ending
+from rayrdma.actors.process.omega import is_process_dead
 from rayrdma.model.errors import RayrdmaError, UsageError
 from rayrdma.replication.consensus.entries import Command, Configure, Open
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response
@@ -32,38 +32,39 @@ from rayrdma.replication.serde.calls import unpack
 from rayrdma.transports.local_socket import LocalSocketClient
 from rayrdma.transports.tcp import TcpCaller
 
-TICK = 0.0005
+MIN_LIVENESS_CHECK_S = 0.0005
 """The initial interval at which a waiting client checks that the replica is still alive and still the leader.
 
 The interval doubles after each check. It is also multiplied by the number of waiting threads, because each check takes
 CPU time from the others.
 """
-LONG_TICK = 0.016
+MAX_LIVENESS_CHECK_S = 0.016
 """The limit up to which the interval between a waiting client's checks doubles."""
 RETRY_DELAY_S = 0.0005
 """The pause after a redirect or a failed attempt, before the client sends its request to the next replica."""
-PATIENCE = 0.2
+INITIAL_ATTEMPT_TIMEOUT_S = 0.2
 """How long the first attempt waits for a response before the client tries another replica.
 
 The timeout triples after each attempt, because the replica may only be slow. The log keeps a response for a limited
 time, so a client that always gave up early might find it discarded.
 """
-MOST_PATIENCE = 2.0
-"""The usual upper limit of an attempt's timeout (see `more_patience`), and the initial timeout of a long poll."""
-A_SECOND = 5_000_000
+MAX_ATTEMPT_TIMEOUT_S = 2.0
+"""The usual upper limit of an attempt's timeout (see `next_attempt_timeout`), and the initial timeout of a long poll.
+"""
+ARGUMENT_BYTES_PER_S = 5_000_000
 """An attempt's timeout grows by one second per this many bytes of arguments. Otherwise a large request would be resent
 before any replica could finish it.
 """
-read_reply: Callable[[bytes], Response | Redirect] = msgspec.msgpack.Decoder(Response | Redirect).decode
+decode_reply: Callable[[bytes], Response | Redirect] = msgspec.msgpack.Decoder(Response | Redirect).decode
 
 
-AWAKE = 0.0005
+RESPONSE_SPIN_S = 0.0005
 """How long a thread spins for its response before it sleeps, if no other thread is waiting. This is long enough to
 cover a write to a fast disk.
 """
-_waiting: set[LogClient] = set()
+_waiting_clients: set[LogClient] = set()
 """The clients in this process that are currently waiting for a response."""
-os.register_at_fork(after_in_child=_waiting.clear)
+os.register_at_fork(after_in_child=_waiting_clients.clear)
 
 
 class SessionExpired(RayrdmaError, RuntimeError):
@@ -94,50 +95,50 @@ class LogClient:
         check_replicas: Callable[[], None] = lambda: None,
     ) -> None:
         self._dialer = dialer
-        self._elected, self._expect_replica = known_leader or (lambda: None), check_replicas
-        self._followed = self._elected()
+        self._known_leader, self._check_replicas = known_leader or (lambda: None), check_replicas
+        self._last_known_leader = self._known_leader()
         # Without a known leader, start with the lowest live process id, because that replica is normally the leader.
-        self._leader = dialer.next_candidate(-1) if self._followed is None else self._followed
-        self._callers: dict[int, tuple[int | None, LocalSocketClient | TcpCaller]] = {}
-        self._asked = 0
+        self._leader = dialer.next_candidate(-1) if self._last_known_leader is None else self._last_known_leader
+        self._connections: dict[int, tuple[int | None, LocalSocketClient | TcpCaller]] = {}
+        self._last_request_number = 0
         # By replica: the number of a timed-out request whose response may still arrive on the open connection.
-        self._owed: dict[int, int] = {}
-        self._awake = BusyWait(AWAKE)
+        self._outstanding: dict[int, int] = {}
+        self._spin = BusyWait(RESPONSE_SPIN_S)
         self.repeated = False
 
     def ask(
         self,
         request: Open | Command | Configure | ReadCall | WaitCall,
         timeout: float | None = None,
-        turn: float = 0,
+        reorder_timeout: float = 0,
     ) -> Any:
         """Send a request to the leader, retrying across failovers, and return the response.
 
         Args:
             request: the request to send.
             timeout: the total seconds to wait, or None to wait indefinitely.
-            turn: the seconds for which to retry a command that has arrived before an earlier command of its session.
+            reorder_timeout: seconds to retry a command that arrived before an earlier command of its session.
         Raises:
-            AskAgain: an earlier command of the session is still missing after ``turn`` seconds.
+            AskAgain: an earlier command of the session is still missing after ``reorder_timeout`` seconds.
             EnvironmentProblem: the actor was stopped, or no replica is left that could respond.
             GetTimeoutError: there was no response within ``timeout`` seconds.
         """
-        self._asked += 1
-        numbered = ClientRequest(self._asked, request)
+        self._last_request_number += 1
+        numbered = ClientRequest(self._last_request_number, request)
         started_at = time.monotonic()
         # Delay the first check for live replicas: it goes through Ray and may take a second, which would slow down a
         # normal failover.
-        next_check = started_at + MOST_PATIENCE
-        timeout_s = MOST_PATIENCE if isinstance(request, WaitCall) else PATIENCE
-        transfer_s = len(request.arguments) / A_SECOND if isinstance(request, (Command, ReadCall)) else 0.0
+        next_check = started_at + MAX_ATTEMPT_TIMEOUT_S
+        timeout_s = MAX_ATTEMPT_TIMEOUT_S if isinstance(request, WaitCall) else INITIAL_ATTEMPT_TIMEOUT_S
+        transfer_s = len(request.arguments) / ARGUMENT_BYTES_PER_S if isinstance(request, (Command, ReadCall)) else 0.0
         self.repeated = False
         while True:
             # The local replica has seen a leader change; None means that it has stopped.
-            if (leader := self._elected()) != self._followed:
-                self._leader, self._followed = self._leader if leader is None else leader, leader
+            if (leader := self._known_leader()) != self._last_known_leader:
+                self._leader, self._last_known_leader = self._leader if leader is None else leader, leader
             attempt_at = time.monotonic()
             remaining_s = math.inf if timeout is None else started_at + timeout - attempt_at
-            reply = self._try(numbered, min(timeout_s + transfer_s, remaining_s))
+            reply = self._attempt(numbered, min(timeout_s + transfer_s, remaining_s))
             if isinstance(reply, Response):
                 return reply.answer
             self.repeated = True
@@ -148,16 +149,16 @@ class LogClient:
                 # one.
                 if (now := time.monotonic()) >= attempt_at + timeout_s:
                     starts_over = type(request) in (ReadCall, WaitCall) or self._dialer.pid(self._leader) is not None
-                    timeout_s = more_patience(timeout_s, now - started_at if starts_over else 0.0)
+                    timeout_s = next_attempt_timeout(timeout_s, now - started_at if starts_over else 0.0)
                 self._dialer.check_available()
                 if time.monotonic() > next_check:
-                    self._expect_replica()
-                    next_check = time.monotonic() + 3 * PATIENCE
+                    self._check_replicas()
+                    next_check = time.monotonic() + 3 * INITIAL_ATTEMPT_TIMEOUT_S
                 if self._dialer.moved:
                     self._dialer = self._dialer.reload()
                 self._leader = self._dialer.next_candidate(self._leader)
             else:
-                if reply.early and time.monotonic() > started_at + turn:
+                if reply.early and time.monotonic() > started_at + reorder_timeout:
                     raise AskAgain(early=True)
                 self._leader = reply.leader
             time.sleep(RETRY_DELAY_S)
@@ -168,7 +169,7 @@ class LogClient:
         Commands that have not reached the log, including this one, are replaced by no-ops. The call also counts as
         activity that keeps the session from expiring, even if the command's number is 0.
         """
-        missing, response = [nothing(command)], None
+        missing, response = [noop_for(command)], None
         while missing:
             try:
                 response = self.ask(missing[-1])
@@ -189,15 +190,15 @@ class LogClient:
             raise UsageError(opened.why)
         return opened.session  # type: ignore[no-any-return]
 
-    def _try(self, numbered: ClientRequest, timeout_s: float) -> Response | Redirect | None:
+    def _attempt(self, numbered: ClientRequest, timeout_s: float) -> Response | Redirect | None:
         """Send a request to the presumed leader once. Return its reply, or None if it is unreachable or times out."""
-        pid, connection = self._callers.get(self._leader) or self._call(self._leader)
+        pid, connection = self._connections.get(self._leader) or self._connect(self._leader)
         if connection is None:
             return None
         try:
             return self._exchange(numbered, timeout_s, pid, connection)
         except BaseException:  # Ctrl-C may have interrupted a partly read reply, which would corrupt the next one
-            self._callers.pop(self._leader, None)
+            self._connections.pop(self._leader, None)
             connection.close()
             raise
 
@@ -205,18 +206,18 @@ class LogClient:
         self, numbered: ClientRequest, timeout_s: float, pid: int | None, connection: LocalSocketClient | TcpCaller
     ) -> Response | Redirect | None:
         """Send a request on an open connection and wait for the reply. Return None if there is none in time."""
-        is_outstanding = self._owed and self._owed.pop(self._leader, 0) == numbered.number
+        is_outstanding = self._outstanding and self._outstanding.pop(self._leader, 0) == numbered.number
         if is_outstanding and (late_reply := self._wait(numbered, connection, pid, 0.0, 0.0)) is not None:
             return late_reply
         connection.send(numbered)
         # The leader's reply ends a long poll, so frequent checks are not needed.
         is_long_poll = isinstance(numbered.request, WaitCall)
         deadline = time.monotonic() + timeout_s
-        _waiting.add(self)
+        _waiting_clients.add(self)
         try:
-            reply = self._wait(numbered, connection, pid, deadline, timeout_s if is_long_poll else LONG_TICK)
+            reply = self._wait(numbered, connection, pid, deadline, timeout_s if is_long_poll else MAX_LIVENESS_CHECK_S)
         finally:
-            _waiting.discard(self)
+            _waiting_clients.discard(self)
         if reply is not None:
             return reply
         # Keep a TCP connection that has only timed out. A new one would repeat the key exchange and lose the response,
@@ -228,10 +229,10 @@ class LogClient:
             and isinstance(connection, TcpCaller)
             and connection.delivered
         ):
-            self._owed[self._leader] = numbered.number
+            self._outstanding[self._leader] = numbered.number
         else:
             connection.close()
-            del self._callers[self._leader]
+            del self._connections[self._leader]
         return None
 
     def _wait(
@@ -243,14 +244,16 @@ class LogClient:
         max_interval_s: float,
     ) -> Response | Redirect | None:
         """Wait for the reply to a request. Return None at the deadline, or if the replica dies or is replaced."""
-        interval_s, data = TICK, None
-        if len(_waiting) == 1 and pid is not None and type(numbered.request) is not WaitCall:
-            data = self._awake.until(connection.receive)
+        interval_s, data = MIN_LIVENESS_CHECK_S, None
+        if len(_waiting_clients) == 1 and pid is not None and type(numbered.request) is not WaitCall:
+            data = self._spin.until(connection.receive)
         while True:
             if data is None:
-                data = connection.receive(min(interval_s * len(_waiting), max(0.0, deadline - time.monotonic())))
+                data = connection.receive(
+                    min(interval_s * len(_waiting_clients), max(0.0, deadline - time.monotonic()))
+                )
             if data:
-                reply = read_reply(data)
+                reply = decode_reply(data)
                 if reply.number == numbered.number:
                     return reply
                 data = None  # a late reply to an earlier request; ignore it
@@ -258,8 +261,8 @@ class LogClient:
                 data is not None
                 or time.monotonic() > deadline
                 or connection.unreachable  # the timeout is for slow replicas; this one is partitioned or lost
-                or (pid is not None and is_ending(pid))
-                or self._elected() != self._followed
+                or (pid is not None and is_process_dead(pid))
+                or self._known_leader() != self._last_known_leader
             ):
                 return None
             else:
@@ -267,19 +270,19 @@ class LogClient:
 
     def close(self) -> None:
         """Close all connections."""
-        while self._callers:
-            self._callers.popitem()[1][1].close()
+        while self._connections:
+            self._connections.popitem()[1][1].close()
 
-    def _call(self, process: int) -> tuple[int | None, LocalSocketClient | TcpCaller | None]:
+    def _connect(self, process: int) -> tuple[int | None, LocalSocketClient | TcpCaller | None]:
         """Connect to a replica. Return its pid and the connection, which is None if the replica is unreachable."""
         pid = self._dialer.pid(process)
         with contextlib.suppress(OSError):
-            self._callers[process] = pid, self._dialer.connect(process)
-            return self._callers[process]
+            self._connections[process] = pid, self._dialer.connect(process)
+            return self._connections[process]
         return pid, None
 
 
-class Teller:
+class BestEffortSender:
     """A best-effort sender of commands to a leader on this node. It waits for no response, so commands may be lost.
 
     Threads may share it.
@@ -287,17 +290,17 @@ class Teller:
 
     def __init__(self, dialer: Dialer) -> None:
         self._dialer = dialer
-        self._turn = threading.RLock()
+        self._lock = threading.RLock()
         self._leader = dialer.next_candidate(-1)
         self._socket: LocalSocketClient | None = None
 
-    def tell(self, commands: Iterable[Command]) -> None:
+    def send(self, commands: Iterable[Command]) -> None:
         """Send commands to the presumed leader. Drop them if it is not reachable on this node or its socket is full."""
-        if within(self._turn):
+        if held_by_this_thread(self._lock):
             return
-        with self._turn:
+        with self._lock:
             if self._socket is not None and (data := self._socket.receive(0)) is not None:
-                reply = read_reply(data) if data else None  # only a follower replies, to name the leader
+                reply = decode_reply(data) if data else None  # only a follower replies, to name the leader
                 self._leader = (
                     reply.leader if isinstance(reply, Redirect) else self._dialer.next_candidate(self._leader)
                 )
@@ -314,7 +317,7 @@ class Teller:
                     self._socket.offer(ClientRequest(0, command))
 
 
-def more_patience(timeout_s: float, waited_s: float) -> float:
+def next_attempt_timeout(timeout_s: float, waited_s: float) -> float:
     """Return the timeout of the next attempt, in seconds.
 
     Args:
@@ -323,10 +326,10 @@ def more_patience(timeout_s: float, waited_s: float) -> float:
             does any request whose connection is closed between attempts, as a local one is. With a fixed limit, such a
             request would never complete while the replica or its storage is slower than that limit.
     """
-    return min(3 * timeout_s, max(MOST_PATIENCE, waited_s / 2))
+    return min(3 * timeout_s, max(MAX_ATTEMPT_TIMEOUT_S, waited_s / 2))
 
 
-def within(lock: threading.RLock) -> bool:
+def held_by_this_thread(lock: threading.RLock) -> bool:
     """Return whether the calling thread already holds a lock.
 
     This detects reentry by a signal handler or a ``__del__`` method that runs in the middle of a call.
@@ -334,7 +337,7 @@ def within(lock: threading.RLock) -> bool:
     return lock._is_owned()  # type: ignore[attr-defined, no-any-return]
 
 
-def nothing(command: Command) -> Command:
+def noop_for(command: Command) -> Command:
     """Return a no-op with the session and sequence number of ``command``.
 
     Later commands of a session wait for every earlier number, so a no-op must replace a command that never reached the

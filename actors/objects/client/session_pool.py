@@ -1,16 +1,16 @@
 """The sessions through which one process calls one actor. A session makes each command execute exactly once.
 
 The path of a call such as ``inventory.add("apple", 3)``:
-1. `Callers`, the pool, lends the thread a `Caller` that no other thread is using.
+1. `SessionPool`, the pool, lends the thread a `BlockingSession` that no other thread is using.
 2. That session turns the call into a `Command` with its next sequence number.
-3. If a replica in this process is the leader, it commits the command at once (`InProcessReplica.ask`).
+3. If a replica in this process is the leader, it commits the command at once (`InProcessReplica.try_execute`).
 4. Otherwise `LogClient` sends the command to the leader, and resends it after a failover, until a response arrives.
 
 A command whose caller stops waiting is *abandoned*. The next call first *settles* it: afterwards it has either executed
 or never will.
 
 Threads and locks: this module starts no threads and has no locks. Threads share the pool through atomic list
-operations, and each session is used by one thread at a time. Each event loop has its own `AsyncCaller`.
+operations, and each session is used by one thread at a time. Each event loop has its own `AsyncSession`.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ import ray
 from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 
 from rayrdma.actors.objects.client.abandoned_calls import AbandonedCommands, abandoned_commands
-from rayrdma.actors.objects.client.async_session import AsyncCaller
-from rayrdma.actors.objects.client.async_wait import LoopClient, LoopWaiter
-from rayrdma.actors.objects.client.blocking import LogClient, Teller, nothing
+from rayrdma.actors.objects.client.async_session import AsyncSession
+from rayrdma.actors.objects.client.async_wait import AsyncLogClient, AsyncWaitSession
+from rayrdma.actors.objects.client.blocking import BestEffortSender, LogClient, noop_for
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.actors.ray_support.head import head
@@ -42,7 +42,7 @@ from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, UnknownSession
 from rayrdma.replication.consensus.waits import WaitCall
 
-PATIENCE = 1.0
+REPLICA_CHECK_TIMEOUT_S = 1.0
 """How long to wait for the actor's manager to report why no replica responds."""
 SETTLE_ATTEMPT_S = 0.5
 """The timeout of one attempt to settle abandoned commands for an event loop. It is short, because the process cannot
@@ -59,7 +59,7 @@ class InProcessReplica(Protocol):
     def leader(self) -> int:
         """The process id of the leader, as far as this replica knows."""
 
-    def ask(self, request: Command | ReadCall) -> Any:
+    def try_execute(self, request: Command | ReadCall) -> Any:
         """Execute a request in this process, if that is possible right away.
 
         Returns:
@@ -68,7 +68,7 @@ class InProcessReplica(Protocol):
         """
 
 
-class Caller:
+class BlockingSession:
     """A session that makes one blocking call at a time. Only one thread at a time may use it.
 
     Args:
@@ -89,7 +89,7 @@ class Caller:
     ) -> None:
         self._replica, self._dialer, self._abandoned = replica, dialer, abandoned
         self.client = LogClient(dialer, None if replica is None else lambda: replica.leader, check_replicas)
-        self._session = self._last = 0
+        self._session = self._last_sequence_number = 0
         self._unsettled: Command | None = None
 
     def command(
@@ -119,14 +119,14 @@ class Caller:
             # The previous command's sequence number must be consumed before the next command can execute.
             if self._unsettled is not None and isinstance(settled := self.settle(timeout), RequestRefused):
                 return settled
-            response, repeated = self._number(method, arguments, timeout, event, until, issued)
+            response, repeated = self._send_next_command(method, arguments, timeout, event, until, issued)
             # The session had expired and the command was sent only once, so it is safe to retry.
             if isinstance(response, UnknownSession) and not repeated:
                 self._session = 0
-                response, _ = self._number(method, arguments, timeout, event, until, issued)
+                response, _ = self._send_next_command(method, arguments, timeout, event, until, issued)
         except BaseException:
             if self._unsettled is not None:
-                self._abandoned.add(nothing(self._unsettled))
+                self._abandoned.add(noop_for(self._unsettled))
             raise
         return response
 
@@ -138,14 +138,14 @@ class Caller:
         """
         if (command := self._unsettled) is None:
             return None
-        settled, _ = self._ask(nothing(command), timeout)
+        settled, _ = self._execute(noop_for(command), timeout)
         if not isinstance(settled, RequestRefused):
-            self._last = command.number
+            self._last_sequence_number = command.number
             self._unsettled = None
             self._abandoned.discard(command)
         return settled
 
-    def _number(
+    def _send_next_command(
         self,
         method: str,
         arguments: bytes,
@@ -159,20 +159,20 @@ class Caller:
         # reused.
         if not self._session:
             session = self.client.open(uuid.uuid4().hex, timeout)
-            self._last = 0
+            self._last_sequence_number = 0
             self._session = session
-        number = self._last + 1
+        number = self._last_sequence_number + 1
         self._unsettled = command = Command(self._session, number, number, method, arguments)
         if issued is not None:
             issued.append(command)
-        response = None if event is None else self._hold(command, event, until)
-        response = response or self._ask(command, timeout)
+        response = None if event is None else self._wait_for_event(command, event, until)
+        response = response or self._execute(command, timeout)
         if not isinstance(response[0], RequestRefused):  # a rejected command may not have consumed its sequence number
-            self._last = number
+            self._last_sequence_number = number
             self._unsettled = None
         return response
 
-    def _hold(self, command: Command, event: WaitCall, until: float) -> tuple[Any, bool] | None:
+    def _wait_for_event(self, command: Command, event: WaitCall, until: float) -> tuple[Any, bool] | None:
         """Wait for an event or until the deadline. On a single-node log, the leader executes the command at the event.
 
         Returns:
@@ -204,7 +204,7 @@ class Caller:
             # A follower may wait for a slot that is never decided, so fall back to the leader.
             with contextlib.suppress(GetTimeoutError):
                 return self._nearest_client.ask(ReadCall(method, arguments), FOLLOWER_READ_TIMEOUT_S)
-        return self._ask(ReadCall(method, arguments), timeout)[0]
+        return self._execute(ReadCall(method, arguments), timeout)[0]
 
     @cached_property
     def _nearest_client(self) -> LogClient:
@@ -212,13 +212,13 @@ class Caller:
         nearest = self._dialer.nearest()
         return LogClient(self._dialer, lambda: nearest)
 
-    def _ask(self, request: Command | ReadCall, timeout: float | None) -> tuple[Any, bool]:
+    def _execute(self, request: Command | ReadCall, timeout: float | None) -> tuple[Any, bool]:
         """Execute a request on the replica in this process if possible, or else on the leader.
 
         Returns:
             The response, and whether an earlier attempt may already have executed the request.
         """
-        local_response = None if self._replica is None else self._replica.ask(request)
+        local_response = None if self._replica is None else self._replica.try_execute(request)
         if local_response is not None and not isinstance(local_response, AskAgain):
             return local_response, False
         response = self.client.ask(request, timeout)
@@ -231,7 +231,7 @@ class Caller:
             self._nearest_client.close()
 
 
-class Callers:
+class SessionPool:
     """The pool of this process's sessions with one actor. Threads may share it. A forked child gets new sessions.
 
     Args:
@@ -244,43 +244,43 @@ class Callers:
     def __init__(self, name: str, dialer: Dialer, replica: InProcessReplica | None = None, birth: str = "") -> None:
         self._name, self._dialer = name, dialer
         self._abandoned = abandoned_commands(birth)
-        self._begin(replica)
-        forks.tell(self)
+        self._reset(replica)
+        forks.register(self)
 
-    def _begin(self, replica: InProcessReplica | None) -> None:
+    def _reset(self, replica: InProcessReplica | None) -> None:
         self.replica = replica
-        self._free: list[Caller] = []
-        self._waiters: list[LoopWaiter] = []
-        self._teller: Teller | None = None
-        self._in_loops: WeakKeyDictionary[asyncio.AbstractEventLoop, AsyncCaller] = WeakKeyDictionary()
+        self._free_sessions: list[BlockingSession] = []
+        self._free_wait_sessions: list[AsyncWaitSession] = []
+        self._sender: BestEffortSender | None = None
+        self._async_sessions: WeakKeyDictionary[asyncio.AbstractEventLoop, AsyncSession] = WeakKeyDictionary()
 
     def forked(self) -> None:
         """In a forked child, drop the sessions and the in-process replica, which belong to the parent."""
-        self._begin(None)
+        self._reset(None)
 
     @contextlib.contextmanager
-    def one(self) -> Iterator[Caller]:
+    def borrow(self) -> Iterator[BlockingSession]:
         """Lend a session for exclusive use during a ``with`` block."""
         session = self.take()
         try:
             yield session
         finally:
-            self._free.append(session)
+            self._free_sessions.append(session)
 
-    def release(self, session: Caller | LoopWaiter) -> None:
-        """Return a session from `take` or `take_in_loop` to the pool."""
-        if isinstance(session, Caller):
-            self._free.append(session)
+    def release(self, session: BlockingSession | AsyncWaitSession) -> None:
+        """Return a session from `take` or `take_async` to the pool."""
+        if isinstance(session, BlockingSession):
+            self._free_sessions.append(session)
         else:
-            self._waiters.append(session)
+            self._free_wait_sessions.append(session)
 
-    def take(self) -> Caller:
+    def take(self) -> BlockingSession:
         """Take a blocking session for exclusive use, creating one if none is free. Return it with `release`."""
         try:
-            return self._free.pop()
+            return self._free_sessions.pop()
         except IndexError:
             self._dialer.check_available()
-            return Caller(self._dialer, self.replica, self._expect_replica, self._abandoned)
+            return BlockingSession(self._dialer, self.replica, self._check_replicas, self._abandoned)
 
     def call(
         self, method: str, arguments: bytes, reads: bool, timeout: float | None = None, stale: bool = False
@@ -292,13 +292,13 @@ class Callers:
                 return session.read(method, arguments, timeout, stale)
             return session.command(method, arguments, timeout)
         finally:
-            self._free.append(session)
+            self._free_sessions.append(session)
 
     def settle(self, timeout: float | None = None) -> float | None:
         """Settle abandoned commands before a call that bypasses this pool. Return the remaining timeout."""
         if not self._abandoned.pending:
             return timeout
-        with self.one() as session:
+        with self.borrow() as session:
             return self._abandoned.settle(session.client, timeout)
 
     def _try_to_settle(self) -> None:
@@ -312,59 +312,61 @@ class Callers:
             GetTimeoutError: the result did not change within ``timeout`` seconds.
         """
         until = time.monotonic() + timeout
-        with self.one() as session:
+        with self.borrow() as session:
             while (response := session.client.ask(call, until - time.monotonic())) is None:
                 pass  # the long poll has expired; send it again
         return response
 
-    async def wait_in_loop(self, call: WaitCall) -> Any:
+    async def wait_async(self, call: WaitCall) -> Any:
         """Return a read's response once it differs from the one that the caller has seen, without blocking the loop."""
-        return await LoopClient(self._dialer).ask(call)
+        return await AsyncLogClient(self._dialer).ask(call)
 
-    def take_in_loop(self) -> LoopWaiter:
+    def take_async(self) -> AsyncWaitSession:
         """Take or create a session for one coroutine's waiting commands. Return it with `release`."""
         try:
-            return self._waiters.pop()
+            return self._free_wait_sessions.pop()
         except IndexError:
             self._dialer.check_available()
-            return LoopWaiter(self._dialer, self._abandoned, self._try_to_settle)
+            return AsyncWaitSession(self._dialer, self._abandoned, self._try_to_settle)
 
-    def _expect_replica(self) -> None:
+    def _check_replicas(self) -> None:
         """Check with the actor's manager, through Ray, whether any replica can still respond.
 
         Raises:
-            OtherCode: no node can load the actor's class.
+            CodeUnavailable: no node can load the actor's class.
             HeadLost: Ray's head node is lost, so the cluster is shutting down.
         """
-        if not forks.ray_stayed and head().check() and self.replica is None and ray.is_initialized():
+        if not forks.parent_had_ray and head().check() and self.replica is None and ray.is_initialized():
             # The manager may be restarting too, in which case the caller keeps retrying.
             with contextlib.suppress(ValueError, RayActorError, GetTimeoutError):
                 manager = ray.get_actor(self._name, namespace=NAMESPACE)
                 try:
-                    ray.get(manager.expect_replica.remote(), timeout=PATIENCE)
+                    ray.get(manager.expect_replica.remote(), timeout=REPLICA_CHECK_TIMEOUT_S)
                 except RayTaskError as error:
                     raise error.cause from None
 
-    def in_loop(self) -> AsyncCaller:
+    def async_session(self) -> AsyncSession:
         """Return the session of the event loop that is running on this thread, creating it on first use."""
         loop = asyncio.get_running_loop()
-        if loop not in self._in_loops:
+        if loop not in self._async_sessions:
             self._dialer.check_available()
-            self._in_loops[loop] = AsyncCaller(self._dialer, self._expect_replica, self._abandoned, self._try_to_settle)
-        return self._in_loops[loop]
+            self._async_sessions[loop] = AsyncSession(
+                self._dialer, self._check_replicas, self._abandoned, self._try_to_settle
+            )
+        return self._async_sessions[loop]
 
-    def tell(self, commands: Iterable[Command]) -> None:
+    def send_best_effort(self, commands: Iterable[Command]) -> None:
         """Send commands to a leader on this node without waiting for responses. The commands may be lost."""
-        if self._teller is None:
-            self._teller = Teller(self._dialer)
-        self._teller.tell(commands)
+        if self._sender is None:
+            self._sender = BestEffortSender(self._dialer)
+        self._sender.send(commands)
 
     def close(self) -> None:
         """Close the connections of the free sessions. An event loop closes its own when the replica disconnects."""
         with contextlib.suppress(IndexError):
             while True:
-                self._free.pop().close()
-        self._teller = None
+                self._free_sessions.pop().close()
+        self._sender = None
 
     def close_if_gone(self) -> bool:
         """Release all connections and abandoned commands if the actor was stopped or lost. Return whether it was."""

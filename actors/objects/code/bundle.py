@@ -28,16 +28,16 @@ from typing import Any
 import cloudpickle
 import msgspec
 
-from rayrdma.actors.objects.code.captured_values import captured_digest, dumps_current, with_own_identity
+from rayrdma.actors.objects.code.captured_values import captured_digest, dumps_current, with_content_class_id
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.consensus.interface import OtherCode
+from rayrdma.replication.consensus.interface import CodeUnavailable
 from rayrdma.replication.serde import pickling
-from rayrdma.replication.serde.conversion import has_module
+from rayrdma.replication.serde.conversion import is_importable
 from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.values import PLAIN
+from rayrdma.replication.serde.values import MSGPACK_TYPES
 
-INSTALLED = ("site-packages", "dist-packages")
+INSTALL_DIRECTORIES = ("site-packages", "dist-packages")
 """The directories of installed packages. A module in one is bundled only if the actor's class is in its package."""
 LARGE_PICKLE_BYTES = 1 << 14
 """The pickle size from which it is faster to filter out installed modules first than to search for every name."""
@@ -85,7 +85,7 @@ class ClassCode(Record, frozen=True):
         return _read_modules(zlib.decompress(self.packed))
 
 
-_ALL: dict[str, Any] = {"show_empty": True} if sys.version_info >= (3, 13) else {}
+_AST_DUMP_OPTIONS: dict[str, Any] = {"show_empty": True} if sys.version_info >= (3, 13) else {}
 """The options that make `ast.dump` give the same output under Python 3.13 and later as under earlier versions."""
 NO_CODE = ClassCode("", b"", {}, zlib.compress(ENCODE({})))
 """The empty bundle, for a class that is part of rayrdma and needs none of the user's code."""
@@ -93,7 +93,7 @@ read_code = msgspec.msgpack.Decoder(ClassCode).decode
 _read_modules = msgspec.msgpack.Decoder(dict[str, ModuleSource]).decode
 
 
-def code_of(
+def bundle_class(
     cls: type, methods: Mapping[str, bool], value: Any = None, others: Iterable[str] = (), current: bool = False
 ) -> ClassCode:
     """Bundle a class as this process has loaded it, together with the user's modules that it needs.
@@ -106,24 +106,24 @@ def code_of(
     Raises:
         EnvironmentProblem: a module's file was changed after this process imported it.
     """
-    own, written = _package(cls.__module__), _Written(cls)
+    own, written = _package(cls.__module__), _ScriptSource(cls)
     for name in (cls.__module__, *written.imports):
         if _loaded_without_source(name, own):
             cloudpickle.register_pickle_by_value(sys.modules[name])
     modules: dict[str, ModuleSource] = {}
     packed = dumps_current(cls) if current else cloudpickle.dumps(cls)
-    _gather([*_named_in(packed, own), cls.__module__, *written.imports], own, modules)
-    meaning = {name: _meaning(_tree(source.text)) for name, source in sorted(modules.items())}
-    _gather([*_named_in(pickling.dumps(value), own), *others], own, modules)
-    version = blake2b(ENCODE((cls.__qualname__, meaning, written.meaning)), digest_size=8).hexdigest()
+    _collect_sources([*_modules_named_in(packed, own), cls.__module__, *written.imports], own, modules)
+    meaning = {name: _ast_digest(_parse_without_docstrings(source.text)) for name, source in sorted(modules.items())}
+    _collect_sources([*_modules_named_in(pickling.dumps(value), own), *others], own, modules)
+    version = blake2b(ENCODE((cls.__qualname__, meaning, written.digests)), digest_size=8).hexdigest()
     sources, captured = zlib.compress(ENCODE(modules)), captured_digest(cls, packed, current)
     # With an instance, the id must stay: the initial state has a copy of the class, which must load as the same class.
     if value is None:
-        packed = with_own_identity(cls, packed, sources)
-    return ClassCode(version, packed, dict(methods), sources, captured, _migration(cls))
+        packed = with_content_class_id(cls, packed, sources)
+    return ClassCode(version, packed, dict(methods), sources, captured, _migration_digest(cls))
 
 
-def upgraded_code(cls: type, methods: Mapping[str, bool], before: ClassCode) -> ClassCode | None:
+def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) -> ClassCode | None:
     """Return the bundle for upgrading an actor from ``before`` to a class, or None if code and values are unchanged.
 
     If the class's source is unchanged, its ``migrate`` has already run on the state, and is not called again.
@@ -132,78 +132,87 @@ def upgraded_code(cls: type, methods: Mapping[str, bool], before: ClassCode) -> 
         EnvironmentProblem: a module's file was changed after this process imported it.
     """
     old = before.modules
-    code = code_of(cls, methods, others=old, current=True)
+    code = bundle_class(cls, methods, others=old, current=True)
     if code.version != before.version or before.migration not in (None, code.migration):
         return code
     texts = [(old[name].text, source.text) for name, source in code.modules.items() if name in old]
-    if code.captured == before.captured and all(_meaning(_tree(a)) == _meaning(_tree(b)) for a, b in texts):
+    if code.captured == before.captured and all(
+        _ast_digest(_parse_without_docstrings(a)) == _ast_digest(_parse_without_docstrings(b)) for a, b in texts
+    ):
         return None
     return msgspec.structs.replace(code, migrates=False)
 
 
-def _migration(cls: type) -> bytes:
+def _migration_digest(cls: type) -> bytes:
     """Return a digest of the source of a class's ``migrate`` method; empty if there is no such method or no source."""
     migrate = getattr_static(cls, "migrate", None)
     if not isinstance(migrate, classmethod) or not isinstance(function := unwrap(migrate.__func__), FunctionType):
         return b""
     code = function.__code__
-    for part in ast.walk(_tree("".join(linecache.getlines(code.co_filename, function.__globals__)))):
+    for part in ast.walk(
+        _parse_without_docstrings("".join(linecache.getlines(code.co_filename, function.__globals__)))
+    ):
         if isinstance(part, ast.FunctionDef):
             first_line = part.decorator_list[0].lineno if part.decorator_list else part.lineno
             if first_line == code.co_firstlineno:
-                return _meaning(part)
+                return _ast_digest(part)
     return b""
 
 
-def modules_in(pickled: bytes, cls: type) -> tuple[str, ...]:
+def user_modules_in(pickled: bytes, cls: type) -> tuple[str, ...]:
     """Return the names of the user's modules that may be needed to load a pickle in an actor of the given class."""
     words = set(re.findall(rb"[\w.]+", pickled))
     # In a pickle, the byte before a name holds its length and may look like a letter, so also try without it.
     named = {name.decode() for word in words for name in (word, word[1:])} & sys.modules.keys()
-    return tuple(sorted(name for name in named if _travels(name, _package(cls.__module__))))
+    return tuple(sorted(name for name in named if _is_user_module(name, _package(cls.__module__))))
 
 
-def expect_same(code: ClassCode) -> None:
+def check_same_modules(code: ClassCode) -> None:
     """Check that this process has imported, or would import, the same version of each module in a bundle.
 
     This is for a user's process, whose own modules cannot be replaced by the bundled ones.
 
     Raises:
-        OtherCode: a module is missing or differs, so this process cannot run a replica.
+        CodeUnavailable: a module is missing or differs, so this process cannot run a replica.
     """
     for name, module in code.modules.items():
         try:
-            local = _source(name)
-            same = local is not None and _meaning(_tree(local.text)) == _meaning(_tree(module.text))
+            local = _read_source(name)
+            same = local is not None and _ast_digest(_parse_without_docstrings(local.text)) == _ast_digest(
+                _parse_without_docstrings(module.text)
+            )
         except EnvironmentProblem:  # the file has changed since it was imported, so compare the loaded module instead
-            same = _runs(sys.modules[name], module.text)
+            same = _matches_source(sys.modules[name], module.text)
         if not same:
-            raise OtherCode(
+            raise CodeUnavailable(
                 f"process {os.getpid()} cannot run a replica: its module {name} differs from the actor's; deploy the "
                 "actor's version to this process, or call upgrade() on the actor"
             )
 
 
-def _named_in(pickled: bytes, own: str) -> Iterator[str]:
+def _modules_named_in(pickled: bytes, own: str) -> Iterator[str]:
     """Yield the loaded modules whose names occur in a pickle. For a large pickle, yield only the user's."""
     if len(pickled) < LARGE_PICKLE_BYTES:
         return (name for name in sorted(sys.modules) if name.encode() in pickled)
-    return (name for name in sorted(sys.modules) if _travels(name, own) and name.encode() in pickled)
+    return (name for name in sorted(sys.modules) if _is_user_module(name, own) and name.encode() in pickled)
 
 
-def _gather(names: list[str], own: str, modules: dict[str, ModuleSource]) -> None:
+def _collect_sources(names: list[str], own: str, modules: dict[str, ModuleSource]) -> None:
     """Add to ``modules`` the sources of the user's modules among ``names``, and of those that they import in turn."""
     for name in names:  # the loop appends each module's parent package and imports to the list
-        if name not in modules and _travels(name, own) and (source := _source(name)) is not None:
+        if name not in modules and _is_user_module(name, own) and (source := _read_source(name)) is not None:
             modules[name] = source
-            names += [name.rpartition(".")[0], *_imports(_tree(source.text), name, source.folders is not None)]
+            names += [
+                name.rpartition(".")[0],
+                *_imports(_parse_without_docstrings(source.text), name, source.folders is not None),
+            ]
 
 
 def _package(module: str) -> str:
     return module.partition(".")[0]
 
 
-def _travels(name: str, own: str) -> bool:
+def _is_user_module(name: str, own: str) -> bool:
     """Return whether a module is the user's, and so is bundled: not part of Python, rayrdma or an installed package.
 
     Args:
@@ -212,30 +221,32 @@ def _travels(name: str, own: str) -> bool:
     package = _package(name)
     if package in ("", "__main__", "__mp_main__", "rayrdma") or package in sys.stdlib_module_names:
         return False
-    spec = _spec(name)
+    spec = _find_spec(name)
     paths = [spec.origin or "", *(spec.submodule_search_locations or ())] if spec else []
-    return spec is not None and (package == own or not any(folder in path for folder in INSTALLED for path in paths))
+    return spec is not None and (
+        package == own or not any(folder in path for folder in INSTALL_DIRECTORIES for path in paths)
+    )
 
 
-def _spec(name: str) -> ModuleSpec | None:
+def _find_spec(name: str) -> ModuleSpec | None:
     """Return a module's import spec without importing anything, or None if the module cannot be found."""
     if (module := sys.modules.get(name)) is not None:
         return getattr(module, "__spec__", None)
     parent = name.rpartition(".")[0]
     if not parent:
         return PathFinder.find_spec(name)
-    parent_spec = _spec(parent)
+    parent_spec = _find_spec(parent)
     folders = parent_spec.submodule_search_locations if parent_spec else None
     return None if folders is None else PathFinder.find_spec(name, list(folders))
 
 
-def _source(name: str) -> ModuleSource | None:
+def _read_source(name: str) -> ModuleSource | None:
     """Return the source of one of the user's modules, or None if it has none, as with a C extension.
 
     Raises:
         EnvironmentProblem: the module's file was changed after this process imported it.
     """
-    spec = _spec(name)
+    spec = _find_spec(name)
     if spec is None:
         return None
     folders = None if spec.submodule_search_locations is None else tuple(spec.submodule_search_locations)
@@ -248,7 +259,7 @@ def _source(name: str) -> ModuleSource | None:
     if text is None:
         return None
     file = spec.origin or ""
-    if name in sys.modules and _written_since(file) and not _runs(sys.modules[name], text):
+    if name in sys.modules and _modified_since_start(file) and not _matches_source(sys.modules[name], text):
         raise EnvironmentProblem(
             f"{file} was changed after this process imported it, so the running code differs from the file; "
             "restart the process"
@@ -264,31 +275,35 @@ def _loaded_without_source(name: str, own: str) -> bool:
     spec = getattr(module, "__spec__", None)
     if spec is None:
         return True
-    return _travels(name, own) and not isinstance(spec.loader, ExtensionFileLoader) and _source(name) is None
+    return (
+        _is_user_module(name, own) and not isinstance(spec.loader, ExtensionFileLoader) and _read_source(name) is None
+    )
 
 
-def _written_since(file: str) -> bool:
+def _modified_since_start(file: str) -> bool:
     """Return whether a file was modified after this process started. A file inside an archive counts as unmodified."""
     try:
-        return os.stat(file).st_mtime >= _began()
+        return os.stat(file).st_mtime >= _process_start_time()
     except OSError:
         return False
 
 
-def _runs(module: ModuleType, text: str) -> bool:
+def _matches_source(module: ModuleType, text: str) -> bool:
     """Return whether a loaded module matches a source text, judging by its functions and constants."""
     file = module.__file__ or ""
     try:
-        written = set(map(_content, _codes(compile(text, file, "exec", dont_inherit=True))))
+        written = set(map(_code_signature, _nested_code(compile(text, file, "exec", dont_inherit=True))))
     except SyntaxError:
         return False
-    local = {code for function in _functions(module) for code in _codes(function.__code__) if code.co_filename == file}
-    if not written.issuperset(_content(code) for code in local if "@pytest_ar" not in code.co_names):
+    local = {
+        code for function in _functions(module) for code in _nested_code(function.__code__) if code.co_filename == file
+    }
+    if not written.issuperset(_code_signature(code) for code in local if "@pytest_ar" not in code.co_names):
         return False
-    tree = _tree(text)
+    tree = _parse_without_docstrings(text)
     classes = [(vars(module).get(part.name), part) for part in tree.body if isinstance(part, ast.ClassDef)]
-    return _has(vars(module), tree) and all(
-        _has(vars(cls) | getattr(cls, "__dataclass_fields__", {}), part)
+    return _has_definitions(vars(module), tree) and all(
+        _has_definitions(vars(cls) | getattr(cls, "__dataclass_fields__", {}), part)
         for cls, part in ((_plain_class(value), part) for value, part in classes)
         if isinstance(cls, type)
     )
@@ -299,19 +314,19 @@ def _plain_class(value: Any) -> Any:
     return getattr_static(value, "_kind", value)  # a static lookup, because a proxy's __getattr__ may accept any name
 
 
-def _has(names: Mapping[str, Any], written: ast.Module | ast.ClassDef) -> bool:
+def _has_definitions(names: Mapping[str, Any], written: ast.Module | ast.ClassDef) -> bool:
     """Return whether a module's or class's namespace has the public functions, fields and constants in its source."""
     for part in written.body:
         function = isinstance(part, ast.FunctionDef | ast.AsyncFunctionDef)
         field = isinstance(part, ast.AnnAssign) and "__dataclass_fields__" in names
-        if (function or field) and any(name not in names for name in _defines(part) if not name.startswith("_")):
+        if (function or field) and any(name not in names for name in _bound_names(part) if not name.startswith("_")):
             return False
     actual = {name: value.value if isinstance(value, Enum) else value for name, value in names.items()}
     return all(actual.get(name, ...) == value for name, value in _constants(written) if name.isupper())
 
 
 @cache
-def _began() -> float:
+def _process_start_time() -> float:
     """Return the time at which this process started, in seconds since 1970."""
     with open("/proc/self/stat") as stat:
         ticks = int(stat.read().rpartition(")")[2].split()[19])
@@ -330,14 +345,14 @@ def _functions(module: ModuleType) -> Iterator[FunctionType]:
                 parts.append(vars(value))  # type: ignore[arg-type]
 
 
-def _codes(code: CodeType) -> Iterator[CodeType]:
+def _nested_code(code: CodeType) -> Iterator[CodeType]:
     yield code
     for constant in code.co_consts:
         if isinstance(constant, CodeType):
-            yield from _codes(constant)
+            yield from _nested_code(constant)
 
 
-def _content(code: CodeType) -> tuple[str, bytes, str, tuple[str, ...]]:
+def _code_signature(code: CodeType) -> tuple[str, bytes, str, tuple[str, ...]]:
     return code.co_qualname, code.co_code, repr(_constants_of(code)), code.co_names
 
 
@@ -353,7 +368,7 @@ def _constants(tree: ast.Module | ast.ClassDef) -> Iterator[tuple[str, Any]]:
 
 
 @cache
-def _tree(text: str) -> ast.Module:
+def _parse_without_docstrings(text: str) -> ast.Module:
     """Parse a module's source, and return its syntax tree without docstrings."""
     tree = ast.parse(text)
     for part in ast.walk(tree):
@@ -367,9 +382,9 @@ def _tree(text: str) -> ast.Module:
 
 
 @cache
-def _meaning(tree: ast.AST) -> bytes:
+def _ast_digest(tree: ast.AST) -> bytes:
     """Return a hash of a syntax tree that ignores positions and is the same under all versions of Python."""
-    written = ast.dump(tree, **_ALL)
+    written = ast.dump(tree, **_AST_DUMP_OPTIONS)
     return blake2b(written.encode(), digest_size=8).digest()
 
 
@@ -389,44 +404,44 @@ def _imports(tree: ast.AST, module: str, is_package: bool) -> Iterator[str]:
             yield start or ""
 
 
-class _Written:
+class _ScriptSource:
     """The source of a class that no module exports, such as a script's or a notebook's, and of the globals it uses.
 
     Attributes:
-        meaning: a digest of the definition of the class and of each global that it uses, by name.
+        digests: a digest of the definition of the class and of each global that it uses, by name.
         imports: the modules that these definitions import.
     """
 
     def __init__(self, cls: type) -> None:
-        self.meaning: dict[str, bytes] = {}
+        self.digests: dict[str, bytes] = {}
         self.imports: list[str] = []
-        if unwritten := _unwritten(cls):
-            self.meaning[""] = digest(unwritten).to_bytes(8, "big")
+        if unwritten := _values_without_source(cls):
+            self.digests[""] = digest(unwritten).to_bytes(8, "big")
         if _package(cls.__module__) not in ("__main__", "__mp_main__"):
             return
         methods = [unwrap(value) for value in vars(cls).values() if callable(value)]
         files = {value.__code__.co_filename for value in methods if isinstance(value, FunctionType)}
         defined: dict[str, list[ast.stmt]] = {}
         for file in sorted(files):
-            for statement in _tree("".join(linecache.getlines(file))).body:
-                for name in _defines(statement):
+            for statement in _parse_without_docstrings("".join(linecache.getlines(file))).body:
+                for name in _bound_names(statement):
                     defined.setdefault(name, []).append(statement)
         # The loop appends the names that each definition uses.
         for name in (names := [cls.__qualname__.partition(".")[0]]):
-            if name in self.meaning or name not in defined:
+            if name in self.digests or name not in defined:
                 continue
-            self.meaning[name] = b"".join(map(_meaning, defined[name]))
+            self.digests[name] = b"".join(map(_ast_digest, defined[name]))
             if len(defined[name]) > 1:
                 present = cls if name == cls.__qualname__ else vars(sys.modules[cls.__module__]).get(name)
-                self.meaning[name] += _which(defined[name], _plain_class(present))
+                self.digests[name] += _definition_selector(defined[name], _plain_class(present))
             for statement in defined[name]:
                 self.imports += _imports(statement, cls.__module__, False)
                 names += [part.id for part in ast.walk(statement) if isinstance(part, ast.Name)]
 
 
-def _which(statements: list[ast.stmt], value: Any) -> bytes:
+def _definition_selector(statements: list[ast.stmt], value: Any) -> bytes:
     """Return bytes that identify which of a script's successive definitions of one name produced ``value``."""
-    if type(value) in PLAIN:
+    if type(value) in MSGPACK_TYPES:
         return repr(value).encode()
     members = vars(value).values() if isinstance(value, type) else [value]
     functions = (unwrap(member) for member in members if isinstance(member, FunctionType))
@@ -434,7 +449,7 @@ def _which(statements: list[ast.stmt], value: Any) -> bytes:
     return bytes(max(lines, default=0) <= (statement.end_lineno or 0) for statement in statements)
 
 
-def _unwritten(cls: type) -> list[Any]:
+def _values_without_source(cls: type) -> list[Any]:
     """Return the parts of a class that its source text does not show, for use in its version hash.
 
     These are the values in its methods' closures and, if the class has no source text, as in a REPL, all its members.
@@ -443,30 +458,30 @@ def _unwritten(cls: type) -> list[Any]:
     parts: list[Any] = [cls]
     for part in parts:  # the loop appends the values that each part refers to
         inner: list[Any] = []
-        if type(part) in PLAIN:
+        if type(part) in MSGPACK_TYPES:
             values.append(part)
-        elif isinstance(part, type | FunctionType) and part is not cls and has_module(part):
+        elif isinstance(part, type | FunctionType) and part is not cls and is_importable(part):
             continue
         elif isinstance(part, type):
             members = {name: unwrap(getattr(value, "__func__", value)) for name, value in vars(part).items()}
-            written = [value for value in members.values() if isinstance(value, FunctionType) and _has_text(value)]
+            written = [value for value in members.values() if isinstance(value, FunctionType) and _has_source(value)]
             inner = [value for function in written for value in getclosurevars(function).nonlocals.values()]
             if not written:
                 values.append(sorted(members))
                 inner = [value for name, value in members.items() if name not in ("__module__", "__doc__")]
         elif isinstance(part, FunctionType):
-            values += [(code.co_code, code.co_names, _constants_of(code)) for code in _codes(part.__code__)]
+            values += [(code.co_code, code.co_names, _constants_of(code)) for code in _nested_code(part.__code__)]
             known = getclosurevars(part)
             inner = [*(part.__defaults__ or ()), *known.nonlocals.values(), *known.globals.values()]
         parts += [each for each in inner if all(each is not other for other in parts)]
     return values
 
 
-def _has_text(function: FunctionType) -> bool:
+def _has_source(function: FunctionType) -> bool:
     return bool(linecache.getlines(function.__code__.co_filename, function.__globals__))
 
 
-def _defines(statement: ast.stmt) -> Iterator[str]:
+def _bound_names(statement: ast.stmt) -> Iterator[str]:
     """Yield the names that a statement binds."""
     if isinstance(statement, ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef):
         yield statement.name

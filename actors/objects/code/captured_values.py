@@ -16,12 +16,12 @@ from typing import Any, TypeVar
 import cloudpickle
 
 from rayrdma.replication.serde import pickling
-from rayrdma.replication.serde.conversion import has_module
-from rayrdma.replication.serde.digest import digest, open_part
+from rayrdma.replication.serde.conversion import is_importable
+from rayrdma.replication.serde.digest import decompose_part, digest
 
 _HEAP_TYPE = 1 << 9
 """The bit in ``type.__flags__`` that marks a class that is not built into the interpreter."""
-_INCIDENTAL = frozenset({
+_IGNORED_ATTRIBUTES = frozenset({
     "__builtins__", "__cached__", "__dict__", "__doc__", "__file__", "__firstlineno__", "__loader__", "__module__",
     "__slotnames__", "__spec__", "__static_attributes__", "__weakref__", "_abc_impl",
 })  # fmt: skip
@@ -38,7 +38,7 @@ def captured_digest(cls: type, pickled: bytes, current: bool) -> str:
     if not _is_by_value(cls):
         return ""
     try:
-        return f"{digest(cls, (lambda part: _open(_current(part))) if current else _open):016x}"
+        return f"{digest(cls, (lambda part: _decompose(_with_current_globals(part))) if current else _decompose):016x}"
     # Only cloudpickle can traverse some value, so hash the pickle: a needless upgrade is better than a missed one.
     except Exception:
         return blake2b(pickled, digest_size=8).hexdigest()
@@ -55,10 +55,10 @@ def dumps_current(cls: type) -> bytes:
 
 class _CurrentPickler(pickling.CloudPickler):
     def reducer_override(self, part: Any) -> Any:
-        return super().reducer_override(_current(part))
+        return super().reducer_override(_with_current_globals(part))
 
 
-def _current(part: Any) -> Any:
+def _with_current_globals(part: Any) -> Any:
     """Rebind an unpickled copy of a function of this script to the script's live globals. Return other values as is."""
     script = vars(sys.modules["__main__"])
     if not isinstance(part, FunctionType) or (frozen := part.__globals__) is script:
@@ -71,7 +71,7 @@ def _current(part: Any) -> Any:
     return bound
 
 
-def with_own_identity(cls: type, pickled: bytes, modules: bytes) -> bytes:
+def with_content_class_id(cls: type, pickled: bytes, modules: bytes) -> bytes:
     """Return the pickle of a class with a class id that depends on its content, so that it loads as a distinct class.
 
     cloudpickle gives a class one id for the life of a process, and loading a pickle overwrites the class that has its
@@ -92,13 +92,13 @@ def _is_by_value(part: type | FunctionType | ModuleType) -> bool:
         return True
     if isinstance(part, ModuleType):
         return module not in sys.modules
-    return not has_module(part) and (not isinstance(part, type) or bool(part.__flags__ & _HEAP_TYPE))
+    return not is_importable(part) and (not isinstance(part, type) or bool(part.__flags__ & _HEAP_TYPE))
 
 
-def _open(part: Any) -> tuple[str, Any]:
+def _decompose(part: Any) -> tuple[str, Any]:
     """Return a label and the components of a value, for `digest` to traverse.
 
-    Unlike `open_part`, this also descends into the classes, functions and modules that are pickled by value.
+    Unlike `decompose_part`, this also descends into the classes, functions and modules that are pickled by value.
     """
     if isinstance(part, ModuleType):
         return "module", [part.__name__, *([_attributes(part)] if _is_by_value(part) else [])]
@@ -122,12 +122,12 @@ def _open(part: Any) -> tuple[str, Any]:
     if (reducer := cloudpickle.CloudPickler.dispatch_table.get(type(part))) is not None:
         reduced = reducer(part)
         return type(part).__name__, [reduced] if isinstance(reduced, str) else [*reduced[1:]]
-    label, content = open_part(part)
+    label, content = decompose_part(part)
     return label, [type(part), *content] if label == "object" else content
 
 
 def _attributes(part: Any) -> dict[str, Any]:
-    return {name: value for name, value in sorted(vars(part).items()) if name not in _INCIDENTAL}
+    return {name: value for name, value in sorted(vars(part).items()) if name not in _IGNORED_ATTRIBUTES}
 
 
 def _global_names(code: CodeType) -> set[str]:

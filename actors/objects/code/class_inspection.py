@@ -8,7 +8,7 @@ from functools import lru_cache
 from typing import Any
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.state_machine.methods import READS, is_command
+from rayrdma.replication.state_machine.methods import READ_ONLY_MARKER, is_command
 
 RESERVED_NAMES = frozenset({"join", "status", "stop"})
 """The public attributes of `Handle`, which would hide members of the same name in a user's class.
@@ -37,7 +37,7 @@ def _public_methods(cls: type) -> Iterator[tuple[str, bool]]:
         if name in RESERVED_NAMES:
             raise UsageError(f"{cls.__name__}.{name} clashes with the {name}() method of every handle. Rename it.")
         if callable(member):
-            yield name, getattr(member, READS, False)
+            yield name, getattr(member, READ_ONLY_MARKER, False)
 
 
 def _diagnose(name: str, member: Any) -> tuple[str, str]:

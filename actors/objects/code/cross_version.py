@@ -12,10 +12,12 @@ from cloudpickle import cloudpickle
 
 from rayrdma.replication.serde import pickling
 
-REFUSED = "lambdas, and classes and functions defined in a script, run only under the Python version that stored them"
+FOREIGN_CODE_MESSAGE = (
+    "lambdas, and classes and functions defined in a script, run only under the Python version that stored them"
+)
 
 
-def expect_no_code(own: str | None) -> None:
+def forbid_pickled_code(own: str | None) -> None:
     """Patch cloudpickle so that this process never runs bytecode from a pickle, only code from imported modules.
 
     Each function that was pickled by value is loaded as a stub. The stub raises `SystemExit` when it is called, and
@@ -57,18 +59,18 @@ def expect_no_code(own: str | None) -> None:
 
 def dumps(value: Any) -> bytes:
     """Pickle a value with cloudpickle. Raise `SystemExit` if it contains a function from another version of Python."""
-    return without_code(pickling.dumps(value))
+    return check_no_foreign_code(pickling.dumps(value))
 
 
-def without_code(data: bytes) -> bytes:
+def check_no_foreign_code(data: bytes) -> bytes:
     """Return a pickle unchanged, or raise `SystemExit` if it contains the stub of another Python version's function."""
     if data.find(_stored_by_another_python.__name__.encode()) >= 0:
-        raise SystemExit(REFUSED)
+        raise SystemExit(FOREIGN_CODE_MESSAGE)
     return data
 
 
 def _stored_by_another_python(*args: Any, **kwargs: Any) -> None:
     # Imported here because this stub runs with the globals of the function that it replaces.
-    from rayrdma.actors.objects.code.cross_version import REFUSED
+    from rayrdma.actors.objects.code.cross_version import FOREIGN_CODE_MESSAGE
 
-    raise SystemExit(REFUSED)
+    raise SystemExit(FOREIGN_CODE_MESSAGE)

@@ -16,11 +16,11 @@ from types import CodeType, ModuleType
 
 import cloudpickle
 
-from rayrdma.actors.objects.code.bundle import ClassCode, ModuleSource, expect_same, read_code
-from rayrdma.replication.pools.members import Load
+from rayrdma.actors.objects.code.bundle import ClassCode, ModuleSource, check_same_modules, read_code
+from rayrdma.replication.pools.members import ClassLoader
 from rayrdma.replication.serde.conversion import set_migrates
 
-CLASSES = 1_024
+MAX_CACHED_CLASSES = 1_024
 """The number of a pool's classes that are cached after being loaded."""
 
 
@@ -43,15 +43,16 @@ class ModuleSet:
 
     Attributes:
         sources: the source of each module, by name.
-        left: the modules that were imported from this set, but are set aside while another set is in `sys.modules`.
+        set_aside: the modules that were imported from this set, but are set aside while another set is in
+            `sys.modules`.
     """
 
     def __init__(self, sources: Mapping[str, ModuleSource]) -> None:
         self.sources = sources
-        self.left: dict[str, ModuleType] = {}
+        self.set_aside: dict[str, ModuleType] = {}
 
 
-class ObjectModules(MetaPathFinder):
+class BundleImporter(MetaPathFinder):
     """An import hook that serves the bundled modules of one actor or one pool, in a process that runs nothing else."""
 
     def __init__(self) -> None:
@@ -76,11 +77,11 @@ class ObjectModules(MetaPathFinder):
                 and (module := sys.modules.pop(name, None))
                 and owner
             ):
-                owner.left[name] = module
+                owner.set_aside[name] = module
             if name in used.sources:
                 self._owners[name] = used
-        sys.modules.update(used.left)
-        used.left, self._last = {}, used
+        sys.modules.update(used.set_aside)
+        used.set_aside, self._last = {}, used
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
         if (owner := self._owners.get(name)) is None:
@@ -95,24 +96,24 @@ class ObjectModules(MetaPathFinder):
         return spec_from_file_location(name, source.file, loader=loader, submodule_search_locations=folders)
 
 
-class UsersModules:
+class UserProcessModules:
     """The modules of a process that runs a user's program. They are only compared with a bundle, never replaced."""
 
     def use(self, code: ClassCode) -> None:
         """Check that this process's modules match the bundled ones.
 
         Raises:
-            OtherCode: a module is missing or differs.
+            CodeUnavailable: a module is missing or differs.
         """
-        expect_same(code)
+        check_same_modules(code)
 
 
-USERS = UsersModules()
-Modules = ObjectModules | UsersModules
+USER_PROCESS_MODULES = UserProcessModules()
+Modules = BundleImporter | UserProcessModules
 
 
-def loading(modules: Modules, first: ClassCode) -> Callable[[bytes], type]:
-    """Return the function with which `ObjectMachine` loads a version of its class from an encoded `ClassCode`.
+def make_class_loader(modules: Modules, first: ClassCode) -> Callable[[bytes], type]:
+    """Return the function with which `ActorMachine` loads a version of its class from an encoded `ClassCode`.
 
     Args:
         first: the version that the actor was created with, which an empty argument selects.
@@ -128,10 +129,10 @@ def loading(modules: Modules, first: ClassCode) -> Callable[[bytes], type]:
     return load
 
 
-def pool_loading(modules: ObjectModules) -> Load:
+def make_pool_class_loader(modules: BundleImporter) -> ClassLoader:
     """Return the function with which a `Pool` loads the classes of its actors."""
-    code_of = lru_cache(maxsize=CLASSES)(read_code)
-    class_of = lru_cache(maxsize=CLASSES)(lambda code: cloudpickle.loads(code_of(code).kind))
+    code_of = lru_cache(maxsize=MAX_CACHED_CLASSES)(read_code)
+    class_of = lru_cache(maxsize=MAX_CACHED_CLASSES)(lambda code: cloudpickle.loads(code_of(code).kind))
 
     def load(code: bytes, alone: bool) -> type:
         modules.use(code_of(code), alone)

@@ -12,30 +12,30 @@ from typing import Any
 import ray
 
 from rayrdma.actors.ray_support import ray_private
-from rayrdma.replication.state_machine.context import expect_outside, is_inside
+from rayrdma.replication.state_machine.context import forbid_call_in_method, in_replicated_method
 
-FUNCTIONS = "get", "put", "wait", "get_actor", "kill", "cancel"
+GUARDED_RAY_FUNCTIONS = "get", "put", "wait", "get_actor", "kill", "cancel"
 """Ray's functions that have a side effect, or a result that could differ between replicas."""
 
 
 @cache
-def refuse_effects() -> None:
+def install_ray_guard() -> None:
     """Patch Ray in this replica process, so that calling it from a replicated method raises UsageError."""
-    for name in FUNCTIONS:
-        checked = _outside(getattr(ray, name))
+    for name in GUARDED_RAY_FUNCTIONS:
+        checked = _guarded(getattr(ray, name))
         # Patch the defining module too: a class that did `from ray import get` looks it up there when it is unpickled.
         for module in ray, sys.modules[checked.__module__]:
             setattr(module, name, checked)
     for path in ray_private.SUBMITTERS:
         if submit := ray_private.find(path):
-            ray_private.replace(path, _outside(submit))
+            ray_private.replace(path, _guarded(submit))
     Thread.start = _with_context(Thread.start)  # type: ignore[assignment, method-assign]
 
 
-def _outside(call: Callable[..., Any]) -> Callable[..., Any]:
+def _guarded(call: Callable[..., Any]) -> Callable[..., Any]:
     @wraps(call)
     def checked(*args: Any, **kwargs: Any) -> Any:
-        expect_outside("Ray")
+        forbid_call_in_method("Ray")
         return call(*args, **kwargs)
 
     return checked
@@ -46,7 +46,7 @@ def _with_context(start: Callable[[Thread], None]) -> Callable[[Thread], None]:
 
     @wraps(start)
     def started(thread: Thread) -> None:
-        if is_inside():
+        if in_replicated_method():
             thread.run = partial(copy_context().run, thread.run)  # type: ignore[method-assign]
         start(thread)
 

@@ -16,11 +16,11 @@ from ray.actor import ActorHandle
 from rayrdma.actors.ray_support.ray_private import actor_entry
 from rayrdma.model.errors import UsageError
 
-REGISTERED, TICK = 30.0, 0.005
+REGISTRATION_TIMEOUT_S, REGISTRATION_POLL_INTERVAL_S = 30.0, 0.005
 """How long to wait for Ray's control store to register a new actor, and the interval at which to poll it."""
 
 
-def expect_lasting(value: Any, data: bytes, where: str, stored: bool = False) -> None:
+def check_no_transient_refs(value: Any, data: bytes, where: str, stored: bool = False) -> None:
     """Check that a value contains no Ray reference that could become invalid while the actor keeps it.
 
     Args:
@@ -32,7 +32,7 @@ def expect_lasting(value: Any, data: bytes, where: str, stored: bool = False) ->
     """
     # Searching the pickle for these class names is fast, and spares most values the slower traversal.
     if data.find(b"ObjectRef") >= 0 or data.find(b"ActorHandle") >= 0:
-        Search(where, stored).dump(value)
+        ReferenceChecker(where, stored).dump(value)
 
 
 def is_detached(actor: ActorHandle) -> bool:
@@ -40,13 +40,13 @@ def is_detached(actor: ActorHandle) -> bool:
 
     Ray returns a handle before it registers the actor with its control store, so this waits for the registration.
     """
-    deadline = time.monotonic() + REGISTERED
+    deadline = time.monotonic() + REGISTRATION_TIMEOUT_S
     while not (entry := actor_entry(actor)) and time.monotonic() < deadline:
-        time.sleep(TICK)
+        time.sleep(REGISTRATION_POLL_INTERVAL_S)
     return bool(entry.get("IsDetached"))
 
 
-class Search(cloudpickle.Pickler):  # type: ignore[misc]
+class ReferenceChecker(cloudpickle.Pickler):  # type: ignore[misc]
     """A pickler that discards its output, and only serves to visit each part of a value and reject Ray references."""
 
     def __init__(self, where: str, stored: bool) -> None:

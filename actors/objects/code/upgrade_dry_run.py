@@ -6,19 +6,19 @@ import sys
 from functools import partial
 
 from rayrdma.actors.objects.code.bundle import ClassCode
-from rayrdma.actors.objects.code.importer import ObjectModules, loading
-from rayrdma.actors.objects.common.subprocess_call import elsewhere
+from rayrdma.actors.objects.code.importer import BundleImporter, make_class_loader
+from rayrdma.actors.objects.common.subprocess_call import call_in_subprocess
 from rayrdma.replication.consensus.interface import NO_STATE, UPGRADE, Moment
 from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.serde.conversion import lacking_field
+from rayrdma.replication.serde.conversion import missing_field_error
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 
-TRIED = Moment(1, 1)
+DRY_RUN_MOMENT = Moment(1, 1)
 """The fixed timestamp and seed that `now` and `random` use during a dry run, so that results are comparable."""
 
 
-def try_upgrade(first: ClassCode, version: bytes, state: bytes, timeout: float) -> int | bytes | str:
+def dry_run_upgrade(first: ClassCode, version: bytes, state: bytes, timeout: float) -> int | bytes | str:
     """Dry-run an upgrade in a subprocess.
 
     Args:
@@ -31,27 +31,27 @@ def try_upgrade(first: ClassCode, version: bytes, state: bytes, timeout: float) 
         (bytes), or the reason why the dry run failed (str).
     """
     try:
-        return elsewhere(partial(_try, first, version, state), timeout)
+        return call_in_subprocess(partial(_run_upgrade, first, version, state), timeout)
     except TimeoutError:
         return f"it did not finish within {timeout:g} seconds"
 
 
-def _try(first: ClassCode, version: bytes, state: bytes) -> int | bytes | str:
-    load_version = loading(ObjectModules(), first)
+def _run_upgrade(first: ClassCode, version: bytes, state: bytes) -> int | bytes | str:
+    load_version = make_class_loader(BundleImporter(), first)
 
     def without_ray(version: bytes) -> type:
         cls = load_version(version)
         if "ray" in sys.modules:  # without the guard, a call to Ray would connect to a cluster, or start one
-            from rayrdma.actors.objects.code.ray_guard import refuse_effects
+            from rayrdma.actors.objects.code.ray_guard import install_ray_guard
 
-            refuse_effects()
+            install_ray_guard()
         return cls
 
-    machine = ObjectMachine(None, load=without_ray, version=NO_STATE)
+    machine = ActorMachine(None, load=without_ray, version=NO_STATE)
     machine.restore(state)
-    outcome = machine.try_upgrade(pack((version,)), TRIED)
+    outcome = machine.try_upgrade(pack((version,)), DRY_RUN_MOMENT)
     if not isinstance(outcome, int):
         response: bytes = load(outcome)[0][0]
         return response
-    machine.call(UPGRADE, pack((version,)), TRIED)
-    return lacking_field(machine.value) or outcome
+    machine.call(UPGRADE, pack((version,)), DRY_RUN_MOMENT)
+    return missing_field_error(machine.value) or outcome

@@ -1,7 +1,7 @@
 """Records the failures of background jobs, which have no caller to raise them to.
 
 A job is named by a short phrase, such as ``"lease renewal"``, and belongs to one replicated actor, which is identified
-by its actor id (`ObjectSpec.origin`). A failure is logged when its cause first appears. It is listed by `failures`, and
+by its actor id (`ActorSpec.origin`). A failure is logged when its cause first appears. It is listed by `failures`, and
 therefore by the actor's status, until the job succeeds again.
 
 Any thread may call these functions. They take no lock.

@@ -27,39 +27,39 @@ class Forkable(Protocol):
         """
 
 
-class Forks:
+class ForkHooks:
     """The registry of Python objects to notify in the child after a fork.
 
     Attributes:
-        ray_stayed: whether this process was forked from one that was connected to Ray. Ray does not work in such a
+        parent_had_ray: whether this process was forked from one that was connected to Ray. Ray does not work in such a
             child, and calls to it would hang.
     """
 
     def __init__(self) -> None:
-        self._told: WeakSet[Forkable] = WeakSet()
-        self.ray_stayed = False
-        os.register_at_fork(after_in_child=self._tell)
+        self._registered: WeakSet[Forkable] = WeakSet()
+        self.parent_had_ray = False
+        os.register_at_fork(after_in_child=self._after_fork_in_child)
 
-    def tell(self, forkable: Forkable) -> None:
+    def register(self, forkable: Forkable) -> None:
         """Call ``forkable.forked()`` in the child after every fork. The registry holds only a weak reference."""
-        self._told.add(forkable)
+        self._registered.add(forkable)
 
-    def expect_ray(self) -> None:
+    def require_ray(self) -> None:
         """Check that Ray is usable in this process. Call this before a Ray call, which would otherwise hang forever.
 
         Raises:
             UsageError: this process was forked from one that was connected to Ray.
         """
-        if self.ray_stayed:
+        if self.parent_had_ray:
             raise UsageError(
                 "Ray does not work in a forked process; call the method without .remote, "
                 "or start the process with the 'spawn' method"
             )
 
-    def _tell(self) -> None:
-        self.ray_stayed = ray.is_initialized()
-        for forkable in list(self._told):
+    def _after_fork_in_child(self) -> None:
+        self.parent_had_ray = ray.is_initialized()
+        for forkable in list(self._registered):
             forkable.forked()
 
 
-forks = Forks()
+forks = ForkHooks()

@@ -8,11 +8,11 @@ from time import monotonic
 from typing import TypeVar
 
 T = TypeVar("T")
-SLICE = 0.001
+PREEMPTION_THRESHOLD_S = 0.001
 """If one round of polling takes longer than this, the thread was preempted by another program."""
-IN_A_ROW = 3
+MAX_CONSECUTIVE_PREEMPTIONS = 3
 """After this many consecutive waits that ended in a preemption, the host is considered busy."""
-REST = 1.0
+SPIN_BACKOFF_S = 1.0
 """How long a thread stops spinning on a busy host. Sleeping is faster there, because the kernel schedules a thread that
 wakes up ahead of one that has yielded the CPU.
 """
@@ -27,8 +27,8 @@ class BusyWait:
 
     def __init__(self, seconds: float) -> None:
         self._seconds = seconds
-        self._slices = 0
-        self._rests_until = 0.0
+        self._preemptions = 0
+        self._backoff_until = 0.0
 
     def until(self, poll: Callable[[float], T]) -> T:
         """Call ``poll(0)`` until its result is truthy or the time is up, and return the last result.
@@ -36,11 +36,11 @@ class BusyWait:
         On a busy host, poll only once.
         """
         started_at = previous = now = monotonic()
-        while not (result := poll(0)) and self._rests_until < now < started_at + self._seconds:
+        while not (result := poll(0)) and self._backoff_until < now < started_at + self._seconds:
             os.sched_yield()
             previous, now = now, monotonic()
         if now > previous:
-            self._slices = self._slices + 1 if now > previous + SLICE else 0
-            if self._slices >= IN_A_ROW:
-                self._rests_until = now + REST
+            self._preemptions = self._preemptions + 1 if now > previous + PREEMPTION_THRESHOLD_S else 0
+            if self._preemptions >= MAX_CONSECUTIVE_PREEMPTIONS:
+                self._backoff_until = now + SPIN_BACKOFF_S
         return result

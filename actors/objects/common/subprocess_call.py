@@ -37,7 +37,7 @@ class StepAborted(str):
     step: str
 
 
-def elsewhere(function: Callable[[], T], timeout: float | None = None) -> T | str:
+def call_in_subprocess(function: Callable[[], T], timeout: float | None = None) -> T | str:
     """Run a function in a child process on this node, and block until it returns.
 
     Messages that the function logs under ``rayrdma`` are logged in this process, too.
@@ -94,7 +94,8 @@ def _aborted(step: str, outcome: str) -> StepAborted:
 
 
 def begin_step(what: str, timeout_s: float) -> None:
-    """Name the next step of a function that runs under `elsewhere`, and limit the step to ``timeout_s`` seconds.
+    """Name the next step of a function that runs under `call_in_subprocess`, and limit the step to ``timeout_s``
+    seconds.
 
     If the step hangs or crashes the child process, the failure message names the step. Outside such a child, do
     nothing.

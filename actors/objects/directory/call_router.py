@@ -25,31 +25,31 @@ from rayrdma.actors.objects.client.abandoned_calls import ray_calls
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.common.threads import in_new_thread
 from rayrdma.actors.objects.directory.recovery import (
-    ELSEWHERE,
-    GONE,
-    RECOVERABLE,
+    ACTOR_GONE_ERRORS,
+    NOT_IN_POOL_ERRORS,
+    RECOVERABLE_ERRORS,
     can_restore,
+    outcome_unknown_error,
     probe,
     relocate,
-    unknown,
 )
-from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
-from rayrdma.actors.objects.refs.pooled_ref import MemberCalls, MemberInfo, remote_calls_of
-from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, answer_of, references
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.pooled_ref import PooledCalls, PooledRef, remote_calls_of
+from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, get_result, has_object_refs
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import CLASS_VERSION
-from rayrdma.replication.pools.dry_run import POOL_LACKS
+from rayrdma.replication.pools.dry_run import MISSING_IN_POOL_MARKER
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.serde.calls import LACKING, pack, unpack
-from rayrdma.replication.state_machine.context import call_inside, expect_outside, is_inside
+from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, pack, unpack
+from rayrdma.replication.state_machine.context import call_within_pool, forbid_call_in_method, in_replicated_method
 
 T = TypeVar("T")
 VERSION_READ_TIMEOUT_S = 2.0
 """How long to wait for an actor to report the current version of its class."""
 PROBE_AFTER_IDLE_S = 2.0
 """A router that has been idle for longer than this probes its stored actor before it sends a command."""
-ASYNC_PROBE_ATTEMPT_S = 2.0
+ASYNC_PROBE_TIMEOUT_S = 2.0
 """The timeout of each probe on behalf of an event loop. It is short because the process cannot exit during a probe."""
 
 
@@ -72,22 +72,22 @@ class AsyncCallOrder:
 class CallRouter:
     """The private half of a `Handle`: it sends the handle's calls in order, and recovers when they fail.
 
-    Normally a router updates `info` when its actor has moved. If earlier calls are still in flight to the old location,
-    it keeps `info`, and a second router repeats the failed call at the new location. Methods that take or return a
+    Normally a router updates `ref` when its actor has moved. If earlier calls are still in flight to the old location,
+    it keeps `ref`, and a second router repeats the failed call at the new location. Methods that take or return a
     router therefore mean the one that reaches the actor now, which may not be ``self``.
 
     Attributes:
-        info: the actor's last known location.
+        ref: the actor's last known location.
     """
 
-    def __init__(self, ref: ObjectInfo) -> None:
-        self.info = ref
+    def __init__(self, ref: ActorRef) -> None:
+        self.ref = ref
         self._last_used = -math.inf  # the monotonic time of the last probe of, or command to, a stored actor
 
     @cached_property
-    def remote_calls(self) -> RemoteCalls | MemberCalls:
+    def remote_calls(self) -> RemoteCalls | PooledCalls:
         """The session for calls that go through Ray."""
-        return remote_calls_of(self.info)
+        return remote_calls_of(self.ref)
 
     @cached_property
     def _order(self) -> AsyncCallOrder:
@@ -110,20 +110,20 @@ class CallRouter:
             stale: whether any replica may serve the read, without checking that it is up to date.
             repeatable: whether the method is safe to execute twice even though it is a command.
         """
-        ref = self.info
-        if is_inside():
-            return unpack(call_inside(ref.name, ref.address[1:], method, pack(args, kwargs)))
-        if ref.spec.storage is not None and not (repeatable or ref.spec.only_reads(method)):
+        ref = self.ref
+        if in_replicated_method():
+            return unpack(call_within_pool(ref.name, ref.method_suffix[1:], method, pack(args, kwargs)))
+        if ref.spec.storage is not None and not (repeatable or ref.spec.is_read_only(method)):
             self.probe_if_idle(timeout)
-            ref = self.info
+            ref = self.ref
         try:
             return self.call_once(method, args, kwargs, timeout, stale)
-        except RECOVERABLE as error:
-            repeatable = repeatable or ref.spec.only_reads(method)
+        except RECOVERABLE_ERRORS as error:
+            repeatable = repeatable or ref.spec.is_read_only(method)
             router = self.recover(ref, error, repeatable, timeout)
 
         def retry(current: CallRouter) -> Any:
-            return current.call_once(method, args, kwargs, timeout, stale, isinstance(current.info, MemberInfo))
+            return current.call_once(method, args, kwargs, timeout, stale, isinstance(current.ref, PooledRef))
 
         return router.with_recovery(retry, repeatable, timeout)
 
@@ -144,30 +144,30 @@ class CallRouter:
         Args:
             logged: whether to send even a read as a command, so that a pool's leader does a dry run of it.
         """
-        ref = self.info
+        ref = self.ref
         callers, spec = ref.callers, ref.spec
         if ray_calls.pending and not stale:
             timeout = ray_calls.wait(spec.origin, timeout, self)
-        if callers is None or references(args, kwargs) or self.remote_calls.any_under_way:
+        if callers is None or has_object_refs(args, kwargs) or self.remote_calls.any_in_flight:
             if callers is not None:
                 timeout = callers.settle(timeout)
             submitted = self.remote_calls.call(method, args, kwargs)
             try:
-                return answer_of(submitted, timeout)
+                return get_result(submitted, timeout)
             except BaseException:
                 self._abandon(method, submitted)
                 raise
         reads = (stale or spec.skips_log(method)) and not logged
-        return result(callers.call(method + ref.address, spec.pack(args, kwargs), reads, timeout, stale))
+        return result(callers.call(method + ref.method_suffix, spec.pack(args, kwargs), reads, timeout, stale))
 
     async def call_async(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any], stale: bool) -> Any:
         """Call a method wherever the actor is and return its result, without blocking the event loop."""
 
         async def attempt(router: CallRouter, logged: bool) -> Any:
-            ref = router.info
+            ref = router.ref
             if ray_calls.pending and not stale:
-                await ray_calls.wait_in_loop(ref.spec.origin, router)
-            if ref.callers is None or references(args, kwargs) or router.remote_calls.any_under_way:
+                await ray_calls.wait_async(ref.spec.origin, router)
+            if ref.callers is None or has_object_refs(args, kwargs) or router.remote_calls.any_in_flight:
                 submitted = router.remote_calls.call(method, args, kwargs)
                 try:
                     return await submitted
@@ -177,8 +177,8 @@ class CallRouter:
                     router._abandon(method, submitted)
                     raise
             reads = (stale or ref.spec.skips_log(method)) and not logged
-            caller = ref.callers.in_loop()
-            response = caller.call(method + ref.address, ref.spec.pack(args, kwargs), reads, stale)
+            caller = ref.callers.async_session()
+            response = caller.call(method + ref.method_suffix, ref.spec.pack(args, kwargs), reads, stale)
             try:
                 await response
             except asyncio.CancelledError:
@@ -186,22 +186,22 @@ class CallRouter:
                 raise
             return result(response.result())
 
-        return await self.with_recovery_async(attempt, self.info.spec.only_reads(method))
+        return await self.with_recovery_async(attempt, self.ref.spec.is_read_only(method))
 
     def submit(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ray.ObjectRef:
         """Submit a call through Ray, and return an ObjectRef of its result."""
-        expect_outside()
+        forbid_call_in_method()
         if ray_calls.pending:
-            ray_calls.wait(self.info.spec.origin, sender=self)
+            ray_calls.wait(self.ref.spec.origin, sender=self)
 
         def attempt(router: CallRouter) -> ray.ObjectRef:
-            if isinstance(calls := router.remote_calls, MemberCalls) and calls.has_moved():
+            if isinstance(calls := router.remote_calls, PooledCalls) and calls.has_moved():
                 # Switch to the new location if possible. If the router has to keep the old one, the pool forwards the
                 # call.
-                router.recover(router.info, NotHere(), repeatable=True)
-            if can_restore(router.info):
+                router.recover(router.ref, NotHere(), repeatable=True)
+            if can_restore(router.ref):
                 router.probe_if_idle()
-                router.info.gateways.expect()
+                router.ref.gateways.check_alive()
             return router.remote_calls.call(method, args, kwargs)
 
         # Safe to repeat, because an attempt that raises has sent nothing.
@@ -210,24 +210,24 @@ class CallRouter:
     def wait_for_ray_calls(self) -> None:
         """Wait for this thread's abandoned call through Ray and, if the actor is pooled, for all calls through Ray."""
         if ray_calls.pending:
-            ray_calls.wait(self.info.spec.origin)
-        if isinstance(calls := self.remote_calls, MemberCalls):
-            calls.settle()
+            ray_calls.wait(self.ref.spec.origin)
+        if isinstance(calls := self.remote_calls, PooledCalls):
+            calls.wait_until_idle()
 
     def _abandon(self, method: str, call: ray.ObjectRef) -> None:
         """Make this thread's later calls, through any handle, wait for an abandoned Ray call that may be in flight."""
-        if not self.info.spec.only_reads(method) and self.remote_calls.any_under_way:
-            ray_calls.add(self.info.spec.origin, call, self)
+        if not self.ref.spec.is_read_only(method) and self.remote_calls.any_in_flight:
+            ray_calls.add(self.ref.spec.origin, call, self)
 
     def refresh_version(self) -> bytes:
-        """Read the version of the actor's class, and update the method table in `info`, which an upgrade may change.
+        """Read the version of the actor's class, and update the method table in `ref`, which an upgrade may change.
 
         Returns:
             The encoded version. It is empty if the actor was never upgraded or does not respond in time.
         """
         with contextlib.suppress(EnvironmentProblem, GetTimeoutError, RayError):
             version: bytes = self.call(CLASS_VERSION, (), {}, VERSION_READ_TIMEOUT_S, False)
-            self.info.spec = self.info.spec.upgraded(version)
+            self.ref.spec = self.ref.spec.upgraded(version)
             return version
         return b""
 
@@ -239,19 +239,19 @@ class CallRouter:
         Args:
             attempt: takes the router that reaches the actor now.
             repeatable: whether ``attempt`` may run again if the actor was lost while it ran. If not, the actor is
-                restored and ObjectStopped is raised, because the outcome is unknown.
+                restored and ActorStopped is raised, because the outcome is unknown.
             timeout: seconds for each step of the recovery that waits for the actor.
         """
         router = self
         if ray_calls.pending and not repeatable:
-            ray_calls.wait(self.info.spec.origin, timeout)
+            ray_calls.wait(self.ref.spec.origin, timeout)
         while True:
             if not repeatable:
                 router.probe_if_idle(timeout)
-            ref = router.info
+            ref = router.ref
             try:
                 return attempt(router)
-            except RECOVERABLE as error:
+            except RECOVERABLE_ERRORS as error:
                 router = router.recover(ref, error, repeatable, timeout)
 
     async def with_recovery_async(
@@ -269,62 +269,64 @@ class CallRouter:
             repeatable: whether ``attempt`` may run again if the actor was lost while it ran.
             retried_in_pool: whether an earlier attempt has failed although the actor is still in a pool.
         """
-        if self.info.spec.storage is not None:
+        if self.ref.spec.storage is not None:
             await self._probe_if_idle_async(repeatable)
-        ref = self.info
-        ref.awaited += 1
+        ref = self.ref
+        ref.async_calls_in_flight += 1
         try:
             return await attempt(self, retried_in_pool)
-        except RECOVERABLE as error:
+        except RECOVERABLE_ERRORS as error:
             # The actor's own method raised this error, so there is nothing to recover from.
-            if isinstance(error, LACKING) and not hasattr(error, POOL_LACKS):
+            if isinstance(error, MISSING_CODE_ERRORS) and not hasattr(error, MISSING_IN_POOL_MARKER):
                 raise
             async with self._order.lock():
                 router = await in_new_thread(self.recover, ref, error, repeatable)
         finally:
-            ref.awaited -= 1
-        if router is not self and not (ref.awaited or self.remote_calls.any_under_way):
-            self.switch_to(router.info)
-        return await router.with_recovery_async(attempt, repeatable, isinstance(router.info, MemberInfo))
+            ref.async_calls_in_flight -= 1
+        if router is not self and not (ref.async_calls_in_flight or self.remote_calls.any_in_flight):
+            self.switch_to(router.ref)
+        return await router.with_recovery_async(attempt, repeatable, isinstance(router.ref, PooledRef))
 
-    def recover(self, ref: ObjectInfo, error: Exception, repeatable: bool, timeout: float | None = None) -> CallRouter:
-        """Return the router with which to repeat a call through ``ref`` that has raised one of `RECOVERABLE`.
+    def recover(self, ref: ActorRef, error: Exception, repeatable: bool, timeout: float | None = None) -> CallRouter:
+        """Return the router with which to repeat a call through ``ref`` that has raised one of `RECOVERABLE_ERRORS`.
 
         Raises:
-            ObjectStopped: the actor was lost during a call that is not ``repeatable``, so its outcome is unknown.
+            ActorStopped: the actor was lost during a call that is not ``repeatable``, so its outcome is unknown.
         """
         router = self
-        if self.info is ref:
+        if self.ref is ref:
             found = relocate(ref, error, timeout)
-            if found is not ref and isinstance(error, ELSEWHERE) and self._has_calls_in_flight():
+            if found is not ref and isinstance(error, NOT_IN_POOL_ERRORS) and self._has_calls_in_flight():
                 # This router keeps the old location, because otherwise its next calls would overtake those in flight.
                 router = CallRouter(found)
                 router._order = self._order
                 # Setdefault is atomic, so all threads get the same successor.
                 router = vars(self).setdefault("_successor", router)
-            elif self.info is ref:
+            elif self.ref is ref:
                 self.switch_to(found)
-        elif not isinstance(error, (NotHere, *GONE)) and not vars(error).pop(POOL_LACKS, False):
+        elif not isinstance(error, (NotHere, *ACTOR_GONE_ERRORS)) and not vars(error).pop(
+            MISSING_IN_POOL_MARKER, False
+        ):
             raise error  # another thread has switched the location, but this error came from the actor's own method
-        if isinstance(error, GONE) and not repeatable:
-            raise unknown(ref.name) from None
+        if isinstance(error, ACTOR_GONE_ERRORS) and not repeatable:
+            raise outcome_unknown_error(ref.name) from None
         return router
 
     def _has_calls_in_flight(self) -> bool:
-        return bool(self.info.awaited) or self.remote_calls.any_under_way
+        return bool(self.ref.async_calls_in_flight) or self.remote_calls.any_in_flight
 
-    def switch_to(self, ref: ObjectInfo) -> None:
+    def switch_to(self, ref: ActorRef) -> None:
         """Send all later calls to a new location."""
-        if ref is not self.info:
-            self.remote_calls, self.info = remote_calls_of(ref), ref
+        if ref is not self.ref:
+            self.remote_calls, self.ref = remote_calls_of(ref), ref
             self._last_used = -math.inf  # forces a probe: a pool may report a location that has been lost since
 
     def locate(self, timeout: float | None = None) -> CallRouter:
         """Return the router that reaches the actor now, even if this one has not noticed a move or a loss."""
 
         def check(router: CallRouter) -> CallRouter:
-            if not isinstance(ref := router.info, MemberInfo):
-                ref.expect_alive()
+            if not isinstance(ref := router.ref, PooledRef):
+                ref.check_alive()
             elif ref.follow(timeout) is not ref:
                 raise NotHere
             return router
@@ -336,10 +338,10 @@ class CallRouter:
 
         The probe is a read. If a command failed instead, we could not know whether it had been applied.
         """
-        if self.info.spec.storage is None:
+        if self.ref.spec.storage is None:
             return
-        if time.monotonic() > self._last_used + PROBE_AFTER_IDLE_S and not self.remote_calls.any_under_way:
-            self.with_recovery(lambda router: probe(router.info, timeout), True, timeout)
+        if time.monotonic() > self._last_used + PROBE_AFTER_IDLE_S and not self.remote_calls.any_in_flight:
+            self.with_recovery(lambda router: probe(router.ref, timeout), True, timeout)
         self._last_used = time.monotonic()
 
     async def _probe_if_idle_async(self, repeatable: bool) -> None:
@@ -356,7 +358,7 @@ class CallRouter:
             async with order.lock():
                 while not repeatable and time.monotonic() > self._last_used + PROBE_AFTER_IDLE_S:
                     with contextlib.suppress(GetTimeoutError):
-                        await in_new_thread(self.probe_if_idle, ASYNC_PROBE_ATTEMPT_S)
+                        await in_new_thread(self.probe_if_idle, ASYNC_PROBE_TIMEOUT_S)
                         break
         finally:
             order.probing -= 1

@@ -15,27 +15,34 @@ from typing import NamedTuple
 import ray
 from ray.exceptions import GetTimeoutError, RayActorError
 
-from rayrdma.actors.objects.directory.lookup import DIRECTORY, open_pool, pooled
+from rayrdma.actors.objects.directory.lookup import DIRECTORY, find_pooled, open_pool
 from rayrdma.actors.objects.directory.name_lock import NameLock, NameLockLost
-from rayrdma.actors.objects.directory.pool_registry import ENDED, ENDS, FIRST_TIMEOUT_S, give_up, known_pool, pool_name
-from rayrdma.actors.objects.persistence.pool_replay import POOL_NAME_PATTERN, PREFIX
-from rayrdma.actors.objects.persistence.storage_config import tell_that_it_ends, tell_where
-from rayrdma.actors.objects.refs.actor_ref import ObjectInfo, expect_kind, make, taken
-from rayrdma.actors.objects.refs.pooled_ref import MemberInfo, PoolInfo
-from rayrdma.actors.objects.services.pool_controller import LACKS, as_alone, move_out
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Storage
+from rayrdma.actors.objects.directory.pool_registry import (
+    FIRST_ROUND_TIMEOUT_S,
+    LOOKUP_RETRY_TIMEOUT_S,
+    POOL_GONE_ERRORS,
+    cached_pool,
+    pool_ray_name,
+    prepare_retry,
+)
+from rayrdma.actors.objects.persistence.pool_replay import POOL_NAME_PATTERN, POOL_NAME_PREFIX
+from rayrdma.actors.objects.persistence.storage_config import warn_if_storage_differs, warn_not_stored
+from rayrdma.actors.objects.refs.actor_ref import ActorRef, create_actor, name_taken_error, require_class
+from rayrdma.actors.objects.refs.pooled_ref import PooledRef, PoolRef
+from rayrdma.actors.objects.services.pool_controller import MISSING_MODULE_REASON, convert_to_stand_alone, move_out
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.actors.objects.spec.names import full_name
-from rayrdma.actors.ray_support.nodes import named, this_job
+from rayrdma.actors.ray_support.nodes import actor_names, this_job
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.pools.member_record import MemberRecord
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.pool_machine import EXPORT, MAKE, PoolFull
-from rayrdma.replication.serde.calls import LACKING
+from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, EXPORT_MEMBER, PoolFull
+from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS
 
-DEFAULT = "default"
+DEFAULT_POOL = "default"
 """The name of the pool that primitives use unless the user passes ``pool=``."""
-TICK = 0.05
+CREATE_RETRY_DELAY_S = 0.05
 """The pause before retrying to create a pooled actor, for example because its pool was full."""
 
 
@@ -61,36 +68,36 @@ def check_pool_name(pool: str | None) -> None:
         raise UsageError(f"pool must be a name of up to 60 letters, digits and hyphens, like 'shop', not {pool!r:.80}")
 
 
-def expect_free(name: str) -> None:
+def check_name_not_reserved(name: str) -> None:
     """Raise UsageError if the name is reserved for pools, or for the Ray actors that host replicas and memories."""
-    if name.startswith(PREFIX) or re.search(r"/(replica|memory)-\d+$", name):
+    if name.startswith(POOL_NAME_PREFIX) or re.search(r"/(replica|memory)-\d+$", name):
         raise UsageError(f"the name {name!r} is reserved for rayrdma's own actors; use another name")
 
 
-def known_member(pool: str, name: str, storage: Storage | None) -> MemberInfo | None:
+def find_in_known_pool(pool: str, name: str, storage: Storage | None) -> PooledRef | None:
     """Return the actor of this full name if it is in the given pool and this process already knows that pool.
 
     This shortcut costs one read and takes no name lock. None means that a full lookup is needed.
     """
-    if (running := known_pool(pool_name(pool, storage))) is not None:
-        with contextlib.suppress(GetTimeoutError, *ENDED):  # the caller falls back to `make_member`
-            return _touched(running.find(name, timeout=FIRST_TIMEOUT_S))
+    if (running := cached_pool(pool_ray_name(pool, storage))) is not None:
+        with contextlib.suppress(GetTimeoutError, *POOL_GONE_ERRORS):  # the caller falls back to `create_pooled`
+            return _touch_member(running.find(name, timeout=FIRST_ROUND_TIMEOUT_S))
     return None
 
 
-def _touched(found: ObjectInfo | bool | None) -> MemberInfo | None:
+def _touch_member(found: ActorRef | bool | None) -> PooledRef | None:
     """Return a lookup's result if it is a pooled actor that still exists, or else None.
 
     If the actor has a ttl, this counts as a call to it, so that it does not expire right after it was returned.
     """
-    if not isinstance(found, MemberInfo):
+    if not isinstance(found, PooledRef):
         return None
-    with contextlib.suppress(*ENDED):
+    with contextlib.suppress(*POOL_GONE_ERRORS):
         return found if not found.facts.ttl or found.follow() is found else None
     return None
 
 
-def make_member(name: str, request: NewMember, get_if_exists: bool, meant_to_end: bool) -> ObjectInfo | None:
+def create_pooled(name: str, request: NewMember, get_if_exists: bool, meant_to_end: bool) -> ActorRef | None:
     """Create an actor in its pool, or return the pooled actor that already has its name.
 
     Args:
@@ -98,22 +105,28 @@ def make_member(name: str, request: NewMember, get_if_exists: bool, meant_to_end
         get_if_exists: whether to return an existing actor of this name instead of raising ValueError.
         meant_to_end: whether to omit the notice that an actor without storage ends with its Ray cluster.
     Returns:
-        The actor's reference, or None if the caller must use `make_alone` instead. That happens if a stand-alone actor
-        has the name, or if the pool's processes cannot import the actor's modules.
+        The actor's reference, or None if the caller must use `create_stand_alone` instead. That happens if a
+        stand-alone actor has the name, or if the pool's processes cannot import the actor's modules.
     Raises:
         EnvironmentProblem: the pool cannot be created or restored.
         UsageError: an actor of another class has the name, or the pool is full.
         ValueError: the name is taken.
     """
-    record, deadline = request.record, time.monotonic() + ENDS
+    record, deadline = request.record, time.monotonic() + LOOKUP_RETRY_TIMEOUT_S
     while True:
         with contextlib.nullcontext() if record.namespace is None else NameLock(record.name) as lock:
-            found = False if record.namespace is None else pooled(record.name, name, request.storage, request.pool)
+            found = False if record.namespace is None else find_pooled(record.name, name, request.storage, request.pool)
             if found is True:
                 return None
             try:
-                ref = _touched(found) if found else _make_in(open_pool(request.pool, request.storage), request, lock)
-            except LACKING:  # the pool's processes lack a module, but stand-alone processes of this job may have it
+                ref = (
+                    _touch_member(found)
+                    if found
+                    else _create_in_pool(open_pool(request.pool, request.storage), request, lock)
+                )
+            except (
+                MISSING_CODE_ERRORS
+            ):  # the pool's processes lack a module, but stand-alone processes of this job may have it
                 return None
             except NameLockLost:
                 ref = None
@@ -121,31 +134,31 @@ def make_member(name: str, request: NewMember, get_if_exists: bool, meant_to_end
                 if time.monotonic() + full.seconds > deadline:
                     raise
                 ref = None
-            except (NotHere, *ENDED) as error:  # the pool has just ended, so retry with a new one
-                give_up(pool_name(request.pool, request.storage), error, deadline)
+            except (NotHere, *POOL_GONE_ERRORS) as error:  # the pool has just ended, so retry with a new one
+                prepare_retry(pool_ray_name(request.pool, request.storage), error, deadline)
                 ref = None
         if ref is not None:
             break
-        time.sleep(TICK)
+        time.sleep(CREATE_RETRY_DELAY_S)
     if ref.facts.origin != record.origin:
-        return as_found(ref, record.kind, request.storage, get_if_exists)
+        return accept_existing(ref, record.kind, request.storage, get_if_exists)
     if request.storage is not None:
-        tell_where(ref.pool.info.name, ref.spec.storage, request.storage)
+        warn_if_storage_differs(ref.pool.ref.name, ref.spec.storage, request.storage)
     elif record.namespace is not None and not meant_to_end:
-        tell_that_it_ends(record.name)
+        warn_not_stored(record.name)
     return ref
 
 
-def _make_in(pool: PoolInfo, request: NewMember, lock: NameLock | None) -> MemberInfo:
+def _create_in_pool(pool: PoolRef, request: NewMember, lock: NameLock | None) -> PooledRef:
     def create(pooled_class: bytes) -> bytes:
         if lock is not None:
             lock.check()
-        return pool.ask(MAKE, ENCODE(request.record), pooled_class)  # type: ignore[no-any-return]
+        return pool.call(CREATE_MEMBER, ENCODE(request.record), pooled_class)  # type: ignore[no-any-return]
 
     return pool.member(create(b"") or create(request.pooled))  # send the class only if the pool does not have it yet
 
 
-def as_found(ref: MemberInfo, kind: str, storage: Storage | None, get_if_exists: bool) -> MemberInfo:
+def accept_existing(ref: PooledRef, kind: str, storage: Storage | None, get_if_exists: bool) -> PooledRef:
     """Return the existing pooled actor that was found under the name of an actor being created.
 
     Raises:
@@ -153,48 +166,51 @@ def as_found(ref: MemberInfo, kind: str, storage: Storage | None, get_if_exists:
         UsageError: the existing actor has another class.
     """
     if not get_if_exists:
-        raise taken(ref.name)
-    expect_kind(ref, kind)
+        raise name_taken_error(ref.name)
+    require_class(ref, kind)
     if storage is not None:
-        tell_where(ref.name, ref.spec.storage, storage)
+        warn_if_storage_differs(ref.name, ref.spec.storage, storage)
     return ref
 
 
-def make_alone(name: str, spec: ObjectSpec, get_if_exists: bool, meant_to_end: bool) -> ObjectInfo:
-    """Create a stand-alone actor with `make`, unless a pooled actor has the name. Then apply `as_found` to that one."""
+def create_stand_alone(name: str, spec: ActorSpec, get_if_exists: bool, meant_to_end: bool) -> ActorRef:
+    """Create a stand-alone actor with `create_actor`, unless a pooled actor has the name.
+
+    Then apply `accept_existing` to that one.
+    """
     qualified_name = full_name(spec.namespace or "", name)
     if spec.namespace is None:
-        return make(name, spec, DIRECTORY, get_if_exists, meant_to_end)
-    deadline = time.monotonic() + ENDS
-    while qualified_name in named():
+        return create_actor(name, spec, DIRECTORY, get_if_exists, meant_to_end)
+    deadline = time.monotonic() + LOOKUP_RETRY_TIMEOUT_S
+    while qualified_name in actor_names():
         try:
-            return make(name, spec, DIRECTORY, get_if_exists, meant_to_end)
+            return create_actor(name, spec, DIRECTORY, get_if_exists, meant_to_end)
         except RayActorError as error:  # the actor that has the name is shutting down, so wait for the name to be free
-            give_up(qualified_name, error, deadline)
+            prepare_retry(qualified_name, error, deadline)
     while True:
         with contextlib.suppress(NameLockLost), NameLock(qualified_name) as lock:
-            if (found := _touched(pooled(qualified_name, name, spec.storage))) is not None:
-                return as_found(found, spec.kind, spec.storage, get_if_exists)
+            if (found := _touch_member(find_pooled(qualified_name, name, spec.storage))) is not None:
+                return accept_existing(found, spec.kind, spec.storage, get_if_exists)
             lock.check()
-            return make(name, spec, DIRECTORY, get_if_exists, meant_to_end)
+            return create_actor(name, spec, DIRECTORY, get_if_exists, meant_to_end)
 
 
-def leave_pool(ref: MemberInfo, reason: str) -> ObjectInfo:
+def leave_pool(ref: PooledRef, reason: str) -> ActorRef:
     """Move a pooled actor out of its pool, and return the reference to the stand-alone actor that it becomes."""
     move_out(DIRECTORY, ref.pool, ref.facts.origin, reason)
     return ref.follow()
 
 
-def leave_for_modules(ref: MemberInfo) -> ObjectInfo | None:
+def leave_pool_for_modules(ref: PooledRef) -> ActorRef | None:
     """Move an actor out of a pool whose processes lack a module that it needs, and return its new reference.
 
     Return None, without moving the actor, if processes of the current job could not load it either.
     """
-    if not ray.is_initialized() or ref.pool.info.spec.job == this_job():
+    if not ray.is_initialized() or ref.pool.ref.spec.job == this_job():
         return None
     try:
-        if (export := ref.pool.ask(EXPORT, ref.facts.origin)) is not None:
-            as_alone(ref.pool, export)
+        if (export := ref.pool.call(EXPORT_MEMBER, ref.facts.origin)) is not None:
+            convert_to_stand_alone(ref.pool, export)
     except EnvironmentProblem:
         return None
-    return leave_pool(ref, LACKS)
+    return leave_pool(ref, MISSING_MODULE_REASON)

@@ -19,52 +19,58 @@ import msgspec
 from ray.exceptions import RayActorError
 
 from rayrdma.actors.objects.code.bundle import NO_CODE, ClassCode
-from rayrdma.actors.objects.directory.namespaces import split
+from rayrdma.actors.objects.directory.namespaces import resolve_namespace
 from rayrdma.actors.objects.directory.pool_registry import (
-    ENDED,
-    ENDS,
+    LOOKUP_RETRY_TIMEOUT_S,
+    POOL_GONE_ERRORS,
+    cache_pool,
+    cached_pool,
+    describe_running_actors,
+    evict_pool,
+    filter_pool_names,
+    find_cached_member,
     find_in_pool,
     find_member,
-    forget,
-    give_up,
-    known_origin,
-    known_pool,
-    pool_name,
-    pools_among,
-    remember,
-    some_names,
+    pool_ray_name,
+    prepare_retry,
 )
-from rayrdma.actors.objects.directory.ray_client import inside
-from rayrdma.actors.objects.hosting.placement import choose
+from rayrdma.actors.objects.directory.ray_client import run_in_cluster
+from rayrdma.actors.objects.hosting.placement import choose_nodes
 from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.actors.objects.persistence.pool_replay import PREFIX, USUAL, is_stored, stored_names, stored_pools
-from rayrdma.actors.objects.persistence.records import read_description, similar_names
-from rayrdma.actors.objects.persistence.storage_config import storage_of
-from rayrdma.actors.objects.refs.actor_ref import ObjectInfo, find, make, of_all
-from rayrdma.actors.objects.refs.pooled_ref import ORIGIN, MemberInfo, PoolInfo, pool_of
+from rayrdma.actors.objects.persistence.pool_replay import (
+    DEFAULT_SETTINGS,
+    POOL_NAME_PREFIX,
+    cached_member_classes,
+    is_stored,
+    stored_pools,
+)
+from rayrdma.actors.objects.persistence.records import read_description, similar_stored_names
+from rayrdma.actors.objects.persistence.storage_config import resolve_storage
+from rayrdma.actors.objects.refs.actor_ref import ActorRef, create_actor, find_global_actor, find_running_actor
+from rayrdma.actors.objects.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS, PooledRef, PoolRef, pool_of
 from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.local_calls import LocalCalls
 from rayrdma.actors.objects.replica.outbox_view import OutboxView
-from rayrdma.actors.objects.services.outbox_dispatcher import Courier
-from rayrdma.actors.objects.services.pool_controller import PoolKeeper
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Storage
+from rayrdma.actors.objects.services.outbox_dispatcher import OutboxDispatcher
+from rayrdma.actors.objects.services.pool_controller import PoolController
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.actors.objects.spec.limits import POOL_SHAPE, shape_for
-from rayrdma.actors.objects.spec.names import SEPARATOR, full_name
-from rayrdma.actors.objects.spec.settings import POOL, Settings
-from rayrdma.actors.ray_support.nodes import named, this_job
+from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR, full_name
+from rayrdma.actors.objects.spec.settings import POOL_KIND, Settings
+from rayrdma.actors.ray_support.nodes import actor_names, this_job
 from rayrdma.clusters.needs import Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.pools.pool_machine import EMPTY
-from rayrdma.replication.state_machine.context import expect_outside
+from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT
+from rayrdma.replication.state_machine.context import forbid_call_in_method
 from rayrdma.replication.state_machine.outbox_records import Receiver
-from rayrdma.storage.files import files_in
+from rayrdma.storage.files import open_storage_files
 from rayrdma.storage.operations import Epochs
-from rayrdma.storage.paths import place_of, storage_path_of, without_keys
+from rayrdma.storage.paths import actor_path_of, display_path, storage_path_of
 
 
 def find_or_restore(
     name: str, namespace: str | None, storage_path: str | Path | None, take_over: bool = False
-) -> ObjectInfo:
+) -> ActorRef:
     """Return the actor of this name, and restore it if it is stored but not running. This backs `rayrdma.get_actor`.
 
     Raises:
@@ -72,67 +78,73 @@ def find_or_restore(
         ValueError: no such actor exists. `ray.get_actor` raises the same type.
         EnvironmentProblem: the result depends on a pool whose storage fails.
     """
-    actor_namespace, short_name = split(name, namespace)
+    actor_namespace, short_name = resolve_namespace(name, namespace)
     name = full_name(actor_namespace, short_name)
-    if (ref := _alive(name, short_name)) is not None:
+    if (ref := _find_running(name, short_name)) is not None:
         return ref
-    storage = storage_of(name, storage_path)
+    storage = resolve_storage(name, storage_path)
     if (
         storage is not None
-        and (ref := inside(_restore, short_name, actor_namespace, storage_path, storage, take_over)) is not None
+        and (ref := run_in_cluster(_restore, short_name, actor_namespace, storage_path, storage, take_over)) is not None
     ):
         return ref
-    similar = [] if storage is None else [each for each in similar_names(storage.place) if not each.startswith(PREFIX)]
+    similar = (
+        []
+        if storage is None
+        else [each for each in similar_stored_names(storage.place) if not each.startswith(POOL_NAME_PREFIX)]
+    )
     stored = f"; similar stored names: {', '.join(similar)}" if similar else ""
-    raise ValueError(f"there is no replicated actor {name!r}; there are {some_names()}{stored}")
+    raise ValueError(f"there is no replicated actor {name!r}; there are {describe_running_actors()}{stored}")
 
 
-def _alive(name: str, short_name: str) -> ObjectInfo | None:
+def _find_running(name: str, short_name: str) -> ActorRef | None:
     """Return the running actor of this full name, pooled or stand-alone, or None if there is none.
 
     An actor that is visible from every namespace also matches by ``short_name``, the name without a namespace.
     """
-    deadline = time.monotonic() + ENDS
+    deadline = time.monotonic() + LOOKUP_RETRY_TIMEOUT_S
     while True:
-        running_names = named()
+        running_names = actor_names()
         # Search the pools first: an actor that is moving out belongs to its pool until the move is complete (rule N2).
         if (member := find_member(name, short_name, running_names)) is not None:
             return member
         try:
-            return find(name) if name in running_names else of_all(short_name, running_names)
+            return find_running_actor(name) if name in running_names else find_global_actor(short_name, running_names)
         except ValueError:  # the actor has just been stopped
             return None
         except RayActorError as error:  # the actor is shutting down, but still holds its name
-            give_up(name, error, deadline)
+            prepare_retry(name, error, deadline)
 
 
 def _restore(
     name: str, actor_namespace: str, storage_path: str | Path | None, storage: Storage, take_over: bool
-) -> ObjectInfo | None:
+) -> ActorRef | None:
     """Restore the actor that is stored under this name and return its reference, or None if none is stored."""
     storage = replace(storage, take_over=take_over)
     if (stored := read_description(storage.place)) is None:
         return _restore_member(storage.name, name, storage)
     if stored.name != storage.name:
         raise EnvironmentProblem(
-            f"{storage.where} has the files of {stored.name!r}; to copy an actor, use rayrdma backup and restore"
+            f"{storage.display_path} has the files of {stored.name!r}; to copy an actor, use rayrdma backup and restore"
         )
     if stored.settings is None:
         raise ValueError(f"{name!r} is stored but not running; to restore it, create the {stored.kind} again")
     # Clear ``keep``, so that the stored retention stays in force unless `rayrdma.init` has set a new one.
     stored_settings = msgspec.structs.replace(stored.settings, keep=None)
-    configured = storage_of(stored.name, storage_path, stored_settings)
+    configured = resolve_storage(stored.name, storage_path, stored_settings)
     assert configured is not None
     storage = replace(configured, take_over=take_over)
-    if stored.kind == POOL:
-        forget(pool_name(stored.name.removeprefix(PREFIX), storage))
-        return open_pool(stored.name.removeprefix(PREFIX), storage).info
-    return make(name, spec_of(stored.kind, b"", NO_CODE, stored.settings, storage, actor_namespace), DIRECTORY, True)
+    if stored.kind == POOL_KIND:
+        evict_pool(pool_ray_name(stored.name.removeprefix(POOL_NAME_PREFIX), storage))
+        return open_pool(stored.name.removeprefix(POOL_NAME_PREFIX), storage).ref
+    return create_actor(
+        name, build_actor_spec(stored.kind, b"", NO_CODE, stored.settings, storage, actor_namespace), DIRECTORY, True
+    )
 
 
 def _restore_member(
     name: str, short_name: str, storage: Storage, pool: str = "", already_searched: Collection[str] = ()
-) -> MemberInfo | None:
+) -> PooledRef | None:
     """Find an actor in the stored pools, restore its pool and return its reference. Return None if no pool has it.
 
     A pool that is not running is restored only if its files list the name, or if it is the one named ``pool``.
@@ -140,23 +152,23 @@ def _restore_member(
     Args:
         already_searched: the running pools that have already reported that they do not have the actor.
     """
-    deadline = time.monotonic() + ENDS
+    deadline = time.monotonic() + LOOKUP_RETRY_TIMEOUT_S
     while True:
         try:
             for stored, location in stored_pools(storage_path_of(storage.place), ended=True).items():
-                stored_pool = stored.removeprefix(PREFIX)
-                if (running := pool_name(stored_pool, storage)) in already_searched or not is_stored(location):
+                stored_pool = stored.removeprefix(POOL_NAME_PREFIX)
+                if (running := pool_ray_name(stored_pool, storage)) in already_searched or not is_stored(location):
                     continue
-                if stored_pool == pool or running in named() or name in stored_names(location):
+                if stored_pool == pool or running in actor_names() or name in cached_member_classes(location):
                     found = find_in_pool(open_pool(stored_pool, storage), name, short_name)
-                    if isinstance(found, MemberInfo):
+                    if isinstance(found, PooledRef):
                         return found
             return None
-        except ENDED as error:
-            give_up(running, error, deadline)
+        except POOL_GONE_ERRORS as error:
+            prepare_retry(running, error, deadline)
 
 
-def pooled(name: str, short_name: str, storage: Storage | None, pool: str = "") -> MemberInfo | bool:
+def find_pooled(name: str, short_name: str, storage: Storage | None, pool: str = "") -> PooledRef | bool:
     """Return the pooled actor of this full name, running or stored. Otherwise return whether a stand-alone one has it.
 
     Args:
@@ -164,51 +176,51 @@ def pooled(name: str, short_name: str, storage: Storage | None, pool: str = "") 
         storage: where an actor of this name would be stored; None to search only running actors.
         pool: the name of the pool that the actor would be created in, or empty.
     """
-    running_names = named()
+    running_names = actor_names()
     if (member := find_member(name, short_name, running_names)) is not None:
         return member
-    already_searched = [running for running in pools_among(running_names) if known_pool(running)]
-    if name in running_names or of_all(short_name, running_names) is not None:
+    already_searched = [running for running in filter_pool_names(running_names) if cached_pool(running)]
+    if name in running_names or find_global_actor(short_name, running_names) is not None:
         return True
     return storage is not None and (
         is_stored(storage.place) or _restore_member(name, short_name, storage, pool, already_searched) or False
     )
 
 
-def open_pool(pool: str, beside: Storage | None) -> PoolInfo:
+def open_pool(pool: str, beside: Storage | None) -> PoolRef:
     """Return the pool of this name, and create or restore it if it is not running.
 
     Args:
         pool: the pool's name, as the user passed it in ``pool=``.
         beside: the storage of an actor that belongs in the pool. The pool is stored under the same storage path.
     """
-    name = pool_name(pool, beside)
-    if (known := known_pool(name)) is not None:
+    name = pool_ray_name(pool, beside)
+    if (known := cached_pool(name)) is not None:
         return known
-    storage, settings = None, USUAL
+    storage, settings = None, DEFAULT_SETTINGS
     if beside is not None:
-        member_settings = beside.settings or USUAL
+        member_settings = beside.settings or DEFAULT_SETTINGS
         settings = msgspec.structs.replace(
-            USUAL, flush_seconds=member_settings.flush_seconds, keep=member_settings.keep
+            DEFAULT_SETTINGS, flush_seconds=member_settings.flush_seconds, keep=member_settings.keep
         )
-        storage = replace(beside.of(PREFIX + pool, settings), take_over=beside.take_over)
-    spec = spec_of(POOL, EMPTY, NO_CODE, settings, storage, None)
-    return remember(pool_of(make(name, spec, DIRECTORY, True)))
+        storage = replace(beside.for_sibling(POOL_NAME_PREFIX + pool, settings), take_over=beside.take_over)
+    spec = build_actor_spec(POOL_KIND, EMPTY_POOL_SNAPSHOT, NO_CODE, settings, storage, None)
+    return cache_pool(pool_of(create_actor(name, spec, DIRECTORY, True)))
 
 
-def spec_of(
+def build_actor_spec(
     kind: str, first: bytes, code: ClassCode, settings: Settings, storage: Storage | None, namespace: str | None
-) -> ObjectSpec:
+) -> ActorSpec:
     """Choose nodes for a new actor, and return its spec."""
     needs = Needs(settings.resources, settings.labels)
-    return ObjectSpec(
+    return ActorSpec(
         kind,
         code.methods,
         first,
         settings.replicas,
         settings.memories,
-        POOL_SHAPE if kind == POOL else shape_for(settings.state_bytes),
-        inside(choose, settings.memories, settings.machines, needs),
+        POOL_SHAPE if kind == POOL_KIND else shape_for(settings.state_bytes),
+        run_in_cluster(choose_nodes, settings.memories, settings.machines, needs),
         needs=needs,
         code=code,
         present=code,
@@ -221,7 +233,7 @@ def spec_of(
 
 
 @dataclass(frozen=True)
-class NamedObject:
+class NamedActor:
     """The result of `rayrdma.get_actor` inside a replicated method: a name that is resolved when a message is sent.
 
     The name refers to whichever actor has it when the message is delivered.
@@ -240,28 +252,28 @@ class NamedObject:
 
 @dataclass(frozen=True)
 class NamedMethod:
-    """A method of a `NamedObject`. It can be the target of `rayrdma.send`, but cannot be called."""
+    """A method of a `NamedActor`. It can be the target of `rayrdma.send`, but cannot be called."""
 
     object: str
     name: str
 
     def __call__(self, *args: Any, **kwargs: Any) -> None:
-        expect_outside()
+        forbid_call_in_method()
         raise UsageError(f"this is only the name {self.object!r}, not a handle; get a handle with rayrdma.get_actor")
 
     remote = options = call_async = __call__
 
 
-def receiver_of(ref: ObjectInfo) -> Receiver:
+def receiver_of(ref: ActorRef) -> Receiver:
     """Return the `Receiver` that identifies an actor in messages. It stays valid after a restore in another cluster."""
     return Receiver(ref.name, ref.spec.origin, _storage_path(ref.spec))
 
 
-def _storage_path(spec: ObjectSpec) -> str:
+def _storage_path(spec: ActorSpec) -> str:
     return "" if spec.storage is None else storage_path_of(spec.storage.place)
 
 
-def find_receiver(receiver: Receiver, sender: ObjectSpec) -> ObjectInfo | None:
+def find_receiver(receiver: Receiver, sender: ActorSpec) -> ActorRef | None:
     """Return the actor that a message is addressed to, and restore it if necessary.
 
     Return None if the actor is gone for good: it was stopped, or it had no storage and ended with its Ray cluster.
@@ -269,40 +281,40 @@ def find_receiver(receiver: Receiver, sender: ObjectSpec) -> ObjectInfo | None:
     Raises:
         ValueError, EnvironmentProblem: the actor cannot be found now, but a later attempt may succeed.
     """
-    actor_namespace, has_namespace, name = receiver.name.rpartition(SEPARATOR)
+    actor_namespace, has_namespace, name = receiver.name.rpartition(NAMESPACE_SEPARATOR)
     if not receiver.origin:
         return find_or_restore(
             name, actor_namespace if has_namespace else _namespace(sender), _storage_path(sender) or None
         )
-    ref = known_origin(receiver.name, receiver.origin) or _alive(receiver.name, receiver.name)
+    ref = find_cached_member(receiver.name, receiver.origin) or _find_running(receiver.name, receiver.name)
     if ref is None and receiver.storage_path:
         # Try the sender's storage path first, because both actors may have been copied to another path since.
         paths = [path for path in dict.fromkeys((_storage_path(sender), receiver.storage_path)) if path]
         for path in paths:
-            if ref is None and (storage := storage_of(receiver.name, path)) is not None:
+            if ref is None and (storage := resolve_storage(receiver.name, path)) is not None:
                 ref = _restore(name, actor_namespace, path, storage, False)
-        if ref is None and not _was_stored(receiver, paths):
+        if ref is None and not _has_storage_traces(receiver, paths):
             raise EnvironmentProblem(
-                f"the receiver is neither running nor stored in {without_keys(receiver.storage_path)}"
+                f"the receiver is neither running nor stored in {display_path(receiver.storage_path)}"
             )
     # A newer actor with the same name but another actor id is a different receiver (rule M2 of message delivery).
     return ref if ref is not None and ref.spec.origin == receiver.origin else None
 
 
-def _was_stored(receiver: Receiver, paths: list[str]) -> bool:
+def _has_storage_traces(receiver: Receiver, paths: list[str]) -> bool:
     """Return whether the storage has traces of a receiver that cannot be restored, which shows that it was stopped.
 
     Without traces, the storage may merely be unavailable, for example unmounted.
     """
     # An id of this length belongs to an actor created in a pool, which has no files of its own.
-    if len(receiver.origin) == ORIGIN and stored_pools(receiver.storage_path, ended=True):
+    if len(receiver.origin) == POOLED_ACTOR_ID_DIGITS and stored_pools(receiver.storage_path, ended=True):
         return True
-    return any(files_in(place_of(path, receiver.name)).carry_out(Epochs()) for path in paths)
+    return any(open_storage_files(actor_path_of(path, receiver.name)).execute(Epochs()) for path in paths)
 
 
-def _namespace(spec: ObjectSpec) -> str | None:
+def _namespace(spec: ActorSpec) -> str | None:
     """Return an actor's namespace, even if it was restored by its full name. None means that of the current job."""
-    return spec.namespace if spec.storage is None else spec.storage.name.rpartition(SEPARATOR)[0]
+    return spec.namespace if spec.storage is None else spec.storage.name.rpartition(NAMESPACE_SEPARATOR)[0]
 
 
 class ClusterDirectory:
@@ -311,24 +323,24 @@ class ClusterDirectory:
     It is defined here because the dependency is mutual: a lookup may restore an actor, which needs a `Directory`.
     """
 
-    build_spec = staticmethod(spec_of)
+    build_spec = staticmethod(build_actor_spec)
 
     def start_dispatcher(
-        self, outboxes: OutboxView, calls: LocalCalls, folder: LogDirectory, spec: ObjectSpec
-    ) -> Courier:
+        self, outboxes: OutboxView, calls: LocalCalls, folder: LogDirectory, spec: ActorSpec
+    ) -> OutboxDispatcher:
         """Start the outbox dispatcher of a replica."""
-        return Courier(find_receiver, outboxes, calls, folder, spec)
+        return OutboxDispatcher(find_receiver, outboxes, calls, folder, spec)
 
     def start_pool_controller(
         self,
         name: str,
-        spec: ObjectSpec,
+        spec: ActorSpec,
         directory_name: str,
         stop_pool: Callable[[], None],
         is_active: Callable[[], bool],
     ) -> None:
         """Start the controller of a pool."""
-        PoolKeeper(self, name, spec, directory_name, stop_pool, is_active)
+        PoolController(self, name, spec, directory_name, stop_pool, is_active)
 
 
 DIRECTORY: Directory = ClusterDirectory()

@@ -41,7 +41,7 @@ class NameLock:
         self._requested_at = 0.0
 
     def __enter__(self) -> NameLock:
-        head().expect()
+        head().wait_until_reachable()
         self._acquire()
         threading.Thread(target=self._renew, name="name lock", daemon=True).start()
         return self

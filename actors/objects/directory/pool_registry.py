@@ -19,64 +19,65 @@ from hashlib import blake2b
 import ray
 from ray.exceptions import ActorUnschedulableError, GetTimeoutError, RayActorError
 
-from rayrdma.actors.objects.directory.namespaces import names
-from rayrdma.actors.objects.hosting.gateway import failures_in, gateways_of
-from rayrdma.actors.objects.hosting.placement import end
-from rayrdma.actors.objects.node.errors import MajorityLost, ObjectStopped
-from rayrdma.actors.objects.persistence.pool_replay import NAMED, PREFIX, listed
-from rayrdma.actors.objects.refs.actor_ref import find, of_all
-from rayrdma.actors.objects.refs.pooled_ref import MemberInfo, PoolInfo, pool_of
-from rayrdma.actors.objects.replica.wal_writer import JOB as STORAGE_JOB
+from rayrdma.actors.objects.directory.namespaces import running_actor_names
+from rayrdma.actors.objects.hosting.gateway import collect_failures, gateways_of
+from rayrdma.actors.objects.hosting.placement import stop_helper_actors
+from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
+from rayrdma.actors.objects.persistence.pool_replay import MAX_LISTED_NAMES, POOL_NAME_PREFIX, format_name_list
+from rayrdma.actors.objects.refs.actor_ref import find_global_actor, find_running_actor
+from rayrdma.actors.objects.refs.pooled_ref import PooledRef, PoolRef, pool_of
+from rayrdma.actors.objects.replica.wal_writer import WAL_JOB as STORAGE_JOB
 from rayrdma.actors.objects.spec.actor_spec import NotRestored, Storage
-from rayrdma.actors.ray_support.nodes import NAMESPACE, connection, named
+from rayrdma.actors.ray_support.nodes import NAMESPACE, actor_names, connection
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.pools.pool_machine import LIST, read_list
+from rayrdma.replication.pools.pool_machine import LIST_MEMBERS, read_member_list
 from rayrdma.storage.journal import Moved
 from rayrdma.storage.paths import storage_path_of
 
-ENDED = ObjectStopped, RayActorError, ActorUnschedulableError, MajorityLost, Moved, NotRestored
+POOL_GONE_ERRORS = ActorStopped, RayActorError, ActorUnschedulableError, MajorityLost, Moved, NotRestored
 """The errors that mean that a pool is no longer running in this Ray cluster."""
-ENDS = 30.0
+LOOKUP_RETRY_TIMEOUT_S = 30.0
 """How long a lookup or a creation keeps retrying while an actor or pool is shutting down, or a pool is full."""
 RETRY_DELAY_S = 0.05
 """The pause before the next lookup of an actor that is shutting down."""
-FIRST_TIMEOUT_S = 0.5
+FIRST_ROUND_TIMEOUT_S = 0.5
 """How long a lookup first waits for each pool. The timeout doubles every round, so a slow pool gets to respond."""
 SLOW_LOOKUP_S = 7.0
 """After this time a lookup raises if it waits only for pools whose storage fails. Otherwise it logs a warning."""
 
 logger = logging.getLogger(__name__)
 
-_known: dict[str, tuple[tuple[str, str] | None, PoolInfo]] = {}
+_pool_cache: dict[str, tuple[tuple[str, str] | None, PoolRef]] = {}
 """The pools that this process has found, by name, each with the connection to Ray through which it was found."""
 
 
-def pool_name(pool: str, storage: Storage | None) -> str:
+def pool_ray_name(pool: str, storage: Storage | None) -> str:
     """Return a pool's Ray actor name. It includes a hash of the storage path, because each path has its own pools."""
     path = "" if storage is None else storage_path_of(storage.place)
     suffix = path and f".{blake2b(path.encode(), digest_size=4).hexdigest()}"
-    return f"{PREFIX}{pool}{suffix}"
+    return f"{POOL_NAME_PREFIX}{pool}{suffix}"
 
 
-def known_pool(name: str) -> PoolInfo | None:
+def cached_pool(name: str) -> PoolRef | None:
     """Return the cached pool of this Ray actor name, or None. The pool may have stopped since it was cached."""
-    cached_connection, pool = _known.get(name, (None, None))
+    cached_connection, pool = _pool_cache.get(name, (None, None))
     return pool if cached_connection == connection() else None
 
 
-def remember(pool: PoolInfo) -> PoolInfo:
-    """Cache a pool for `known_pool`, and return it."""
-    _known[pool.info.name] = connection(), pool
+def cache_pool(pool: PoolRef) -> PoolRef:
+    """Cache a pool for `cached_pool`, and return it."""
+    _pool_cache[pool.ref.name] = connection(), pool
     return pool
 
 
-def forget(name: str) -> None:
+def evict_pool(name: str) -> None:
     """Remove the pool of this Ray actor name from the cache, because it has stopped."""
-    _known.pop(name, None)
+    _pool_cache.pop(name, None)
 
 
-def give_up(name: str, error: Exception, deadline: float) -> None:
-    """Prepare a retry after an actor or pool has raised one of `ENDED`: clear away its remains, and pause briefly.
+def prepare_retry(name: str, error: Exception, deadline: float) -> None:
+    """Prepare a retry after an actor or pool has raised one of `POOL_GONE_ERRORS`: clear away its remains, and pause
+    briefly.
 
     Args:
         name: the Ray actor name of the actor or pool.
@@ -87,24 +88,24 @@ def give_up(name: str, error: Exception, deadline: float) -> None:
         raise error
     # Kill the Ray actors directly, because stop() would also delete the stored state.
     if isinstance(error, MajorityLost):
-        end(name)
+        stop_helper_actors(name)
         with contextlib.suppress(ValueError):
             ray.kill(ray.get_actor(name, namespace=NAMESPACE))
-    forget(name)
+    evict_pool(name)
     time.sleep(RETRY_DELAY_S)
 
 
-def _find_in(pool: str, name: str, short_name: str, timeout: float) -> MemberInfo | bool:
-    if (known := known_pool(pool)) is not None:
-        with contextlib.suppress(*ENDED):
+def _find_in(pool: str, name: str, short_name: str, timeout: float) -> PooledRef | bool:
+    if (known := cached_pool(pool)) is not None:
+        with contextlib.suppress(*POOL_GONE_ERRORS):
             return known.find(name, short_name, timeout=timeout)
-        forget(pool)
-    with contextlib.suppress(ValueError, *ENDED):
-        return remember(pool_of(find(pool))).find(name, short_name, timeout=timeout)
+        evict_pool(pool)
+    with contextlib.suppress(ValueError, *POOL_GONE_ERRORS):
+        return cache_pool(pool_of(find_running_actor(pool))).find(name, short_name, timeout=timeout)
     return False
 
 
-def find_member(name: str, short_name: str, running: set[str], wait: bool = True) -> MemberInfo | None:
+def find_member(name: str, short_name: str, running: set[str], wait: bool = True) -> PooledRef | None:
     """Return the actor of this full name from any running pool, or None if no pool has it.
 
     Args:
@@ -114,30 +115,30 @@ def find_member(name: str, short_name: str, running: set[str], wait: bool = True
     Raises:
         EnvironmentProblem: the result depends on a pool whose storage fails.
     """
-    pending, moved = pools_among(running), False
+    pending, moved = filter_pool_names(running), False
     timeouts = _round_timeouts(name, pending)
     while True:
         timeout = next(timeouts)
         for pool in pending.copy():
             with contextlib.suppress(GetTimeoutError):
-                if isinstance(found := _find_in(pool, name, short_name, timeout), MemberInfo):
+                if isinstance(found := _find_in(pool, name, short_name, timeout), PooledRef):
                     return found
                 pending.remove(pool)
                 if found:
                     moved = True
-                    running |= named()
+                    running |= actor_names()
         if not pending or _is_stand_alone(name, short_name, running, moved):
             return None
         if not wait:
             raise GetTimeoutError(f"the pool {pending[0]!r} has not responded")
 
 
-def find_in_pool(pool: PoolInfo, name: str, short_name: str) -> MemberInfo | bool:
+def find_in_pool(pool: PoolRef, name: str, short_name: str) -> PooledRef | bool:
     """Return the pool's member of this name or, if there is none, whether an actor of this name has moved out.
 
     Wait for a busy pool, but raise EnvironmentProblem if the pool's storage fails.
     """
-    timeouts = _round_timeouts(name, [pool.info.name])
+    timeouts = _round_timeouts(name, [pool.ref.name])
     while True:
         timeout = next(timeouts)
         with contextlib.suppress(GetTimeoutError):
@@ -151,8 +152,8 @@ def _is_stand_alone(name: str, short_name: str, running: Collection[str], moved:
         moved: whether a pool has confirmed that this actor has moved out. Until then, an actor that is moving still
             belongs to its pool (rule N2).
     """
-    with contextlib.suppress(ValueError, *ENDED):
-        ref = find(name) if name in running else of_all(short_name, running)
+    with contextlib.suppress(ValueError, *POOL_GONE_ERRORS):
+        ref = find_running_actor(name) if name in running else find_global_actor(short_name, running)
         return ref is not None and (moved or not ref.spec.moved)
     return False
 
@@ -163,7 +164,7 @@ def _round_timeouts(name: str, pending: list[str]) -> Iterator[float]:
     Args:
         pending: the pools that have not responded. The caller updates this list between rounds.
     """
-    timeout, slow_at, warned = FIRST_TIMEOUT_S, time.monotonic() + SLOW_LOOKUP_S, False
+    timeout, slow_at, warned = FIRST_ROUND_TIMEOUT_S, time.monotonic() + SLOW_LOOKUP_S, False
     while True:
         yield timeout
         timeout *= 2
@@ -183,30 +184,32 @@ def _round_timeouts(name: str, pending: list[str]) -> Iterator[float]:
 def _storage_failure(pool: str) -> str:
     """Return why a pool cannot write to its storage, or an empty string if no such failure is reported."""
     # Avoid `status` here, because a gateway serves status requests one at a time.
-    failures = failures_in(gateways_of(pool).values())
+    failures = collect_failures(gateways_of(pool).values())
     return next((failure.cause for failure in failures if failure.job == STORAGE_JOB), "")
 
 
-def known_origin(name: str, actor_id: str) -> MemberInfo | None:
+def find_cached_member(name: str, actor_id: str) -> PooledRef | None:
     """Return the pooled actor with this name and actor id from the cached pools, or None. No Ray lookup is needed."""
-    for pool in filter(None, map(known_pool, list(_known))):
-        with contextlib.suppress(GetTimeoutError, *ENDED):  # the caller falls back to `find_member`
-            found = pool.find(name, timeout=FIRST_TIMEOUT_S)
-            if isinstance(found, MemberInfo) and found.facts.origin == actor_id:
+    for pool in filter(None, map(cached_pool, list(_pool_cache))):
+        with contextlib.suppress(GetTimeoutError, *POOL_GONE_ERRORS):  # the caller falls back to `find_member`
+            found = pool.find(name, timeout=FIRST_ROUND_TIMEOUT_S)
+            if isinstance(found, PooledRef) and found.facts.origin == actor_id:
                 return found
     return None
 
 
-def pools_among(running: Iterable[str]) -> list[str]:
+def filter_pool_names(running: Iterable[str]) -> list[str]:
     """Return, sorted, those Ray actor names that belong to the managers of pools."""
-    return sorted(name for name in running if name.startswith(PREFIX) and "/" not in name)
+    return sorted(name for name in running if name.startswith(POOL_NAME_PREFIX) and "/" not in name)
 
 
-def some_names() -> str:
+def describe_running_actors() -> str:
     """Return a short list of the running actors' names, pooled ones included, for use in an error message."""
-    found = {name for name in names() if not name.startswith(PREFIX)}
-    for pool in pools_among(named()):
-        with contextlib.suppress(ValueError, GetTimeoutError, *ENDED):
-            members = read_list(pool_of(find(pool)).ask(LIST, NAMED + 1, timeout=SLOW_LOOKUP_S))
+    found = {name for name in running_actor_names() if not name.startswith(POOL_NAME_PREFIX)}
+    for pool in filter_pool_names(actor_names()):
+        with contextlib.suppress(ValueError, GetTimeoutError, *POOL_GONE_ERRORS):
+            members = read_member_list(
+                pool_of(find_running_actor(pool)).call(LIST_MEMBERS, MAX_LISTED_NAMES + 1, timeout=SLOW_LOOKUP_S)
+            )
             found |= {facts.name for facts in members}
-    return listed(found)
+    return format_name_list(found)

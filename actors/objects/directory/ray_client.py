@@ -13,9 +13,9 @@ from rayrdma.actors.objects.common.fork_hooks import forks
 T = TypeVar("T")
 
 
-def inside(function: Callable[..., T], *args: Any) -> T:
+def run_in_cluster(function: Callable[..., T], *args: Any) -> T:
     """Run a function on a cluster node and return its result: as a Ray task under Ray Client, otherwise directly."""
-    forks.expect_ray()
+    forks.require_ray()
     if client.is_connected():
         return ray.get(ray.remote(num_cpus=0)(function).remote(*args))  # type: ignore[no-any-return]
     return function(*args)

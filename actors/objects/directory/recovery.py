@@ -17,112 +17,115 @@ import ray
 from ray.exceptions import ActorDiedError, ActorUnschedulableError, GetTimeoutError, RayActorError
 
 from rayrdma.actors.objects.common.fork_hooks import forks
-from rayrdma.actors.objects.directory.create import leave_for_modules
+from rayrdma.actors.objects.directory.create import leave_pool_for_modules
 from rayrdma.actors.objects.directory.lookup import find_or_restore, find_receiver, receiver_of
-from rayrdma.actors.objects.node.errors import MajorityLost, ObjectStopped
-from rayrdma.actors.objects.persistence.pool_replay import NAMED, listed
+from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
+from rayrdma.actors.objects.persistence.pool_replay import MAX_LISTED_NAMES, format_name_list
 from rayrdma.actors.objects.persistence.records import read_description
-from rayrdma.actors.objects.persistence.storage_config import was_taken
-from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
-from rayrdma.actors.objects.refs.endpoints import close_callers_of_stopped_actors
-from rayrdma.actors.objects.refs.pooled_ref import MemberInfo, MoveFailed, pool_of, require_here
-from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, answer_of
-from rayrdma.actors.objects.spec.arguments import NOTHING
-from rayrdma.actors.objects.spec.names import SEPARATOR
+from rayrdma.actors.objects.persistence.storage_config import was_taken_over
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.endpoints import close_sessions_of_stopped_actors
+from rayrdma.actors.objects.refs.pooled_ref import MoveFailed, PooledRef, pool_of, require_here
+from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, get_result
+from rayrdma.actors.objects.spec.arguments import PACKED_NO_ARGUMENTS
+from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR
 from rayrdma.actors.ray_support.head import head
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.replication.consensus.interface import CLASS_VERSION
-from rayrdma.replication.pools.dry_run import POOL_LACKS
+from rayrdma.replication.pools.dry_run import MISSING_IN_POOL_MARKER
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.pool_machine import LIST, read_list
-from rayrdma.replication.serde.calls import LACKING
+from rayrdma.replication.pools.pool_machine import LIST_MEMBERS, read_member_list
+from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS
 from rayrdma.storage.journal import Moved
-from rayrdma.storage.paths import places_in, without_keys
+from rayrdma.storage.paths import display_path, list_actor_paths
 
-GONE = ActorDiedError, ActorUnschedulableError, MajorityLost
+ACTOR_GONE_ERRORS = ActorDiedError, ActorUnschedulableError, MajorityLost
 """The errors that a call raises if its actor's processes are gone. The call may have been executed."""
-ELSEWHERE = NotHere, *LACKING
+NOT_IN_POOL_ERRORS = NotHere, *MISSING_CODE_ERRORS
 """The errors that a call raises if it may have to be repeated outside the actor's pool. The call was not executed."""
-RECOVERABLE = *GONE, *ELSEWHERE
+RECOVERABLE_ERRORS = *ACTOR_GONE_ERRORS, *NOT_IN_POOL_ERRORS
 TEARDOWN_TIMEOUT_S = 30.0
 """How long a restore waits for the remaining processes of a lost actor to exit."""
-TEARDOWN_POLL_S = 0.2
+TEARDOWN_POLL_INTERVAL_S = 0.2
 PROBE_TIMEOUT_S = 2.0
 
 
-class ActorLost(ObjectStopped):
+class ActorLost(ActorStopped):
     """A stored actor has lost its processes. It is not known to have been stopped, so a later call may succeed."""
 
 
-def can_restore(ref: ObjectInfo) -> bool:
+def can_restore(ref: ActorRef) -> bool:
     """Return whether the actor is stored and this process is connected to Ray. A restore never starts Ray itself."""
-    return ref.spec.storage is not None and ray.is_initialized() and not forks.ray_stayed
+    return ref.spec.storage is not None and ray.is_initialized() and not forks.parent_had_ray
 
 
-def is_final(ref: ObjectInfo, error: BaseException) -> bool:
+def is_final(ref: ActorRef, error: BaseException) -> bool:
     """Return whether an error that remains after recovery means that the actor will never respond again.
 
     A stored actor may come back once this process is connected to Ray again, or once its storage is reachable.
     """
     if ref.spec.storage is None:
-        return isinstance(error, (*GONE, Moved))
+        return isinstance(error, (*ACTOR_GONE_ERRORS, Moved))
     stopped = isinstance(error, ActorDiedError) and not isinstance(error, ActorLost) and can_restore(ref)
     return stopped or isinstance(error, Moved)
 
 
-def probe(ref: ObjectInfo, timeout: float | None) -> None:
-    """Check with a read that the processes behind this reference exist, and raise one of `GONE` if they are lost.
+def probe(ref: ActorRef, timeout: float | None) -> None:
+    """Check with a read that the processes behind this reference exist, and raise one of `ACTOR_GONE_ERRORS` if they
+    are lost.
 
     Raises:
         NotHere: the actor has left its pool, so its stand-alone processes have to be probed instead.
     """
-    method = CLASS_VERSION + ref.address
+    method = CLASS_VERSION + ref.method_suffix
     try:
         if (callers := ref.callers) is None:
-            host = ref.pool.info if isinstance(ref, MemberInfo) else ref
-            answer_of(RemoteCalls(host).call(method, (), {}), timeout)
+            host = ref.pool.ref if isinstance(ref, PooledRef) else ref
+            get_result(RemoteCalls(host).call(method, (), {}), timeout)
         else:
-            require_here(callers.call(method, NOTHING, True, timeout))
+            require_here(callers.call(method, PACKED_NO_ARGUMENTS, True, timeout))
     except NotHere:
         with contextlib.suppress(MoveFailed):  # the call that follows the probe will raise MoveFailed itself
-            if isinstance(ref, MemberInfo) and ref.follow(timeout) is not ref:
+            if isinstance(ref, PooledRef) and ref.follow(timeout) is not ref:
                 raise
 
 
-def relocate(ref: ObjectInfo, error: Exception, timeout: float | None = None) -> ObjectInfo:
-    """Return the actor's current reference, after a call through ``ref`` has raised one of `RECOVERABLE`.
+def relocate(ref: ActorRef, error: Exception, timeout: float | None = None) -> ActorRef:
+    """Return the actor's current reference, after a call through ``ref`` has raised one of `RECOVERABLE_ERRORS`.
 
     The result is ``ref`` itself if the actor is still in its pool, whose leader has to load it first. The error is
     raised again if the actor's own method raised it, or if the actor is lost and cannot be restored.
 
     Raises:
-        ObjectStopped: the actor was stopped.
+        ActorStopped: the actor was stopped.
         Moved: another cluster has taken the actor over.
         GetTimeoutError: the actor is still leaving its pool after the timeout.
     """
-    if isinstance(error, GONE):
+    if isinstance(error, ACTOR_GONE_ERRORS):
         return _restore(ref, error)
-    if not isinstance(ref, MemberInfo):
+    if not isinstance(ref, PooledRef):
         raise error
     try:
         if isinstance(error, NotHere):
             return ref.follow(timeout)
-        found = leave_for_modules(ref) if vars(error).pop(POOL_LACKS, False) else None
-    except GONE as gone:  # the pool is lost, or it has forgotten this actor because the actor was lost after moving out
+        found = leave_pool_for_modules(ref) if vars(error).pop(MISSING_IN_POOL_MARKER, False) else None
+    except (
+        ACTOR_GONE_ERRORS
+    ) as gone:  # the pool is lost, or it has forgotten this actor because the actor was lost after moving out
         return _restore(ref, gone)
     if found is None:
         raise error
     return found
 
 
-def _restore(ref: ObjectInfo, error: Exception) -> ObjectInfo:
+def _restore(ref: ActorRef, error: Exception) -> ActorRef:
     """Restore a lost actor from storage, unless another caller already has, and return its new reference."""
-    close_callers_of_stopped_actors()
+    close_sessions_of_stopped_actors()
     if ref.spec.storage is None:
         raise error
     _require_ray(ref, error)
-    head().expect()
-    if was_taken(ref.spec.birth):
+    head().wait_until_reachable()
+    if was_taken_over(ref.spec.birth):
         raise Moved from None
     receiver = receiver_of(ref)
     if ref.spec.is_pool:  # a pool's Ray actor name has a suffix that its stored name lacks
@@ -136,50 +139,52 @@ def _restore(ref: ObjectInfo, error: Exception) -> ObjectInfo:
                 return found
             if found is None or not (isinstance(error, MajorityLost) or _is_being_torn_down(found)):
                 break
-        time.sleep(TEARDOWN_POLL_S)
+        time.sleep(TEARDOWN_POLL_INTERVAL_S)
     else:
         if not isinstance(error, MajorityLost):
-            raise _lost(f"{ref.name!r} is lost, and its processes are still ending; call it again")
+            raise _actor_lost_error(f"{ref.name!r} is lost, and its processes are still ending; call it again")
     raise error
 
 
-def _require_ray(ref: ObjectInfo, error: Exception) -> None:
+def _require_ray(ref: ActorRef, error: Exception) -> None:
     if not can_restore(ref):
         if isinstance(error, MajorityLost):
             raise error
-        raise _lost(f"{ref.name!r} was stopped, or its Ray has ended; only a process connected to Ray can restore it")
+        raise _actor_lost_error(
+            f"{ref.name!r} was stopped, or its Ray has ended; only a process connected to Ray can restore it"
+        )
 
 
-def _is_being_torn_down(ref: ObjectInfo) -> bool:
+def _is_being_torn_down(ref: ActorRef) -> bool:
     """Return whether an actor that Ray still lists has lost its log. It may then be lost or stopped."""
     try:
         probe(ref, PROBE_TIMEOUT_S)
-    except (*GONE, GetTimeoutError, NotHere):
+    except (*ACTOR_GONE_ERRORS, GetTimeoutError, NotHere):
         return True
     return False
 
 
-def unknown(name: str) -> ObjectStopped:
+def outcome_unknown_error(name: str) -> ActorStopped:
     """Return the error for a command that was in flight when its actor was lost."""
-    return _lost(
+    return _actor_lost_error(
         f"{name!r} was lost during this call and has been restored from storage; check whether the call was executed"
     )
 
 
-def _lost(message: str) -> ActorLost:
+def _actor_lost_error(message: str) -> ActorLost:
     error = ActorLost()
     error.error_msg = message
     return error
 
 
-def resume(storage_path: str, take_over: bool = False) -> Iterator[tuple[bool, str]]:
+def restore_all(storage_path: str, take_over: bool = False) -> Iterator[tuple[bool, str]]:
     """Restore every actor under a storage path. For each, yield whether it is running and a line for the user.
 
     Args:
         take_over: whether to take over actors that another cluster is still running.
     """
-    for location in places_in(storage_path):
-        name = without_keys(location).rpartition("/")[2]
+    for location in list_actor_paths(storage_path):
+        name = display_path(location).rpartition("/")[2]
         try:
             if (
                 description := read_description(location)
@@ -188,10 +193,10 @@ def resume(storage_path: str, take_over: bool = False) -> Iterator[tuple[bool, s
             name = description.name
             if description.settings is None:
                 raise EnvironmentProblem(f"it can only be restored by creating the {description.kind} again")
-            ref = find_or_restore(name, None if SEPARATOR in name else "", storage_path, take_over)
+            ref = find_or_restore(name, None if NAMESPACE_SEPARATOR in name else "", storage_path, take_over)
             members = ""
             if ref.spec.is_pool:
-                members = f", with {listed(facts.name for facts in read_list(pool_of(ref).ask(LIST, NAMED + 1)))}"
+                members = f", with {format_name_list(facts.name for facts in read_member_list(pool_of(ref).call(LIST_MEMBERS, MAX_LISTED_NAMES + 1)))}"
         except (RayrdmaError, RayActorError, ValueError) as error:
             yield False, f"{name!r} is not running: {error}"
         else:

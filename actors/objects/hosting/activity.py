@@ -9,11 +9,11 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-AFTERWARDS = 6.0
+ACTIVITY_WINDOW_S = 6.0
 """How long an actor counts as active after a change. The change's effects, such as a snapshot, are visible by then."""
 
 
-class News:
+class ActivityMonitor:
     """Tracks, for one polling thread, whether an actor has changed recently.
 
     Args:
@@ -22,13 +22,13 @@ class News:
     """
 
     def __init__(self, read_counter: Callable[[], object]) -> None:
-        self._look = read_counter
-        self._seen: object = None
-        self._since = time.monotonic()
+        self._read_counter = read_counter
+        self._last_value: object = None
+        self._last_change_at = time.monotonic()
 
-    def any(self) -> bool:
-        """Poll the change counter, and return whether it has changed within the last `AFTERWARDS` seconds."""
-        previous, self._seen = self._seen, self._look()
-        if previous is None or previous != self._seen:
-            self._since = time.monotonic()
-        return time.monotonic() < self._since + AFTERWARDS
+    def is_active(self) -> bool:
+        """Poll the change counter, and return whether it has changed within the last `ACTIVITY_WINDOW_S` seconds."""
+        previous, self._last_value = self._last_value, self._read_counter()
+        if previous is None or previous != self._last_value:
+            self._last_change_at = time.monotonic()
+        return time.monotonic() < self._last_change_at + ACTIVITY_WINDOW_S

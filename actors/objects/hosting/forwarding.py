@@ -18,21 +18,21 @@ from typing import Any
 from ray.exceptions import GetTimeoutError
 
 from rayrdma.actors.objects.client.blocking import result
-from rayrdma.actors.objects.client.session_pool import Callers
-from rayrdma.actors.objects.hosting.reorder_buffer import Turns
-from rayrdma.actors.objects.node.errors import ObjectStopped
+from rayrdma.actors.objects.client.session_pool import SessionPool
+from rayrdma.actors.objects.hosting.reorder_buffer import ReorderBuffer
+from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.pool_machine import WHERE
+from rayrdma.replication.pools.pool_machine import LOCATE_MEMBER
 from rayrdma.replication.serde.calls import pack
 
-WAITING, TURN = 16, 0.05
+MAX_BLOCKED_FORWARDS, FORWARD_OVERFLOW_TIMEOUT_S = 16, 0.05
 """How many forwarded calls may block a thread indefinitely, and how long any further call may block before Ray has to
 retry it. The limit leaves threads for the pool's other actors.
 """
-PATIENCE = 1.0
+FORWARD_ATTEMPT_TIMEOUT_S = 1.0
 """The timeout of each request to the actor's new log. After it, the request is retried."""
 
 
@@ -44,37 +44,37 @@ class Forwarder:
         instance_id: the pool's instance id. It qualifies session ids, which are unique only within one log.
     """
 
-    def __init__(self, pool: Callers, instance_id: str) -> None:
-        self._pool, self._birth = pool, instance_id
-        self._turns = Turns(self._ask, WAITING, TURN)
-        self._session = lru_cache(maxsize=1024)(self._open)
+    def __init__(self, pool: SessionPool, instance_id: str) -> None:
+        self._pool, self._pool_instance_id = pool, instance_id
+        self._reorder_buffer = ReorderBuffer(self._submit, MAX_BLOCKED_FORWARDS, FORWARD_OVERFLOW_TIMEOUT_S)
+        self._session = lru_cache(maxsize=1024)(self._open_session)
 
-    def answer(self, command: Command, ticket: int) -> Any:
+    def forward(self, command: Command, ticket: int) -> Any:
         """Execute a command at its actor's new location, and return the response.
 
         Args:
             command: the command as the pool received it. Its method has the form ``method@actor_id``.
             ticket: the number with which the pool rejected the command; 0 if the actor no longer exists.
         Raises:
-            ObjectStopped: the actor no longer exists.
+            ActorStopped: the actor no longer exists.
             AskAgain: the command has waited too long while threads are scarce, so Ray must retry the call.
         """
         if not ticket:
-            raise ObjectStopped
+            raise ActorStopped
         method, _, actor_id = command.method.rpartition("@")
         done_below = max(1, ticket - (command.number - command.done_below))
         session_key = command.session << 64 | int(actor_id, 16)
-        return self._turns.answer(Command(session_key, ticket, done_below, method, command.arguments))
+        return self._reorder_buffer.execute(Command(session_key, ticket, done_below, method, command.arguments))
 
-    def _ask(self, command: Command) -> Any:
+    def _submit(self, command: Command) -> Any:
         with suppress(GetTimeoutError):
             callers, session = self._session(command.session)
             forwarded = Command(session, command.number, command.done_below, command.method, command.arguments)
-            with callers.one() as caller:
-                return caller.client.ask(forwarded, PATIENCE)
+            with callers.borrow() as caller:
+                return caller.client.ask(forwarded, FORWARD_ATTEMPT_TIMEOUT_S)
         raise AskAgain(early=True)
 
-    def _open(self, session_key: int) -> tuple[Callers, int]:
+    def _open_session(self, session_key: int) -> tuple[SessionPool, int]:
         """Return the session pool for an actor's new location, and the id of the forwarding session there.
 
         Args:
@@ -84,11 +84,11 @@ class Forwarder:
         """
         location: bool | str | bytes = ""
         with suppress(NotHere):
-            location = result(self._pool.call(WHERE, pack((f"{session_key % (1 << 64):016x}",)), False))
+            location = result(self._pool.call(LOCATE_MEMBER, pack((f"{session_key % (1 << 64):016x}",)), False))
         if location is False:
-            raise ObjectStopped
+            raise ActorStopped
         if not isinstance(location, bytes):
             raise EnvironmentProblem(f"the actor cannot accept calls: {location}") if location else GetTimeoutError
-        callers: Callers = pickle.loads(location).callers
-        with callers.one() as caller:
-            return callers, caller.client.open(f"{self._birth} {session_key}", PATIENCE)
+        callers: SessionPool = pickle.loads(location).callers
+        with callers.borrow() as caller:
+            return callers, caller.client.open(f"{self._pool_instance_id} {session_key}", FORWARD_ATTEMPT_TIMEOUT_S)

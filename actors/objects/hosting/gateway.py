@@ -5,8 +5,8 @@ restarts it and retries its calls, and the log knows which of them were already 
 survives any failover.
 
 Ray runs the methods in four groups of threads, so that blocked calls cannot starve the others: the default group for
-`Gateway.call`, then `CALLS`, `WAITS` and `OVERVIEW`. The gateway has no lock of its own. Each thread has its own
-`LogClient`, and methods copy ``self._replica`` into a local variable because another thread may clear it.
+`Gateway.call`, then `CALLS_GROUP`, `WAITS_GROUP` and `STATUS_GROUP`. The gateway has no lock of its own. Each thread
+has its own `LogClient`, and methods copy ``self._replica`` into a local variable because another thread may clear it.
 """
 
 from __future__ import annotations
@@ -30,76 +30,86 @@ from ray.util.metrics import Histogram
 
 import rayrdma.version
 from rayrdma.actors.objects.client.blocking import LogClient, result
-from rayrdma.actors.objects.client.session_pool import Callers
-from rayrdma.actors.objects.code.importer import ObjectModules
-from rayrdma.actors.objects.code.upgrade_dry_run import try_upgrade
+from rayrdma.actors.objects.client.session_pool import SessionPool
+from rayrdma.actors.objects.code.importer import BundleImporter
+from rayrdma.actors.objects.code.upgrade_dry_run import dry_run_upgrade
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.hosting.forwarding import Forwarder
-from rayrdma.actors.objects.hosting.reorder_buffer import Turns
+from rayrdma.actors.objects.hosting.reorder_buffer import ReorderBuffer
 from rayrdma.actors.objects.node.dialing import LocalDialer
-from rayrdma.actors.objects.node.errors import MajorityLost, ObjectStopped
+from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
-from rayrdma.actors.objects.node.port_check import closed
+from rayrdma.actors.objects.node.port_check import probe_port
 from rayrdma.actors.objects.node.segments import MachineShares
-from rayrdma.actors.objects.persistence.ownership import expect_stored_here
+from rayrdma.actors.objects.persistence.ownership import check_storage_is_shared
 from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.runner import LocalReplica
-from rayrdma.actors.objects.replica.status import ALL, NO_PART, Failure, ReplicaStatus, Status, local_failures, may_lose
+from rayrdma.actors.objects.replica.status import (
+    ALL_MEMBERS,
+    NOT_PARTICIPATING,
+    Failure,
+    ReplicaStatus,
+    Status,
+    local_failures,
+    tolerated_node_losses,
+)
 from rayrdma.actors.objects.replica.supervisor import RESTART_JOB
-from rayrdma.actors.objects.replica.wal_writer import JOB as STORAGE_JOB
-from rayrdma.actors.objects.replica.watchdog import Watchdog
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
-from rayrdma.actors.process.omega import is_ending
+from rayrdma.actors.objects.replica.wal_writer import WAL_JOB as STORAGE_JOB
+from rayrdma.actors.objects.replica.watchdog import PoolWatchdog
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
+from rayrdma.actors.process.omega import is_process_dead
 from rayrdma.actors.ray_support.head import HeadLost, head
-from rayrdma.actors.ray_support.nodes import actors_of, addresses, draining, this_machine
+from rayrdma.actors.ray_support.nodes import actors_of, addresses, draining, this_node_id
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.entries import Command
-from rayrdma.replication.consensus.interface import OtherCode
+from rayrdma.replication.consensus.interface import CodeUnavailable
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.serde.calls import make_portable
-from rayrdma.transports.service import Serves
+from rayrdma.transports.service import FrameHandler
 from rayrdma.transports.tcp import TcpServer
 from rayrdma.version import FORMAT, VERSION
 
-CALLS, THREADS = "calls", 32
+CALLS_GROUP, THREADS_PER_GROUP = "calls", 32
 """Ray's concurrency group for calls that may wait for other calls, and the number of threads in each blocking group."""
-WAITS = "waits"
+WAITS_GROUP = "waits"
 """Ray's concurrency group for long polls that wait for the actor's state to change."""
-OVERVIEW = "overview"
+STATUS_GROUP = "overview"
 """Ray's concurrency group for `status`. It is separate because gateways query each other and could deadlock."""
-WAITING, TURN = 24, 0.2
+MAX_BLOCKED_CALLS, CALL_OVERFLOW_TIMEOUT_S = 24, 0.2
 """How many calls may wait indefinitely for earlier calls of their session, and how long any further call waits before
 Ray has to retry it.
 """
-ANSWERS = 1.0
+STATUS_RESPONSE_TIMEOUT_S = 1.0
 """How long each of the other Ray actors, and each node's TCP port, has to respond while a status is collected."""
-SHORT_LIFE = 2.0
+CRASH_LOOP_WINDOW_S = 2.0
 """A process that restarts within this time of its previous start may have been killed by a call in the log."""
-ENOUGH, LARGE = 2, 1 << 26
-"""On a single node, only `ENOUGH` replicas hold a state larger than `LARGE`, to save RAM. Ray restarts a lost one."""
+LARGE_STATE_REPLICAS, LARGE_STATE_BYTES = 2, 1 << 26
+"""On a single node, only `LARGE_STATE_REPLICAS` replicas hold a state larger than `LARGE_STATE_BYTES`, to save RAM. Ray
+restarts a lost one.
+"""
 
-BOUNDS = [0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 1.0]
+LATENCY_BUCKETS_S = [0.0001, 0.0002, 0.0005, 0.001, 0.002, 0.005, 0.01, 0.02, 0.05, 0.1, 1.0]
 """The upper bounds of the buckets of the call latency histogram."""
 
-Names: TypeAlias = tuple[str, ...]
+KeywordNames: TypeAlias = tuple[str, ...]
 """The names of a call's keyword arguments, if the arguments are passed separately so that Ray resolves ObjectRefs."""
-_decode_call = msgspec.msgpack.Decoder(tuple[Command | ReadCall, Names]).decode
+_decode_call = msgspec.msgpack.Decoder(tuple[Command | ReadCall, KeywordNames]).decode
 _decode_filled = msgspec.msgpack.Decoder(Command).decode
 _decode_wait = msgspec.msgpack.Decoder(WaitCall).decode
 
 
-method = inspect.unwrap(ray.method)
+ray_method = inspect.unwrap(ray.method)
 """The original ``ray.method``. Under Ray Client, the wrapped decorator rejects some of the options used here."""
 
 
 class Gateway:
-    """The base class of `ObjectManager` and `ReplicaHost`: it serves calls through Ray, and may host a replica.
+    """The base class of `ActorManager` and `ReplicaHost`: it serves calls through Ray, and may host a replica.
 
     Args:
         name: the replicated actor's full name.
@@ -108,27 +118,27 @@ class Gateway:
         directory: starts the background services that find and create other actors.
     """
 
-    def __init__(self, name: str, spec: ObjectSpec, log_directory: LogDirectory, directory: Directory) -> None:
-        self._name, self._spec, self._folder, self._directory = name, spec, log_directory, directory
+    def __init__(self, name: str, spec: ActorSpec, log_directory: LogDirectory, directory: Directory) -> None:
+        self._name, self._spec, self._log_directory, self._directory = name, spec, log_directory, directory
         self._replica: LocalReplica | None = None
-        self._excluded = ""  # why this process can never host a replica; empty if it can
-        self._refusal: EnvironmentProblem | None = None  # the error that lookups get instead of the spec
-        self._seconds = Histogram(
+        self._exclusion_reason = ""  # why this process can never host a replica; empty if it can
+        self._lookup_error: EnvironmentProblem | None = None  # the error that lookups get instead of the spec
+        self._call_latency = Histogram(
             "rayrdma_call_seconds",
             "Time from a call's arrival at the gateway to its response, which follows its commit.",
-            BOUNDS,
+            LATENCY_BUCKETS_S,
             ("object",),
         )
-        self._seconds.set_default_tags({"object": name})
+        self._call_latency.set_default_tags({"object": name})
         self._clients = threading.local()  # one LogClient per thread
-        self._turns = Turns(self._ask_now, WAITING, TURN)
+        self._reorder_buffer = ReorderBuffer(self._execute_now, MAX_BLOCKED_CALLS, CALL_OVERFLOW_TIMEOUT_S)
         self._server: TcpServer | None = None
-        self._watchdog: Watchdog | None = None
+        self._watchdog: PoolWatchdog | None = None
 
-    @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
+    @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def describe(
         self, format: int, with_initial_state: bool = False
-    ) -> tuple[ObjectSpec | EnvironmentProblem | str, str, int]:
+    ) -> tuple[ActorSpec | EnvironmentProblem | str, str, int]:
         """Return the actor's spec, or the error that a lookup should raise, with this gateway's node id and pid.
 
         Args:
@@ -137,28 +147,28 @@ class Gateway:
             with_initial_state: whether the spec should include the actor's initial state, which may be large.
         """
         if format != FORMAT:
-            return f"{VERSION} (format {FORMAT})", this_machine(), os.getpid()
-        if (refusal := self._refuse()) is not None:
-            return refusal, this_machine(), os.getpid()
+            return f"{VERSION} (format {FORMAT})", this_node_id(), os.getpid()
+        if (refusal := self._check_lookup()) is not None:
+            return refusal, this_node_id(), os.getpid()
         replica = self._replica  # read once, because another thread may remove the replica
         current_version = replica.version if replica is not None else b""
         spec = self._spec if with_initial_state else replace(self._spec, first=b"")
         # Once the log has left this node, report no node, so that local callers prefer another gateway.
-        node = "" if self._folder.vacated else this_machine()
+        node = "" if self._log_directory.vacated else this_node_id()
         return spec.upgraded(current_version), node, os.getpid()
 
-    def _refuse(self) -> EnvironmentProblem | None:
+    def _check_lookup(self) -> EnvironmentProblem | None:
         """Return the error that a lookup should get instead of the actor's spec, or None if the actor is usable."""
-        return self._refusal or (ObjectStopped() if self._has_lost_memories() else None)
+        return self._lookup_error or (ActorStopped() if self._has_lost_memories() else None)
 
     def _has_lost_memories(self) -> bool:
         """Return whether this is a single-node actor whose shared-memory directory, and so its log, was removed."""
-        return len(self._spec.machines) == 1 and self._folder.removed
+        return len(self._spec.machines) == 1 and self._log_directory.removed
 
-    @method(concurrency_group=OVERVIEW)  # type: ignore[untyped-decorator]
+    @ray_method(concurrency_group=STATUS_GROUP)  # type: ignore[untyped-decorator]
     def shares(self) -> MachineShares:
         """Return which node hosts which part of the log, with TCP addresses for remote callers."""
-        log_directory = self._folder.reload()
+        log_directory = self._log_directory.reload()
         log_directory.check_available()
         if not log_directory.segments.single_node:
             return log_directory.segments.shares
@@ -167,7 +177,7 @@ class Gateway:
             self._server = TcpServer(
                 endpoint,
                 lambda process: secret,
-                no_memory,
+                reject_memory_access,
                 log_directory.membership.live_socket_path,
                 # Read the actor id on each report, because a restore changes it.
                 report=lambda job, error: background_failures.update(self._spec.origin, job, error),
@@ -175,10 +185,10 @@ class Gateway:
             self._address = f"{self._server.address}|{secret}"
         return (msgspec.structs.replace(log_directory.segments.shares[0], address=self._address),)
 
-    @method(concurrency_group=CALLS, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
+    @ray_method(concurrency_group=CALLS_GROUP, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
     def open(self, nonce: str) -> int:
         """Open a client session and return its id. Repeating the call with the same nonce returns the same session."""
-        with self._moving():
+        with self._retry_on_node_loss():
             return self._client().open(nonce)
 
     def call(self, call: bytes) -> Any:
@@ -190,16 +200,16 @@ class Gateway:
         request, _ = _decode_call(call)
         start = time.perf_counter()
         # On several nodes the leader may be remote and may not have received the command, so skip the local replica.
-        try_local = self._folder.segments.single_node or isinstance(request, ReadCall)
+        try_local = self._log_directory.segments.single_node or isinstance(request, ReadCall)
         replica = self._replica
         response = replica.calls.read(request) if replica is not None and try_local else None
         if response is None:
-            response = self._client().ask(request, turn=math.inf)
-        self._seconds.observe(time.perf_counter() - start)
-        return _result(response)
+            response = self._client().ask(request, reorder_timeout=math.inf)
+        self._call_latency.observe(time.perf_counter() - start)
+        return _portable_result(response)
 
     # AskAgain makes Ray retry a call that arrived too early, which frees a thread for the call that must precede it.
-    @method(concurrency_group=CALLS, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
+    @ray_method(concurrency_group=CALLS_GROUP, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
     def call_in_turn(self, call: bytes, *args: Any) -> Any:
         """Return the result of an encoded `Command` or `ReadCall` that may have arrived before earlier calls.
 
@@ -215,129 +225,133 @@ class Gateway:
             arguments = self._spec.pack(args[:positional_count], dict(zip(names, args[positional_count:], strict=True)))
             request = msgspec.structs.replace(request, arguments=arguments)
         start = time.perf_counter()
-        response = self._turns.answer(request) if isinstance(request, Command) else self._ask_now(request)
-        self._seconds.observe(time.perf_counter() - start)
+        response = self._reorder_buffer.execute(request) if isinstance(request, Command) else self._execute_now(request)
+        self._call_latency.observe(time.perf_counter() - start)
         try:
-            return _result(response)
+            return _portable_result(response)
         except NotHere as moved:
             if not (isinstance(request, Command) and "@" in request.method):
                 raise
             ticket = moved.ticket
-        return _result(self._forwarder.answer(request, ticket))
+        return _portable_result(self._forwarder.forward(request, ticket))
 
     @cached_property
     def _forwarder(self) -> Forwarder:
-        return Forwarder(Callers(self._name, LocalDialer(self._folder)), self._spec.birth)
+        return Forwarder(SessionPool(self._name, LocalDialer(self._log_directory)), self._spec.birth)
 
-    def _ask_now(self, request: Command | ReadCall) -> Any:
-        with self._moving():
+    def _execute_now(self, request: Command | ReadCall) -> Any:
+        with self._retry_on_node_loss():
             replica = self._replica
-            response = replica.calls.ask(request) if replica is not None else None
+            response = replica.calls.try_execute(request) if replica is not None else None
             return self._client().ask(request) if response is None or isinstance(response, AskAgain) else response
 
-    @method(concurrency_group=WAITS, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
+    @ray_method(concurrency_group=WAITS_GROUP, retry_exceptions=[AskAgain])  # type: ignore[untyped-decorator]
     def wait(self, call: bytes) -> bytes | None:
         """Return the response to an encoded `WaitCall` once it changes, or None if the long poll times out first."""
-        with self._moving():
+        with self._retry_on_node_loss():
             return self._client().ask(_decode_wait(call))  # type: ignore[no-any-return]
 
-    @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
+    @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def fill(self, command: bytes) -> None:
         """Turn an encoded `Command` and its session's earlier ones into no-ops if missing, so later ones can run."""
         self._client().fill(_decode_filled(command))
 
-    def _may_hold(self) -> bool:
+    def _may_start_replica(self) -> bool:
         """Record this start, and return whether a replica may start now. Return False in what may be a crash loop.
 
         A call that kills the process which executes it does so again after each restart. Delaying the replica leaves a
         few seconds between crashes in which a user can inspect or stop the actor.
         """
         # The marker uses the Ray actor's id, because looking up its name would cost a request to Ray's head.
-        marker = self._folder.path / f"born-{ray.get_runtime_context().get_actor_id()}"
-        restarted_quickly = marker.exists() and -1 < time.time() - marker.stat().st_mtime < SHORT_LIFE
+        marker = self._log_directory.path / f"born-{ray.get_runtime_context().get_actor_id()}"
+        restarted_quickly = marker.exists() and -1 < time.time() - marker.stat().st_mtime < CRASH_LOOP_WINDOW_S
         marker.touch()
         return not restarted_quickly
 
-    def _hold(self, claim_id: Callable[[], ReplicaId]) -> None:
+    def _start_replica(self, claim_id: Callable[[], ReplicaId]) -> None:
         """Start a replica in this process. If this node cannot load the actor's class, record the reason instead."""
         # On several nodes, the pool's watchdog runs in each node's memory actor instead.
-        if self._spec.is_pool and self._folder.segments.single_node:
-            self._watchdog = self._watchdog or Watchdog(self._folder.path, actor_id=self._spec.origin)
+        if self._spec.is_pool and self._log_directory.segments.single_node:
+            self._watchdog = self._watchdog or PoolWatchdog(self._log_directory.path, actor_id=self._spec.origin)
         try:
             if self._spec.storage is not None and len(self._spec.machines) > 1:
-                expect_stored_here(self._spec.storage)
+                check_storage_is_shared(self._spec.storage)
             self._replica = LocalReplica(
-                self._folder, self._spec, claim_id, modules=ObjectModules(), directory=self._directory
+                self._log_directory, self._spec, claim_id, modules=BundleImporter(), directory=self._directory
             )
-        except OtherCode as error:
-            self._excluded = str(error)
+        except CodeUnavailable as error:
+            self._exclusion_reason = str(error)
             background_failures.report(self._spec.origin, "class loading", error)
 
-    @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
+    @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def snapshot(self) -> bytes | None:
         """Return a snapshot of the local replica's current state, or None if this gateway hosts no replica."""
         replica = self._replica
         return None if replica is None else replica.snapshot()
 
-    @method(concurrency_group=CALLS, max_task_retries=0)  # type: ignore[untyped-decorator]
+    @ray_method(concurrency_group=CALLS_GROUP, max_task_retries=0)  # type: ignore[untyped-decorator]
     def checkpoint(self) -> None:
         """Write a snapshot to storage now if the local replica is the leader; otherwise do nothing."""
         if (replica := self._replica) is not None:
             replica.checkpoint()
 
-    @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
+    @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def try_upgrade(self, version: bytes, state: bytes, timeout: float) -> int | bytes | str:
         """Dry-run an upgrade of a snapshot on this node. Return the new state's digest, an exception or a reason.
 
         ``code/upgrade_dry_run.py`` defines the arguments and the result.
         """
-        return try_upgrade(self._spec.code, version, state, timeout)
+        return dry_run_upgrade(self._spec.code, version, state, timeout)
 
-    @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
+    @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def versions(self) -> tuple[int, str, str]:
         """Return this process's pid, the rayrdma version that it runs, and the version now installed on its node."""
         return os.getpid(), VERSION, runpy.run_path(rayrdma.version.__file__)["VERSION"]
 
-    @method(concurrency_group=CALLS, max_task_retries=0)  # type: ignore[untyped-decorator]
+    @ray_method(concurrency_group=CALLS_GROUP, max_task_retries=0)  # type: ignore[untyped-decorator]
     def replicas(self, members: str = "") -> list[ReplicaStatus]:
         """Return the local replica's status as a list of one, or an empty list if no replica is meant to run here.
 
-        If the replica cannot start, the entry has the process id `NO_PART` and gives the cause.
+        If the replica cannot start, the entry has the process id `NOT_PARTICIPATING` and gives the cause.
 
         Args:
-            members: which of a pool's members to include: an actor id, `ALL`, or empty for none.
+            members: which of a pool's members to include: an actor id, `ALL_MEMBERS`, or empty for none.
         """
-        if self._excluded:
-            return [ReplicaStatus(NO_PART, os.getpid(), False, 0, 0.0, (), self._excluded)]
+        if self._exclusion_reason:
+            return [ReplicaStatus(NOT_PARTICIPATING, os.getpid(), False, 0, 0.0, (), self._exclusion_reason)]
         replica = self._replica
         if replica is None and (cause := background_failures.failures(self._spec.origin).get(RESTART_JOB)):
-            return [ReplicaStatus(NO_PART, os.getpid(), False, 0, 0.0, (), cause, restarting=True)]
+            return [ReplicaStatus(NOT_PARTICIPATING, os.getpid(), False, 0, 0.0, (), cause, restarting=True)]
         return [] if replica is None else [replica.reporter.status(members)]
 
-    @method(concurrency_group=CALLS, max_task_retries=0)  # type: ignore[untyped-decorator]
+    @ray_method(concurrency_group=CALLS_GROUP, max_task_retries=0)  # type: ignore[untyped-decorator]
     def failures(self) -> list[Failure]:
         """Return the background jobs that are failing in this process."""
         replica = self._replica
         return local_failures(self._spec.origin) + ([] if replica is None else replica.reporter.member_failures())
 
-    @method(concurrency_group=OVERVIEW)  # type: ignore[untyped-decorator]
+    @ray_method(concurrency_group=STATUS_GROUP)  # type: ignore[untyped-decorator]
     def status(self, members: str = "") -> Status:
         """Return the actor's status, collected from those of its Ray actors that respond in time.
 
         Args:
-            members: which of a pool's members to include: an actor id, `ALL`, or empty for none.
+            members: which of a pool's members to include: an actor id, `ALL_MEMBERS`, or empty for none.
         """
-        log_directory, node_addresses = self._folder.reload(), addresses()
-        responses = self._ask_all(members)
+        log_directory, node_addresses = self._log_directory.reload(), addresses()
+        responses = self._query_replicas(members)
         replicas = [replica for reported in responses.values() for replica in reported or ()]
         pids = {log_directory.membership.pid(process) or 0 for process in log_directory.membership.registered()}
         pids -= {replica.pid for replica in replicas}
-        joined = tuple(sorted(pid for pid in pids if not is_ending(pid)))
+        joined = tuple(sorted(pid for pid in pids if not is_process_dead(pid)))
         reachable_memories = [
-            len(share.memories) for share in log_directory.segments.shares if not closed(share, ANSWERS)
+            len(share.memories)
+            for share in log_directory.segments.shares
+            if not probe_port(share, STATUS_RESPONSE_TIMEOUT_S)
         ]
         usable_nodes = {share.machine for share in log_directory.segments.shares} & node_addresses.keys() - draining()
-        all_hosting = None not in responses.values() and all(replica.process != NO_PART for replica in replicas)
+        all_hosting = None not in responses.values() and all(
+            replica.process != NOT_PARTICIPATING for replica in replicas
+        )
         has_leader = not self._spec.replicas or bool(joined) or any(replica.leads for replica in replicas)
         failures = self._collect_failures({actor for actor, reported in responses.items() if reported is not None})
         return Status(
@@ -354,14 +368,14 @@ class Gateway:
             },
             joined=joined,
             leaders=max((replica.leaders for replica in replicas), key=lambda leaders: leaders[-1:], default=()),
-            storage="" if self._spec.storage is None else self._spec.storage.where,
+            storage="" if self._spec.storage is None else self._spec.storage.display_path,
             moved=self._spec.moved,
-            may_lose=may_lose(reachable_memories, self._spec.memories),
-            lacks=self._lacks(len(usable_nodes)),
+            may_lose=tolerated_node_losses(reachable_memories, self._spec.memories),
+            lacks=self._describe_missing_nodes(len(usable_nodes)),
             whole=all_hosting
             and has_leader
             and len(reachable_memories) == len(usable_nodes) == len(self._spec.machines)
-            and self._are_enough(replicas, log_directory)
+            and self._has_enough_replicas(replicas, log_directory)
             and not any(failure.job == STORAGE_JOB for failure in failures),
             failures=failures,
         )
@@ -371,72 +385,74 @@ class Gateway:
         actors = [gateway for name, gateway in gateways_of(self._name).items() if name in responsive]
         if len(self._spec.machines) > 1:  # on several nodes, memory actors run the TCP servers and a pool's watchdogs
             actors += actors_of(self._name, r"/memory-\d+").values()
-        return failures_in(actors)
+        return collect_failures(actors)
 
-    def _lacks(self, usable_nodes: int) -> str:
+    def _describe_missing_nodes(self, usable_nodes: int) -> str:
         """Describe the nodes that the actor still needs, given how many usable ones it has. Empty if it needs none."""
         missing = len(self._spec.machines) - usable_nodes
         if not missing:
             return ""
-        if self._folder.segments.single_node or not self._spec.replicas:
+        if self._log_directory.segments.single_node or not self._spec.replicas:
             return "a node that is not lost or draining, but this actor cannot move to another node"
         needs = self._spec.needs.words
         return f"{missing} more node{'s' * (missing > 1)}{needs and f' with {needs}'} and enough free shared memory"
 
-    def _are_enough(self, replicas: list[ReplicaStatus], log_directory: LogDirectory) -> bool:
+    def _has_enough_replicas(self, replicas: list[ReplicaStatus], log_directory: LogDirectory) -> bool:
         """Return whether the actor has enough replicas, on enough different nodes. A large state needs fewer."""
         shares = log_directory.segments.shares
         nodes_with_replica = sum(any(replica.process in range(*share.ids) for replica in replicas) for share in shares)
         if nodes_with_replica < min(self._spec.replicas, len(shares)):
             return False
-        large = self._folder.segments.single_node and any(replica.size > LARGE // 2 for replica in replicas)
-        return len(replicas) >= (min(ENOUGH, self._spec.replicas) if large else self._spec.replicas)
+        large = self._log_directory.segments.single_node and any(
+            replica.size > LARGE_STATE_BYTES // 2 for replica in replicas
+        )
+        return len(replicas) >= (min(LARGE_STATE_REPLICAS, self._spec.replicas) if large else self._spec.replicas)
 
-    def _ask_all(self, members: str = "") -> dict[str, list[ReplicaStatus] | None]:
+    def _query_replicas(self, members: str = "") -> dict[str, list[ReplicaStatus] | None]:
         """Return each gateway's result of `replicas`, by Ray actor name. None means that it did not respond in time."""
         calls = {actor: gateway.replicas.remote(members) for actor, gateway in gateways_of(self._name).items()}
         ray.wait(
             list(calls.values()),
             num_returns=len(calls),
-            timeout=ANSWERS * (5 if members == ALL and self._spec.is_pool else 1),
+            timeout=STATUS_RESPONSE_TIMEOUT_S * (5 if members == ALL_MEMBERS and self._spec.is_pool else 1),
         )
-        return {actor: _response(call) for actor, call in calls.items()}
+        return {actor: _response_if_ready(call) for actor, call in calls.items()}
 
-    @method(concurrency_group=OVERVIEW)  # type: ignore[untyped-decorator]
+    @ray_method(concurrency_group=STATUS_GROUP)  # type: ignore[untyped-decorator]
     def expect_replica(self) -> None:
         """Raise if a waiting call can never get a response.
 
         Raises:
-            OtherCode: no replica is left, and no gateway can load the actor's class to start one.
+            CodeUnavailable: no replica is left, and no gateway can load the actor's class to start one.
             HeadLost: Ray's head node is lost.
         """
         if not head().check():
             return
         # A user's process that has joined the actor also hosts a replica, and can serve the call.
-        if not self._excluded or list(self._folder.membership.alive()):
+        if not self._exclusion_reason or list(self._log_directory.membership.alive()):
             return
         if all(
-            reported and reported[0].process == NO_PART and not reported[0].restarting
-            for reported in self._ask_all().values()
+            reported and reported[0].process == NOT_PARTICIPATING and not reported[0].restarting
+            for reported in self._query_replicas().values()
         ):
-            raise OtherCode(self._excluded)
+            raise CodeUnavailable(self._exclusion_reason)
 
     @contextlib.contextmanager
-    def _moving(self) -> Iterator[None]:
+    def _retry_on_node_loss(self) -> Iterator[None]:
         """Turn errors that a node's loss may cause into AskAgain, so that Ray retries the call on the next node."""
         try:
             yield
-        except (MajorityLost, OtherCode, HeadLost):
+        except (MajorityLost, CodeUnavailable, HeadLost):
             raise
         except EnvironmentProblem:
-            if self._folder.segments.single_node:
+            if self._log_directory.segments.single_node:
                 raise
             raise AskAgain from None
 
     def _client(self) -> LogClient:
         if not hasattr(self._clients, "mine"):
             self._clients.mine = LogClient(
-                LocalDialer(self._folder),
+                LocalDialer(self._log_directory),
                 lambda: replica.leader if (replica := self._replica) else None,
                 self.expect_replica,
             )
@@ -444,7 +460,7 @@ class Gateway:
         return client
 
 
-def _result(response: Any) -> Any:
+def _portable_result(response: Any) -> Any:
     """Return what the method returned, or raise its exception in a form that Ray can send to the caller."""
     try:
         return result(response)
@@ -453,25 +469,25 @@ def _result(response: Any) -> Any:
         raise
 
 
-def no_memory(part: int, process: int) -> Serves:
+def reject_memory_access(part: int, process: int) -> FrameHandler:
     """Raise LookupError, because the TCP server of a single-node actor relays calls but serves no memories."""
     raise LookupError(part)
 
 
 def gateways_of(name: str) -> dict[str, Any]:
     """Return the Ray actors that accept a replicated actor's calls, by Ray actor name, with the manager first."""
-    forks.expect_ray()
+    forks.require_ray()
     return actors_of(name, r"(/replica-\d+)?")
 
 
-def failures_in(actors: Iterable[Any]) -> tuple[Failure, ...]:
+def collect_failures(actors: Iterable[Any]) -> tuple[Failure, ...]:
     """Return the background jobs that are failing in these Ray actors, skipping those that do not respond."""
     calls = [actor.failures.options(max_task_retries=0).remote() for actor in actors]
-    ray.wait(calls, num_returns=len(calls), timeout=ANSWERS)
-    return tuple(failure for call in calls for failure in _response(call) or ())
+    ray.wait(calls, num_returns=len(calls), timeout=STATUS_RESPONSE_TIMEOUT_S)
+    return tuple(failure for call in calls for failure in _response_if_ready(call) or ())
 
 
-def _response(call: ray.ObjectRef) -> list[Any] | None:
+def _response_if_ready(call: ray.ObjectRef) -> list[Any] | None:
     """Return a Ray actor's response, or None if there is none, as while the actor restarts."""
     try:
         return ray.get(call, timeout=0)  # type: ignore[no-any-return]
@@ -479,12 +495,12 @@ def _response(call: ray.ObjectRef) -> list[Any] | None:
         return None
 
 
-TAKES_CALLS: dict[str, Any] = {
+GATEWAY_RAY_OPTIONS: dict[str, Any] = {
     "num_cpus": 0,
     "enable_task_events": False,  # task events cost time, and would show every method under the name "call"
     "max_restarts": -1,
     "max_task_retries": -1,
-    "concurrency_groups": {CALLS: THREADS, WAITS: THREADS, OVERVIEW: 1},
+    "concurrency_groups": {CALLS_GROUP: THREADS_PER_GROUP, WAITS_GROUP: THREADS_PER_GROUP, STATUS_GROUP: 1},
     # The log orders the calls. Ray's own ordering would stall for 30 s whenever a call is cancelled.
     "allow_out_of_order_execution": True,
 }

@@ -1,12 +1,12 @@
 """The manager: the Ray actor that holds a replicated actor's name, and creates, repairs and stops its other parts.
 
 Creating an actor with `Inventory.remote()` takes these steps:
-1. `ReplicatedClass` builds the initial state and describes the actor in an `ObjectSpec`.
-2. `make` starts an `ObjectManager` under the actor's name. A concurrent creator gets the existing one.
+1. `ReplicatedClass` builds the initial state and describes the actor in an `ActorSpec`.
+2. `make` starts an `ActorManager` under the actor's name. A concurrent creator gets the existing one.
 3. The manager creates the memories, which are the log's copies: in a local `LogDirectory`, or on several nodes through
    a `MemoryPlacement`.
 4. The manager starts the other replicas (`ReplicaHost`), and hosts the first leader itself.
-5. `make` fetches the spec from the gateways and returns an `ObjectInfo`, which the caller's `Handle` wraps.
+5. `make` fetches the spec from the gateways and returns an `ActorRef`, which the caller's `Handle` wraps.
 
 Besides the threads of its `Gateway` and its replica, the manager runs one daemon thread each for health checks, node
 replacement (on several nodes), the ttl (if set) and the pool controller (for a pool). Temporary threads retry a failed
@@ -28,32 +28,38 @@ import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.hosting.activity import News
-from rayrdma.actors.objects.hosting.gateway import ENOUGH, LARGE, TAKES_CALLS, Gateway, gateways_of
-from rayrdma.actors.objects.hosting.placement import MemoryPlacement, end
-from rayrdma.actors.objects.hosting.replica_actor import give_back_memory, make_replicas, replica_places
-from rayrdma.actors.objects.hosting.spec_store import SpecKey, drop, take_out
-from rayrdma.actors.objects.hosting.ttl import end_after_ttl
-from rayrdma.actors.objects.node.errors import MajorityLost, ObjectStopped, SharedMemoryFull, explain_full_shared_memory
+from rayrdma.actors.objects.hosting.activity import ActivityMonitor
+from rayrdma.actors.objects.hosting.gateway import (
+    GATEWAY_RAY_OPTIONS,
+    LARGE_STATE_BYTES,
+    LARGE_STATE_REPLICAS,
+    Gateway,
+    gateways_of,
+)
+from rayrdma.actors.objects.hosting.placement import MemoryPlacement, stop_helper_actors
+from rayrdma.actors.objects.hosting.replica_actor import assign_replicas, release_free_heap, start_replica_actors
+from rayrdma.actors.objects.hosting.spec_store import SpecKey, delete_spec, load_spec
+from rayrdma.actors.objects.hosting.ttl import stop_after_ttl
+from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost, SharedMemoryFull, explain_full_shared_memory
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
-from rayrdma.actors.objects.persistence.ownership import begin_epoch, end_epoch, show_life
-from rayrdma.actors.objects.persistence.storage_config import note_taken
+from rayrdma.actors.objects.persistence.ownership import begin_epoch, end_epoch, write_first_heartbeat
+from rayrdma.actors.objects.persistence.storage_config import publish_takeover
 from rayrdma.actors.objects.replica.directory_protocol import Directory
-from rayrdma.actors.objects.replica.status import NO_PART, Metrics, Status
+from rayrdma.actors.objects.replica.status import NOT_PARTICIPATING, Status, StatusMetrics
 from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
-from rayrdma.actors.objects.spec.actor_spec import NotRestored, ObjectSpec, Unavailable
-from rayrdma.actors.process.omega import is_ending
-from rayrdma.actors.ray_support.nodes import NAMESPACE, addresses, draining, raylet, this_machine, was_here
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, ManagerUnavailable, NotRestored
+from rayrdma.actors.process.omega import is_process_dead
+from rayrdma.actors.ray_support.nodes import NAMESPACE, addresses, draining, raylet, this_node_id, was_restarted
 from rayrdma.actors.ray_support.ray_private import pickle_by_name
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.quorums import majority
 from rayrdma.replication.consensus.entries import MemorySet
 from rayrdma.transports.shm import NoRoom
 
-TENDED, SELDOM = 5.0, 30.0
+HEALTH_CHECK_INTERVAL_S, IDLE_HEALTH_CHECK_INTERVAL_S = 5.0, 30.0
 """The interval between health checks, and the longer one that applies while the actor is healthy and idle."""
-GLANCE = 0.5
+SIZE_CHECK_INTERVAL_S = 0.5
 """The interval between checks of the state's size. It is short because a state may grow by 100 MB a second."""
 REFUSAL_LINGER_S = 5.0
 """How long a manager that could not create its actor keeps the name after it has reported the error."""
@@ -62,21 +68,23 @@ MANAGER_RESTART_JOB = "manager restart"
 logger = logging.getLogger(__name__)
 
 
-class ObjectManager(Gateway):
+class ActorManager(Gateway):
     """The implementation of the Ray actor `ObjectManagerActor`. After a restart by Ray, it reuses whatever exists.
 
     Args:
         name: the replicated actor's full name.
-        spec_or_key: the actor's spec as `hand_in` returned it.
+        spec_or_key: the actor's spec as `store_spec` returned it.
         directory: starts the background services that find and create other actors.
     """
 
-    def __init__(self, name: str, spec_or_key: ObjectSpec | SpecKey, directory: Directory) -> None:
-        spec = take_out(spec_or_key)
-        super().__init__(name, spec, LogDirectory(spec.folder(name, this_machine())), directory)
-        self._restarted, self._has_epoch = was_here(), False
-        self._stopped, self._joins = threading.Event(), threading.Lock()
-        self._prepared: set[str] = set()  # the nodes on which installing the actor's runtime_env has been requested
+    def __init__(self, name: str, spec_or_key: ActorSpec | SpecKey, directory: Directory) -> None:
+        spec = load_spec(spec_or_key)
+        super().__init__(name, spec, LogDirectory(spec.shared_memory_name(name, this_node_id())), directory)
+        self._restarted, self._has_epoch = was_restarted(), False
+        self._stopped, self._replica_lock = threading.Event(), threading.Lock()
+        self._prepared_nodes: set[str] = (
+            set()
+        )  # the nodes on which installing the actor's runtime_env has been requested
         if not self._restarted:
             self._create()
         # Retry on a thread, because Ray never restarts a Ray actor whose constructor raised.
@@ -94,50 +102,54 @@ class ObjectManager(Gateway):
                 self._open_storage()
         except (RayrdmaError, OSError) as error:
             names_actor = isinstance(error, RayrdmaError) and not isinstance(error, SharedMemoryFull)
-            self._refusal = NotRestored(str(error) if names_actor else f"{self._name!r} cannot be restored: {error}")
+            self._lookup_error = NotRestored(
+                str(error) if names_actor else f"{self._name!r} cannot be restored: {error}"
+            )
             return
         try:
             with explain_full_shared_memory():
-                self._make_memories()
-                self._fill()
-                self._join()
+                self._create_memories()
+                self._start_replica_actors()
+                self._start_own_replica()
         except SharedMemoryFull as error:
             cause = error.__cause__
-            self._refusal = NotRestored(
+            self._lookup_error = NotRestored(
                 f"{self._name!r} has no room on {cause.host}: {cause.lack}, or request less memory or other nodes"
                 if isinstance(cause, NoRoom)
                 else f"{self._name!r} has no room: {error}"
             )
-            self._folder.remove()
+            self._log_directory.remove()
             return
-        self._supervise()
+        self._start_background_jobs()
 
     def _try_restart(self) -> bool:
         """Resume managing the actor after Ray has restarted this process. Return False if this must be retried."""
         try:
             with explain_full_shared_memory():
                 self._open_storage()
-                self._make_memories()
-            self._fill()
+                self._create_memories()
+            self._start_replica_actors()
         except MajorityLost:
-            self._refusal = ObjectStopped()
-            _spawn("shutdown", self._release)
+            self._lookup_error = ActorStopped()
+            _spawn("shutdown", self._release_lost_actor)
             return True
         except Exception as error:
             background_failures.report(self._spec.origin, MANAGER_RESTART_JOB, error)
             cause = background_failures.describe(error)
-            self._refusal = Unavailable(f"the manager of {self._name!r} cannot restart yet, and keeps trying: {cause}")
+            self._lookup_error = ManagerUnavailable(
+                f"the manager of {self._name!r} cannot restart yet, and keeps trying: {cause}"
+            )
             return False
         background_failures.resolve(self._spec.origin, MANAGER_RESTART_JOB)
-        self._try_join()
-        self._supervise()
-        self._refusal = None
+        self._try_start_own_replica()
+        self._start_background_jobs()
+        self._lookup_error = None
         return True
 
     def _retry_restart(self) -> None:
         while not self._stopped.is_set():
             if self._is_lost():
-                return self._release()
+                return self._release_lost_actor()
             if self._stopped.wait(RESTART_DELAY_S) or self._try_restart():
                 return None
 
@@ -148,29 +160,33 @@ class ObjectManager(Gateway):
         """
         spec = self._spec
         if spec.storage is not None and not self._has_epoch:
-            reopen = self._restarted and (len(spec.machines) > 1 or self._folder.segments.has_active_set)
+            reopen = self._restarted and (len(spec.machines) > 1 or self._log_directory.segments.has_active_set)
             self._spec, self._has_epoch = begin_epoch(spec, spec.storage, reopen), True
             background_failures.forget(spec.origin)  # from here on, a restored actor reports under its stored actor id
             if not self._restarted:
-                show_life(self._spec)
+                write_first_heartbeat(self._spec)
 
-    def _supervise(self) -> None:
+    def _start_background_jobs(self) -> None:
         """Start the background threads that monitor and repair the actor."""
-        self._filled = self._folder.segments.active_set  # the latest memory set whose nodes have been given replicas
-        _spawn("health check", self._tend)
+        self._staffed_memories = (
+            self._log_directory.segments.active_set
+        )  # the latest memory set whose nodes have been given replicas
+        _spawn("health check", self._health_check_loop)
         if self._placement is not None:
-            _spawn("placement", partial(self._keep_placed, self._placement))
+            _spawn("placement", partial(self._placement_loop, self._placement))
         if self._spec.ttl:
-            _spawn("ttl", partial(end_after_ttl, self._spec, self._client, self._stopped, self._end))
+            _spawn("ttl", partial(stop_after_ttl, self._spec, self._client, self._stopped, self._stop_and_exit))
         if self._spec.is_pool:
-            directory_name = self._folder.path.name
-            self._directory.start_pool_controller(self._name, self._spec, directory_name, self._end, self._news().any)
+            directory_name = self._log_directory.path.name
+            self._directory.start_pool_controller(
+                self._name, self._spec, directory_name, self._stop_and_exit, self._activity_monitor().is_active
+            )
 
-    def _refuse(self) -> EnvironmentProblem | None:
+    def _check_lookup(self) -> EnvironmentProblem | None:
         # The creator normally kills this process; the timer covers a creator that has died.
-        if isinstance(self._refusal, NotRestored):
+        if isinstance(self._lookup_error, NotRestored):
             threading.Timer(REFUSAL_LINGER_S, self._exit).start()
-        return super()._refuse()
+        return super()._check_lookup()
 
     @contextlib.contextmanager
     def _attempt(self, job: str) -> Iterator[None]:
@@ -179,63 +195,66 @@ class ObjectManager(Gateway):
             try:
                 yield
             except Exception as error:
-                # A removed shared-memory directory is no failure of this job: `_rest` and `_mend` handle it.
-                is_removed = isinstance(error, FileNotFoundError) and self._folder.removed
+                # A removed shared-memory directory is no failure of this job: `_wait_for_next_check` and
+                # `_repair_placement` handle it.
+                is_removed = isinstance(error, FileNotFoundError) and self._log_directory.removed
                 if not (self._stopped.is_set() or is_removed or _is_orphaned()):
                     raise
 
-    def _make_memories(self) -> None:
+    def _create_memories(self) -> None:
         """Create the log's memories, on this node or on several, unless they already exist."""
-        name, spec, log_directory = self._name, self._spec, self._folder
+        name, spec, log_directory = self._name, self._spec, self._log_directory
         self._placement = MemoryPlacement(name, spec) if len(spec.machines) > 1 else None
         if self._placement is None and self._restarted:
             # Raise if the memories are lost, because recreating them empty would silently lose the state.
             log_directory.check_available()
         log_directory.create(spec.shape, spec.processes, owner_pid=raylet())
         if self._placement is not None:
-            self._follow(self._placement)
+            self._record_placement(self._placement)
         elif not log_directory.segments.has_active_set:
             memories = tuple(range(spec.memories))
-            share = MachineShare(this_machine(), 0, memories, (0, spec.processes), "")
+            share = MachineShare(this_node_id(), 0, memories, (0, spec.processes), "")
             log_directory.add_memory_set((share,), share, spec.regions)
             log_directory.segments.activate(MemorySet(0, memories))
-        give_back_memory()
+        release_free_heap()
 
-    def _follow(self, placement: MemoryPlacement) -> None:
+    def _record_placement(self, placement: MemoryPlacement) -> None:
         """Record the log's placement in the local shared-memory directory, even if this node hosts no memories."""
-        self._folder.add_memory_set(placement.shares, None)
-        self._folder.segments.activate(placement.memories)
-        self._folder = self._folder.reload()
+        self._log_directory.add_memory_set(placement.shares, None)
+        self._log_directory.segments.activate(placement.memories)
+        self._log_directory = self._log_directory.reload()
 
-    def _join(self) -> None:
+    def _start_own_replica(self) -> None:
         """Start the manager's replica as the preferred leader, if it is missing and this node hosts the log."""
-        with self._joins:
-            log_directory, spec = self._folder, self._spec
+        with self._replica_lock:
+            log_directory, spec = self._log_directory, self._spec
             if (
                 self._replica is None
-                and not self._excluded
+                and not self._exclusion_reason
                 and spec.replicas
                 and log_directory.membership.ids
-                and self._may_hold()
+                and self._may_start_replica()
             ):
-                self._hold(partial(log_directory.membership.claim_id, leads=True))
+                self._start_replica(partial(log_directory.membership.claim_id, leads=True))
 
-    def _fill(self) -> None:
+    def _start_replica_actors(self) -> None:
         """Start replica actors on the usable nodes that host the log's memories, so each node has a local gateway."""
         usable_nodes = addresses().keys() - draining()
-        nodes = {share.host: share.machine for share in self._folder.segments.shares if share.machine in usable_nodes}
-        self._places = replica_places(self._name, self._spec, nodes, this_machine())
-        make_replicas(self._name, self._places, self._directory)
+        nodes = {
+            share.host: share.machine for share in self._log_directory.segments.shares if share.machine in usable_nodes
+        }
+        self._replica_assignment = assign_replicas(self._name, self._spec, nodes, this_node_id())
+        start_replica_actors(self._name, self._replica_assignment, self._directory)
 
-    def _tend(self) -> None:
+    def _health_check_loop(self) -> None:
         """Until the actor stops, check its health every few seconds, adjust its replicas and export its metrics."""
-        metrics, activity = Metrics(), self._news()
+        metrics, activity = StatusMetrics(), self._activity_monitor()
         status, next_status = None, 0.0
-        while not self._rest():
-            self._try_join()
+        while not self._wait_for_next_check():
+            self._try_start_own_replica()
             with self._attempt("health check"):
                 if (
-                    activity.any()
+                    activity.is_active()
                     or not status
                     or not status.whole
                     or status.failures
@@ -244,151 +263,160 @@ class ObjectManager(Gateway):
                     next_status = 0.0  # if this check fails, the next round repeats it
                     status = self.status()
                     if self._placement is None:
-                        self._spare(status)
+                        self._scale_replicas_to_state(status)
                     else:
-                        self._level(status)
-                    next_status = time.monotonic() + SELDOM
+                        self._rebalance_replicas(status)
+                    next_status = time.monotonic() + IDLE_HEALTH_CHECK_INTERVAL_S
             if status is not None:
                 with self._attempt("metrics export"):
                     # Export even an unchanged status, because Ray may drop a gauge that is not set.
-                    metrics.take(status)
+                    metrics.update(status)
 
-    def _try_join(self) -> None:
+    def _try_start_own_replica(self) -> None:
         # An existing replica restarts itself, and reports its failures under the same job name.
         if self._replica is None:
             with self._attempt(RESTART_JOB), explain_full_shared_memory():
-                self._join()
+                self._start_own_replica()
 
-    def _news(self) -> News:
-        return News(lambda: None if (replica := self._replica) is None else replica.news)
+    def _activity_monitor(self) -> ActivityMonitor:
+        return ActivityMonitor(lambda: None if (replica := self._replica) is None else replica.change_token)
 
-    def _keep_placed(self, placement: MemoryPlacement) -> None:
+    def _placement_loop(self, placement: MemoryPlacement) -> None:
         """Keep replacing lost and draining nodes. This has its own thread, because a move can be slow."""
         while True:
             with self._attempt("node replacement"):
-                self._mend(placement)
-            if self._stopped.wait(TENDED):
+                self._repair_placement(placement)
+            if self._stopped.wait(HEALTH_CHECK_INTERVAL_S):
                 return
 
-    def _rest(self) -> bool:
+    def _wait_for_next_check(self) -> bool:
         """Sleep until the next health check is due or the state has become large. Return True if the actor stopped.
 
         While it waits, this also releases an actor that is lost.
         """
-        # The 25% margin gives the followers time to see a size above `LARGE` too.
-        deadline, was_small = time.monotonic() + TENDED, self._size() <= 1.25 * LARGE
-        while time.monotonic() < deadline and not (was_small and self._size() > 1.25 * LARGE):
-            if self._stopped.wait(GLANCE):
+        # The 25% margin gives the followers time to see a size above `LARGE_STATE_BYTES` too.
+        deadline, was_small = (
+            time.monotonic() + HEALTH_CHECK_INTERVAL_S,
+            self._state_bytes() <= 1.25 * LARGE_STATE_BYTES,
+        )
+        while time.monotonic() < deadline and not (was_small and self._state_bytes() > 1.25 * LARGE_STATE_BYTES):
+            if self._stopped.wait(SIZE_CHECK_INTERVAL_S):
                 return True
             with self._attempt("shared memory check"):
                 if self._is_lost():
-                    self._release()
+                    self._release_lost_actor()
         return False
 
-    def _size(self) -> int:
+    def _state_bytes(self) -> int:
         return 0 if self._replica is None else self._replica.size
 
-    def _spare(self, status: Status) -> None:
+    def _scale_replicas_to_state(self, status: Status) -> None:
         """Adjust the number of replicas of a single-node actor to the size of its state.
 
-        A large state keeps only the `ENOUGH` replicas that an immediate failover needs. The others return once the
-        state has shrunk.
+        A large state keeps only the `LARGE_STATE_REPLICAS` replicas that an immediate failover needs. The others return
+        once the state has shrunk.
         """
-        running = {name: replica for name, replica in status.replicas.items() if replica and replica.process != NO_PART}
+        running = {
+            name: replica
+            for name, replica in status.replicas.items()
+            if replica and replica.process != NOT_PARTICIPATING
+        }
         hosts = {name: host for name, host in gateways_of(self._name).items() if name != self._name}
-        if status.size > LARGE and len(running) > ENOUGH:
+        if status.size > LARGE_STATE_BYTES and len(running) > LARGE_STATE_REPLICAS:
             *_, last = (name for name in hosts if name in running and not running[name].leads)
             hosts[last].hold.remote(False)
-        elif status.size < LARGE // 2:
+        elif status.size < LARGE_STATE_BYTES // 2:
             for name in hosts.keys() - status.replicas.keys():
                 hosts[name].hold.remote(True)
 
-    def _level(self, status: Status) -> None:
+    def _rebalance_replicas(self, status: Status) -> None:
         """Adjust the replicas of a multi-node actor after Ray has restarted the manager on another node.
 
         The manager's replica makes one replica on its new node redundant, so that one is removed. Planned replicas that
         are missing are started.
         """
         holding = {name for name, replica in status.replicas.items() if replica and name != self._name}
-        redundant = holding - self._places.keys() if self._replica is not None and status.whole else set()
-        for name in redundant | self._places.keys() - status.replicas.keys():
+        redundant = holding - self._replica_assignment.keys() if self._replica is not None and status.whole else set()
+        for name in redundant | self._replica_assignment.keys() - status.replicas.keys():
             with contextlib.suppress(ValueError):  # the Ray actor does not exist if its node is lost
                 ray.get_actor(name, namespace=NAMESPACE).hold.remote(name not in redundant)
 
-    def _mend(self, placement: MemoryPlacement) -> None:
+    def _repair_placement(self, placement: MemoryPlacement) -> None:
         """Run one round of repairs after lost or draining nodes: move the log, or give the actor up as lost."""
         # Read this before checking whether Ray has ended on this node, because that also removes the directory.
-        removed = self._folder.removed
+        removed = self._log_directory.removed
         if _is_orphaned():
             return
         placement.find_emptied()
         if self._stopped.is_set():  # the memories may be missing only because the actor was stopped
             return
-        if placement.left() < majority(self._spec.memories):
+        if placement.live_memory_count() < majority(self._spec.memories):
             if not removed:
-                self._folder.mark_majority_lost()
-            placement.lose()
+                self._log_directory.mark_majority_lost()
+            placement.mark_majority_lost()
             # Free the name, so that the next caller can restore a stored actor.
             if removed or self._spec.storage is not None:
-                self._release()
+                self._release_lost_actor()
             return
         if removed:  # the other nodes still have the log, and restarting the manager recreates the local directory
             self._exit(restart=True)
             return
         if not self._spec.replicas:  # a Group has no replicas of its own, and its registers cannot move
             return
-        if this_machine() in (draining_nodes := draining()):
+        if this_node_id() in (draining_nodes := draining()):
             if any(share.machine not in draining_nodes for share in placement.shares):
                 self._exit(restart=True)  # Ray restarts the manager on a node that is not draining
         elif draining_nodes:
-            self._fill()  # a replica on a remaining node has to commit the move
-        self._prepare(placement)
-        placement.mend(self._client())
-        if self._filled != placement.memories:  # the log has moved, or the previous round failed in this block
-            self._follow(placement)
-            self._fill()
-            self._filled = placement.memories
-            self._join()
+            self._start_replica_actors()  # a replica on a remaining node has to commit the move
+        self._prepare_spare_node(placement)
+        placement.repair(self._client())
+        if (
+            self._staffed_memories != placement.memories
+        ):  # the log has moved, or the previous round failed in this block
+            self._record_placement(placement)
+            self._start_replica_actors()
+            self._staffed_memories = placement.memories
+            self._start_own_replica()
 
-    def _prepare(self, placement: MemoryPlacement) -> None:
+    def _prepare_spare_node(self, placement: MemoryPlacement) -> None:
         """Have Ray install the actor's runtime_env on a spare node now, because that would delay a move by minutes."""
         if ray.get_runtime_context().runtime_env.keys() & {"pip", "uv", "conda"}:
-            for node in set(islice(placement.spare(), 1)) - self._prepared:
-                self._prepared.add(node)
+            for node in set(islice(placement.spare_nodes(), 1)) - self._prepared_nodes:
+                self._prepared_nodes.add(node)
                 strategy = NodeAffinitySchedulingStrategy(node, soft=False)
                 ray.remote(num_cpus=0, scheduling_strategy=strategy)(lambda: None).remote()
 
     def _is_lost(self) -> bool:
         """Return whether another cluster has taken the actor over, or its memories were removed from /dev/shm."""
-        return (self._has_lost_memories() and not _is_orphaned()) or self._folder.taken_over
+        return (self._has_lost_memories() and not _is_orphaned()) or self._log_directory.taken_over
 
-    def _release(self) -> None:
+    def _release_lost_actor(self) -> None:
         """Stop a lost actor's processes and free its name. Its storage stays, so the next caller can restore it."""
         if not self._stopped.is_set() and self._has_lost_memories():
             outcome = "its state is lost" if self._spec.storage is None else "its next caller restores it from storage"
             logger.error(
                 "%s of %r was removed, so %s. If systemd removes it at logout, set RemoveIPC=no in logind.conf.",
-                self._folder.path,
+                self._log_directory.path,
                 self._name,
                 outcome,
             )
         self._stopped.set()
-        self._refusal = ObjectStopped()
-        self._finish(self._release_resources)
+        self._lookup_error = ActorStopped()
+        self._clean_up_and_exit(self._release_resources)
 
     def _release_resources(self) -> None:
-        if not self._folder.removed and self._folder.taken_over:
-            note_taken(self._spec.birth)
-        end(self._name)
-        self._folder.remove()
-        drop(self._spec)
+        if not self._log_directory.removed and self._log_directory.taken_over:
+            publish_takeover(self._spec.birth)
+        stop_helper_actors(self._name)
+        self._log_directory.remove()
+        delete_spec(self._spec)
 
-    def _end(self) -> None:
+    def _stop_and_exit(self) -> None:
         """Stop the actor permanently, including its storage, and then exit this process."""
         self._stopped.set()
-        self._finish(self._delete)
+        self._clean_up_and_exit(self._delete)
 
-    def _finish(self, step: Callable[[], None]) -> None:
+    def _clean_up_and_exit(self, step: Callable[[], None]) -> None:
         """Retry a cleanup step until it succeeds, and then exit this process."""
         while True:
             try:
@@ -398,11 +426,13 @@ class ObjectManager(Gateway):
                 self._report_shutdown(error)
             time.sleep(RESTART_DELAY_S)
 
-    def _report_shutdown(self, error: Exception) -> Unavailable:
+    def _report_shutdown(self, error: Exception) -> ManagerUnavailable:
         background_failures.report(self._spec.origin, "shutdown", error)
         cause = background_failures.describe(error)
-        refusal = Unavailable(f"{self._name!r} no longer accepts calls, and will finish stopping when it can: {cause}")
-        self._refusal = refusal
+        refusal = ManagerUnavailable(
+            f"{self._name!r} no longer accepts calls, and will finish stopping when it can: {cause}"
+        )
+        self._lookup_error = refusal
         return refusal
 
     def _exit(self, restart: bool = False) -> None:
@@ -422,26 +452,26 @@ class ObjectManager(Gateway):
             Unavailable: the storage is failing. If the actor has already stopped accepting calls, the manager finishes
                 the shutdown once the storage works.
         """
-        if self._refusal is not None and self._spec.storage is not None and not self._has_epoch:
-            raise self._refusal
+        if self._lookup_error is not None and self._spec.storage is not None and not self._has_epoch:
+            raise self._lookup_error
         self._stopped.set()
         try:
             self._delete()
         except Exception as error:
             refusal = self._report_shutdown(error)
-            _spawn("shutdown", self._end)
+            _spawn("shutdown", self._stop_and_exit)
             raise refusal from None
 
 
 def _is_orphaned() -> bool:
     """Return whether Ray has ended on this node. A manager that outlives it must not interfere with its successor."""
-    return is_ending(raylet())
+    return is_process_dead(raylet())
 
 
 def _spawn(name: str, job: Callable[[], None]) -> None:
     threading.Thread(target=job, name=name, daemon=True).start()
 
 
-ObjectManagerActor = ray.remote(**TAKES_CALLS)(ObjectManager)
-"""`ObjectManager` as a Ray actor."""
+ObjectManagerActor = ray.remote(**GATEWAY_RAY_OPTIONS)(ActorManager)
+"""`ActorManager` as a Ray actor."""
 pickle_by_name(ObjectManagerActor, "ObjectManagerActor")

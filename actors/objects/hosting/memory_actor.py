@@ -22,9 +22,9 @@ from rayrdma.actors.objects.node.errors import MajorityLost
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.objects.replica.status import Failure, local_failures
-from rayrdma.actors.objects.replica.watchdog import Watchdog, add_strike
-from rayrdma.actors.process.omega import heartbeat_region, is_ending
-from rayrdma.actors.ray_support.nodes import actors_of, raylet, this_machine, was_here
+from rayrdma.actors.objects.replica.watchdog import PoolWatchdog, add_strike
+from rayrdma.actors.process.omega import heartbeat_region, is_process_dead
+from rayrdma.actors.ray_support.nodes import actors_of, raylet, this_node_id, was_restarted
 from rayrdma.actors.ray_support.ray_private import pickle_by_name
 from rayrdma.model.operations import READ_REGION
 from rayrdma.model.regions import Region
@@ -35,11 +35,11 @@ from rayrdma.transports.service import MemoryService, as_bytes
 from rayrdma.transports.shm import ShmConnection
 from rayrdma.transports.tcp import TcpServer
 
-TOLD = 0.1
+STRIKE_BROADCAST_TIMEOUT_S = 0.1
 """How long a watchdog waits for the other nodes to record a strike, which blames a pooled actor for a crash or hang."""
 
 
-class ObjectMemoryHost:
+class LogMemoryHost:
     """The implementation of the Ray actor `ObjectMemoryActor`. Its memories survive when it dies and Ray restarts it.
 
     Args:
@@ -51,17 +51,17 @@ class ObjectMemoryHost:
     """
 
     def __init__(self, name: str, shape: LogShape, processes: int, extra_regions: Sequence[Region], pool: str) -> None:
-        self._folder = log_directory = LogDirectory(name)
-        if was_here():
+        self._log_directory = log_directory = LogDirectory(name)
+        if was_restarted():
             if (
                 log_directory.removed
             ):  # stay up only to report the removal to the manager, which then replaces this node
                 return
             log_directory.check_available()
         log_directory.create(shape, processes, owner_pid=raylet())
-        self._own = extra_regions
+        self._extra_regions = extra_regions
         self._regions = [*shape.regions(processes), *extra_regions]
-        self._log, self._beats = as_bytes(self._regions), as_bytes([heartbeat_region(processes)])
+        self._log_regions, self._heartbeat_regions = as_bytes(self._regions), as_bytes([heartbeat_region(processes)])
         address_file = log_directory.path / "address"
         if has_address := address_file.exists():
             endpoint, key, secret = address_file.read_text().split("|")
@@ -77,17 +77,17 @@ class ObjectMemoryHost:
             draft.write_text(f"{self._address.partition('|')[0]}|{key}|{secret}")
             draft.rename(address_file)
         if pool:
-            Watchdog(log_directory.path, partial(_tell_all, pool), name)
+            PoolWatchdog(log_directory.path, partial(_broadcast_strike, pool), name)
 
     def failures(self) -> list[Failure]:
         """Return the background jobs that are failing in this process."""
-        return local_failures(self._folder.path.name)
+        return local_failures(self._log_directory.path.name)
 
     def was_emptied(self, memories: Sequence[int]) -> bool:
         """Return whether these memories were deleted from /dev/shm while the log needs them and this node is alive."""
-        log_directory = self._folder.reload()
+        log_directory = self._log_directory.reload()
         # If Ray is ending on this node, the directory is expected to disappear with it.
-        if log_directory.segments.local(memories) == list(memories) or is_ending(raylet()):
+        if log_directory.segments.local(memories) == list(memories) or is_process_dead(raylet()):
             return False
         return (
             log_directory.removed
@@ -98,19 +98,19 @@ class ObjectMemoryHost:
     def strike(self, name: str, strike: bytes) -> None:
         """Record a strike from another node's watchdog, which blames a pooled actor for a crash or hang."""
         # The broadcast also reaches the node that raised the strike, which has it already.
-        if self._folder.path.name not in name:
-            add_strike(self._folder.path, name, strike)
+        if self._log_directory.path.name not in name:
+            add_strike(self._log_directory.path, name, strike)
 
     def _serve(self, share: int, process: int) -> MemoryService:
         memory = max(share, -1 - share)
-        segments = self._folder.segments
+        segments = self._log_directory.segments
         segment = segments.attach(memory, process) if share >= 0 else segments.attach_heartbeats(memory)
-        regions = self._log if share >= 0 else self._beats
+        regions = self._log_regions if share >= 0 else self._heartbeat_regions
         return MemoryService(ShmConnection(segment, regions, process, 0), regions)
 
     def where(self) -> tuple[str, str]:
         """Return this node's id, and the TCP address at which other nodes reach its memories and replicas."""
-        return this_machine(), self._address
+        return this_node_id(), self._address
 
     def pid(self) -> int:
         """Return the operating-system pid of this Ray actor."""
@@ -123,7 +123,7 @@ class ObjectMemoryHost:
             MajorityLost: the local shared-memory directory was removed. The caller decides whether other nodes still
                 have the log.
         """
-        if (log_directory := self._folder.reload()).removed:
+        if (log_directory := self._log_directory.reload()).removed:
             raise MajorityLost(f"{log_directory.path} was removed")
         return (
             (log_directory.segments.active_set, log_directory.segments.shares)
@@ -133,53 +133,53 @@ class ObjectMemoryHost:
 
     def shares(self, first: int) -> MachineShares | None:
         """Return the placement of the memory set that starts at memory number ``first``, or None if unknown here."""
-        return self._folder.segments.read_shares(first)
+        return self._log_directory.segments.read_shares(first)
 
     def take(self, shares: MachineShares) -> MachineShares:
         """Create this node's memories of a new set, and return the set's placement.
 
         The first placement proposed for a set wins, so the result differs from ``shares`` if there was an earlier one.
         """
-        local_share = next(share for share in shares if share.machine == this_machine())
-        return self._folder.add_memory_set(shares, local_share, self._own)
+        local_share = next(share for share in shares if share.machine == this_node_id())
+        return self._log_directory.add_memory_set(shares, local_share, self._extra_regions)
 
     def covers(self, memories: MemorySet) -> int:
         """Return how many local memories of this set hold a snapshot recent enough for a replica to start from."""
         count = 0
-        for memory in self._folder.segments.local(memories.memories):
-            connection = ShmConnection(self._folder.segments.attach(memory), self._regions, 0, 0)
+        for memory in self._log_directory.segments.local(memories.memories):
+            connection = ShmConnection(self._log_directory.segments.attach(memory), self._regions, 0, 0)
             notes: Any = connection.post(Direct(READ_REGION, None, NOTES))
             count += any(type(note) is SnapshotHeader and note.slot >= memories.base for note in notes)
         return count
 
     def settle(self, memories: MemorySet) -> None:
         """Record this memory set as the one that the log now uses."""
-        self._folder.segments.activate(memories)
+        self._log_directory.segments.activate(memories)
 
     def vacate(self, shares: MachineShares, memories: MemorySet) -> None:
         """Remove this node's memories after a move, and record the new placement for local callers."""
-        self._folder.vacate(shares, memories)
+        self._log_directory.vacate(shares, memories)
 
     def lose(self) -> None:
         """Record that a majority of the log's memories is lost, so that local callers fail instead of waiting."""
-        self._folder.mark_majority_lost()
+        self._log_directory.mark_majority_lost()
 
     def tidy(self) -> None:
         """Remove the local memories of sets that the log no longer uses."""
-        for memory in self._folder.reload().segments.remove_obsolete():
+        for memory in self._log_directory.reload().segments.remove_obsolete():
             self._server.forget(memory)
 
     def stop(self) -> None:
         """Permanently remove the log's shared-memory directory on this node, with all its memories."""
-        self._folder.remove()
+        self._log_directory.remove()
 
 
-def _tell_all(pool: str, name: str, strike: bytes) -> None:
+def _broadcast_strike(pool: str, name: str, strike: bytes) -> None:
     """Send a strike to all nodes of a pool, and wait briefly so that they record it before one of them leads."""
     calls = [host.strike.remote(name, strike) for host in actors_of(pool, r"/memory-\d+").values()]
-    ray.wait(calls, num_returns=len(calls), timeout=TOLD)
+    ray.wait(calls, num_returns=len(calls), timeout=STRIKE_BROADCAST_TIMEOUT_S)
 
 
-ObjectMemoryActor = ray.remote(num_cpus=0, max_restarts=-1, max_task_retries=-1)(ObjectMemoryHost)
-"""`ObjectMemoryHost` as a Ray actor."""
+ObjectMemoryActor = ray.remote(num_cpus=0, max_restarts=-1, max_task_retries=-1)(LogMemoryHost)
+"""`LogMemoryHost` as a Ray actor."""
 pickle_by_name(ObjectMemoryActor, "ObjectMemoryActor")

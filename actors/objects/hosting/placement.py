@@ -25,41 +25,41 @@ from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.hosting.memory_actor import ObjectMemoryActor
 from rayrdma.actors.objects.node.errors import MajorityLost
 from rayrdma.actors.objects.node.segments import MachineShare, MachineShares
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.ray_support.nodes import (
     actors_of,
     addresses,
     draining,
-    first_machines,
-    machines_with,
-    on,
-    this_machine,
+    first_nodes,
+    nodes_satisfying,
+    pinned_actor_options,
+    this_node_id,
 )
 from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.quorums import majority
 from rayrdma.replication.consensus.entries import Configure, MemorySet
 
-TICK = 0.02
+SNAPSHOT_POLL_INTERVAL_S = 0.02
 """The interval between checks of whether the new memories have a snapshot during a move."""
-MOVES = 10.0
+MOVE_COMMIT_TIMEOUT_S = 10.0
 """How long the log has to commit a move. After that the move is planned again, because more nodes may have been lost.
 """
-GRACE = 2.0
+DRAIN_GRACE_S = 2.0
 """How long the gateways on a draining node get to finish their calls after the log has left that node."""
-FULL = 60.0
+FULL_NODE_BACKOFF_S = 60.0
 """How long a node that had no capacity for the actor is skipped as a replacement."""
-CHECK_TIMEOUT_S = 0.5
+MEMORY_CHECK_TIMEOUT_S = 0.5
 """How long a node has to confirm that it still has its memories. A node that does not respond is assumed to have them.
 """
-ENDED = 5.0
+SHUTDOWN_TIMEOUT_S = 5.0
 """How long an actor's Ray actors have to shut down cleanly. One that does not respond is presumably on a lost node."""
 MOVE_JOB = "move to another node"
 
 logger = logging.getLogger(__name__)
 
 
-def choose(memories: int, machines: int | None, needs: Needs = ANY) -> tuple[str, ...]:
+def choose_nodes(memories: int, machines: int | None, needs: Needs = ANY) -> tuple[str, ...]:
     """Return the ids of the nodes for a new actor.
 
     Args:
@@ -71,12 +71,12 @@ def choose(memories: int, machines: int | None, needs: Needs = ANY) -> tuple[str
         UsageError: the cluster has too few suitable nodes, or ``machines`` is not between 1 and ``memories``.
     """
     if machines is None:
-        machines = len(first_machines(None, needs)[:memories])
+        machines = len(first_nodes(None, needs)[:memories])
         if memories - -(-memories // machines) < majority(memories):
             machines = 1
     if not 1 <= machines <= memories:
         raise UsageError(f"{memories} memories cannot be spread over {machines} nodes; set machines to 1 to {memories}")
-    return first_machines(machines, needs)
+    return first_nodes(machines, needs)
 
 
 class MemoryPlacement:
@@ -87,15 +87,17 @@ class MemoryPlacement:
         shares: which node hosts which of those memories.
     """
 
-    def __init__(self, name: str, spec: ObjectSpec) -> None:
+    def __init__(self, name: str, spec: ActorSpec) -> None:
         self._name, self._spec = name, spec
-        self._untidy = True  # whether a move may be unfinished, or may have left old memories or Ray actors behind
+        self._needs_cleanup = (
+            True  # whether a move may be unfinished, or may have left old memories or Ray actors behind
+        )
         # By node id: the monotonic time at which the node was found to have no capacity.
-        self._full: dict[str, float] = {}
+        self._full_since: dict[str, float] = {}
         self._emptied: set[str] = set()  # the ids of current nodes whose /dev/shm was emptied
-        self.memories, self.shares = self._present() or self._begin()
+        self.memories, self.shares = self._discover() or self._create()
 
-    def _present(self) -> tuple[MemorySet, MachineShares] | None:
+    def _discover(self) -> tuple[MemorySet, MachineShares] | None:
         """Return the log's memory set and placement from the first node that knows them, or None for a new log.
 
         Raises:
@@ -116,14 +118,14 @@ class MemoryPlacement:
             raise MajorityLost("the actor's memories were removed from /dev/shm")
         return None
 
-    def _begin(self) -> tuple[MemorySet, MachineShares]:
-        shares = self._divide(0, [], self._spec.machines)
-        self._on(shares, "take", shares)
+    def _create(self) -> tuple[MemorySet, MachineShares]:
+        shares = self._assign_shares(0, [], self._spec.machines)
+        self._call_memory_actors(shares, "take", shares)
         memories = MemorySet(0, tuple(range(self._spec.memories)))
-        self._on(shares, "settle", memories)
+        self._call_memory_actors(shares, "settle", memories)
         return memories, shares
 
-    def _divide(self, first: int, kept: Sequence[MachineShare], new_nodes: Sequence[str]) -> MachineShares:
+    def _assign_shares(self, first: int, kept: Sequence[MachineShare], new_nodes: Sequence[str]) -> MachineShares:
         """Return the placement of a new memory set, spread round-robin, and start memory actors on the new nodes.
 
         Args:
@@ -141,7 +143,7 @@ class MemoryPlacement:
         ]
         nodes = [*(share.machine for share in kept), *new_nodes]
         endpoints = ray.get(
-            [self._host(host, node_id).where.remote() for (host, _), node_id in zip(slots, nodes, strict=True)]
+            [self._memory_actor(host, node_id).where.remote() for (host, _), node_id in zip(slots, nodes, strict=True)]
         )
         memories = range(first, first + spec.memories)
         return tuple(
@@ -149,25 +151,29 @@ class MemoryPlacement:
             for position, ((host, ids), (node, address)) in enumerate(zip(slots, endpoints, strict=True))
         )
 
-    def _host(self, host: int, node: str) -> Any:
+    def _memory_actor(self, host: int, node: str) -> Any:
         """Return the memory actor with this host number, and create it on the given node if it does not exist."""
         spec = self._spec
-        return ObjectMemoryActor.options(name=f"{self._name}/memory-{host}", **on(node)).remote(
-            spec.folder(self._name, node), spec.shape, spec.processes, spec.regions, self._name * spec.is_pool
+        return ObjectMemoryActor.options(name=f"{self._name}/memory-{host}", **pinned_actor_options(node)).remote(
+            spec.shared_memory_name(self._name, node),
+            spec.shape,
+            spec.processes,
+            spec.regions,
+            self._name * spec.is_pool,
         )
 
-    def _on(self, shares: Sequence[MachineShare], method: str, *args: Any) -> list[Any]:
+    def _call_memory_actors(self, shares: Sequence[MachineShare], method: str, *args: Any) -> list[Any]:
         """Call a method on the memory actor of each of these shares whose node is alive, and return the results."""
-        hosts = [self._host(share.host, share.machine) for share in self._alive(shares)]
+        hosts = [self._memory_actor(share.host, share.machine) for share in self._live_shares(shares)]
         return ray.get([getattr(host, method).remote(*args) for host in hosts])  # type: ignore[no-any-return]
 
-    def _alive(self, shares: Sequence[MachineShare]) -> list[MachineShare]:
+    def _live_shares(self, shares: Sequence[MachineShare]) -> list[MachineShare]:
         """Return the shares whose nodes are alive and have not lost their memories."""
         nodes = addresses().keys() - self._emptied
         return [share for share in shares if share.machine in nodes]
 
     def _count_alive(self, shares: MachineShares) -> int:
-        return sum(len(share.memories) for share in self._alive(shares))
+        return sum(len(share.memories) for share in self._live_shares(shares))
 
     def find_emptied(self) -> None:
         """Find the nodes whose /dev/shm was emptied. Their memories are lost, as if the nodes had died."""
@@ -175,10 +181,10 @@ class MemoryPlacement:
         hosts = actors_of(self._name, r"/memory-\d+")
         calls = {
             host.was_emptied.remote(share.memories): share
-            for share in self._alive(self.shares)
+            for share in self._live_shares(self.shares)
             if (host := hosts.get(f"{self._name}/memory-{share.host}")) is not None
         }
-        ready, _ = ray.wait(list(calls), num_returns=len(calls), timeout=CHECK_TIMEOUT_S) if calls else ([], [])
+        ready, _ = ray.wait(list(calls), num_returns=len(calls), timeout=MEMORY_CHECK_TIMEOUT_S) if calls else ([], [])
         for call in ready:
             with contextlib.suppress(RayActorError, ActorUnschedulableError):  # this memory actor's node is being lost
                 if ray.get(call):
@@ -190,62 +196,64 @@ class MemoryPlacement:
                         addresses().get(node),
                     )
 
-    def left(self) -> int:
+    def live_memory_count(self) -> int:
         """Return how many of the log's memories are on live nodes."""
         return self._count_alive(self.shares)
 
-    def lose(self) -> None:
+    def mark_majority_lost(self) -> None:
         """Record on every live node that a majority of the log's memories is lost."""
-        self._on(self.shares, "lose")
+        self._call_memory_actors(self.shares, "lose")
 
-    def spare(self) -> Iterator[str]:
+    def spare_nodes(self) -> Iterator[str]:
         """Return the ids of the suitable nodes that could replace one of the actor's nodes."""
         used = {share.machine for share in self.shares}
-        used |= {node for node, since in self._full.items() if time.monotonic() < since + FULL}
-        return (node for node in machines_with(self._spec.needs) if node not in used)
+        used |= {node for node, since in self._full_since.items() if time.monotonic() < since + FULL_NODE_BACKOFF_S}
+        return (node for node in nodes_satisfying(self._spec.needs) if node not in used)
 
-    def mend(self, client: LogClient) -> None:
+    def repair(self, client: LogClient) -> None:
         """Move the log off lost and draining nodes, and onto spare nodes if there are any.
 
         An interrupted move can be resumed after any step, even by a restarted manager, because each node keeps the
         first placement that was proposed for a memory set.
         """
-        alive, spec = self._alive(self.shares), self._spec
+        alive, spec = self._live_shares(self.shares), self._spec
         kept, new_nodes = self._plan(alive, draining())
         first = self.memories.memories[-1] + 1
-        unfinished = next(filter(None, self._on(alive, "shares", first)), None) if self._untidy else None
+        unfinished = (
+            next(filter(None, self._call_memory_actors(alive, "shares", first)), None) if self._needs_cleanup else None
+        )
         if len(kept) == len(self.shares) and not new_nodes and unfinished is None:
             if len(kept) == len(spec.machines) and not draining():
                 background_failures.resolve(spec.origin, MOVE_JOB)
-            if self._untidy:  # a round has passed since the move, so every process has seen it
-                self._on(kept, "tidy")
-                self._dismiss()
-                self._untidy = False
+            if self._needs_cleanup:  # a round has passed since the move, so every process has seen it
+                self._call_memory_actors(kept, "tidy")
+                self._stop_vacated_actors()
+                self._needs_cleanup = False
             return
-        self._untidy = True
-        shares = unfinished or self._divide(first, kept, new_nodes)
-        if unfinished is None and not self._has_room(shares, new_nodes):
-            self._dismiss()
+        self._needs_cleanup = True
+        shares = unfinished or self._assign_shares(first, kept, new_nodes)
+        if unfinished is None and not self._reserve_new_nodes(shares, new_nodes):
+            self._stop_vacated_actors()
             return
-        if any(accepted != shares for accepted in self._on(shares, "take", shares)):
+        if any(accepted != shares for accepted in self._call_memory_actors(shares, "take", shares)):
             return
         # Replicas on the nodes being left can never reach the new memories (see `LogDirectory.vacate`), so it is safe
         # not to wait for them to stop. Stopping them only avoids a failover in the middle of the move.
         for replica in self._actors("replica", without=shares):
             replica.hold.options(max_task_retries=0).remote(False)
         numbers = tuple(range(first, first + spec.memories))
-        memories: MemorySet = client.ask(Configure(self.memories.base, numbers), MOVES)
-        while sum(self._on(shares, "covers", memories)) < majority(spec.memories):
+        memories: MemorySet = client.ask(Configure(self.memories.base, numbers), MOVE_COMMIT_TIMEOUT_S)
+        while sum(self._call_memory_actors(shares, "covers", memories)) < majority(spec.memories):
             if self._count_alive(shares) < majority(spec.memories):
-                self.shares = shares  # the actor is lost, which the manager learns from `left`
+                self.shares = shares  # the actor is lost, which the manager learns from `live_memory_count`
                 return
-            time.sleep(TICK)
+            time.sleep(SNAPSHOT_POLL_INTERVAL_S)
         # A majority of the new memories has a snapshot, so a replica can start without the old memories.
-        self._on(shares, "settle", memories)
+        self._call_memory_actors(shares, "settle", memories)
         self.memories, self.shares = memories, shares
         if new_nodes:
             background_failures.resolve(spec.origin, MOVE_JOB)
-        self._dismiss()
+        self._stop_vacated_actors()
 
     def _plan(self, alive: list[MachineShare], draining_nodes: set[str]) -> tuple[list[MachineShare], list[str]]:
         """Return the shares that stay on their nodes, and the ids of the nodes to add.
@@ -254,13 +262,13 @@ class MemoryPlacement:
         """
         drained = sorted(
             (candidate for candidate in alive if candidate.machine in draining_nodes),
-            key=lambda candidate: candidate.machine == this_machine(),
+            key=lambda candidate: candidate.machine == this_node_id(),
         )
         kept = [share for share in alive if share not in drained[:1]] or alive
-        new_nodes = list(itertools.islice(self.spare(), len(self._spec.machines) - len(kept)))
+        new_nodes = list(itertools.islice(self.spare_nodes(), len(self._spec.machines) - len(kept)))
         return kept if new_nodes or len(drained) < len(alive) else alive, new_nodes
 
-    def _has_room(self, shares: MachineShares, new_nodes: Sequence[str]) -> bool:
+    def _reserve_new_nodes(self, shares: MachineShares, new_nodes: Sequence[str]) -> bool:
         """Create the memories on the new nodes, and return whether all of them accepted the placement.
 
         The nodes that stay receive the placement only afterwards, because they would keep even a failed one for good.
@@ -269,10 +277,10 @@ class MemoryPlacement:
         for share in new:
             try:
                 # This node already has another placement, from an earlier attempt.
-                if self._on([share], "take", shares) != [shares]:
+                if self._call_memory_actors([share], "take", shares) != [shares]:
                     return False
             except EnvironmentProblem as error:
-                self._full[share.machine] = time.monotonic()
+                self._full_since[share.machine] = time.monotonic()
                 cause = str(error).strip().rpartition("\n")[2]
                 refused = f"{self._name!r} cannot move to {addresses().get(share.machine)}: {cause}"
                 background_failures.report(self._spec.origin, MOVE_JOB, EnvironmentProblem(refused))
@@ -287,25 +295,27 @@ class MemoryPlacement:
         found = actors_of(self._name, rf"/{role}-\d+")
         return [actor for name, actor in found.items() if int(name.rpartition("-")[2]) // per_node not in hosts]
 
-    def _dismiss(self) -> None:
+    def _stop_vacated_actors(self) -> None:
         """Stop the Ray actors on the nodes that the log has left, so that Ray can shut down a draining node."""
         memories, replicas = (self._actors(role, without=self.shares) for role in ("memory", "replica"))
         if calls := [host.vacate.remote(self.shares, self.memories) for host in memories]:
-            ray.wait(calls, num_returns=len(calls), timeout=ENDED)
+            ray.wait(calls, num_returns=len(calls), timeout=SHUTDOWN_TIMEOUT_S)
             if replicas and draining():
-                time.sleep(GRACE)
+                time.sleep(DRAIN_GRACE_S)
         for actor in (*replicas, *memories):
             ray.kill(actor)
 
 
-def end(name: str) -> None:
+def stop_helper_actors(name: str) -> None:
     """Stop a replicated actor's replica actors and memory actors, and remove their memories. The manager stays."""
     # Stop the replicas first, because one that is still starting would report its missing memories as an error.
     for role, final_method in ("replica", "replicas"), ("memory", "stop"):
         actors = list(actors_of(name, rf"/{role}-\d+").values())
         if actors:  # wait with a timeout, because some of them may be on a lost node
             ray.wait(
-                [getattr(actor, final_method).remote() for actor in actors], num_returns=len(actors), timeout=ENDED
+                [getattr(actor, final_method).remote() for actor in actors],
+                num_returns=len(actors),
+                timeout=SHUTDOWN_TIMEOUT_S,
             )
         for actor in actors:
             ray.kill(actor)

@@ -19,32 +19,32 @@ from typing import Any
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.sessions import AskAgain
 
-SOON = 0.005
+RESUBMIT_DELAY_S = 0.005
 """The pause before a command that was too early is resubmitted. Its predecessor may reach the log by another route."""
-WAKES = 1.0
+WAITER_CHECK_INTERVAL_S = 1.0
 """The longest time that a waiting thread sleeps before it checks that another thread is still submitting."""
-MANY = 100
+MAX_BUFFERED_SESSIONS = 100
 """Above this number of sessions, those without a waiting thread are dropped, because their callers may have died."""
 
 
-class Session:
+class BufferedSession:
     """The buffered commands of one client session.
 
     Attributes:
-        kept: the commands that have not been executed yet, by sequence number.
+        pending: the commands that have not been executed yet, by sequence number.
         awaited: the sequence numbers of the commands that a thread is waiting for.
-        answers: the responses to awaited commands, by sequence number.
-        busy: whether a thread is submitting one of this session's commands.
+        responses: the responses to awaited commands, by sequence number.
+        submitting: whether a thread is submitting one of this session's commands.
     """
 
     def __init__(self) -> None:
-        self.kept: dict[int, Command] = {}
+        self.pending: dict[int, Command] = {}
         self.awaited: set[int] = set()
-        self.answers: dict[int, Any] = {}
-        self.busy = False
+        self.responses: dict[int, Any] = {}
+        self.submitting = False
 
 
-class Turns:
+class ReorderBuffer:
     """The reorder buffer of one gateway: it submits each session's commands in the order of their sequence numbers.
 
     Args:
@@ -54,64 +54,66 @@ class Turns:
     """
 
     def __init__(self, submit: Callable[[Command], Any], max_blocked: int, overflow_timeout: float) -> None:
-        self._ask, self._threads, self._patience = submit, max_blocked, overflow_timeout
+        self._submit, self._max_blocked, self._overflow_timeout_s = submit, max_blocked, overflow_timeout
         self._changed = threading.Condition()
-        self._sessions: dict[int, Session] = {}
-        self._waiting = 0
+        self._sessions: dict[int, BufferedSession] = {}
+        self._waiter_count = 0
 
-    def answer(self, command: Command) -> Any:
+    def execute(self, command: Command) -> Any:
         """Buffer a command, wait until it has been executed in its session's order, and return its response.
 
         Raises:
             AskAgain: the wait has timed out to free the thread. The command stays buffered, and Ray retries the call.
         """
         with self._changed:
-            if len(self._sessions) > MANY:
+            if len(self._sessions) > MAX_BUFFERED_SESSIONS:
                 self._sessions = {name: session for name, session in self._sessions.items() if session.awaited}
-            session = self._sessions.setdefault(command.session, Session())
-            session.kept[command.number] = command
+            session = self._sessions.setdefault(command.session, BufferedSession())
+            session.pending[command.number] = command
             session.awaited.add(command.number)
-            self._waiting += 1
-            deadline = math.inf if self._waiting <= self._threads else time.monotonic() + self._patience
+            self._waiter_count += 1
+            deadline = (
+                math.inf if self._waiter_count <= self._max_blocked else time.monotonic() + self._overflow_timeout_s
+            )
             self._changed.notify_all()  # the submitting thread may be waiting for this command
         try:
             return self._wait(session, command.number, deadline)
         finally:
             with self._changed:
-                self._waiting -= 1
+                self._waiter_count -= 1
                 session.awaited.discard(command.number)
-                session.answers.pop(command.number, None)
-                if not session.kept and not session.awaited:
+                session.responses.pop(command.number, None)
+                if not session.pending and not session.awaited:
                     self._sessions.pop(command.session, None)
 
-    def _wait(self, session: Session, number: int, deadline: float) -> Any:
+    def _wait(self, session: BufferedSession, number: int, deadline: float) -> Any:
         while True:
             with self._changed:
-                while session.busy and number not in session.answers and time.monotonic() < deadline:
-                    self._changed.wait(min(WAKES, deadline - time.monotonic()))
-                if number in session.answers:
-                    return session.answers[number]
+                while session.submitting and number not in session.responses and time.monotonic() < deadline:
+                    self._changed.wait(min(WAITER_CHECK_INTERVAL_S, deadline - time.monotonic()))
+                if number in session.responses:
+                    return session.responses[number]
                 if time.monotonic() >= deadline:
                     raise AskAgain(early=True)
-                session.busy = True
+                session.submitting = True
             try:
-                self._hand_over(session, session.kept[min(session.kept)])
+                self._submit_oldest(session, session.pending[min(session.pending)])
             finally:
                 with self._changed:
-                    session.busy = False
+                    session.submitting = False
                     self._changed.notify_all()
 
-    def _hand_over(self, session: Session, first: Command) -> None:
+    def _submit_oldest(self, session: BufferedSession, first: Command) -> None:
         try:
-            response = self._ask(first)
+            response = self._submit(first)
         except AskAgain as again:
             if not again.early:
                 raise
             with self._changed:
-                if first.number == min(session.kept):
-                    self._changed.wait(SOON)
+                if first.number == min(session.pending):
+                    self._changed.wait(RESUBMIT_DELAY_S)
             return
         with self._changed:
-            session.kept.pop(first.number, None)
+            session.pending.pop(first.number, None)
             if first.number in session.awaited:
-                session.answers[first.number] = response
+                session.responses[first.number] = response

@@ -17,26 +17,32 @@ from collections.abc import Mapping
 import ray
 
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.hosting.gateway import CALLS, SHORT_LIFE, TAKES_CALLS, Gateway, method
+from rayrdma.actors.objects.hosting.gateway import (
+    CALLS_GROUP,
+    CRASH_LOOP_WINDOW_S,
+    GATEWAY_RAY_OPTIONS,
+    Gateway,
+    ray_method,
+)
 from rayrdma.actors.objects.node.errors import explain_full_shared_memory
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Unavailable, expect_spec
-from rayrdma.actors.ray_support.nodes import NAMESPACE, on, this_machine
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, ManagerUnavailable, spec_from_response
+from rayrdma.actors.ray_support.nodes import NAMESPACE, pinned_actor_options, this_node_id
 from rayrdma.actors.ray_support.ray_private import pickle_by_name
 from rayrdma.version import FORMAT
 
-MMAP_THRESHOLD, THRESHOLD = -3, 1 << 20
+M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES = -3, 1 << 20
 """glibc's ``mallopt`` parameter, and its value: an allocation of this size returns to the OS as soon as it is freed."""
 
 
-def give_back_memory() -> None:
+def release_free_heap() -> None:
     """Release free heap memory to the OS from now on, so that old copies of a large state do not stay resident."""
     gc.collect()
     gc.freeze()  # otherwise every collection scans all of Ray's Python objects while callers wait
     with contextlib.suppress(AttributeError):  # a C library other than glibc lacks these functions
-        ctypes.CDLL(None).mallopt(MMAP_THRESHOLD, THRESHOLD)
+        ctypes.CDLL(None).mallopt(M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES)
         ctypes.CDLL(None).malloc_trim(0)
 
 
@@ -50,63 +56,63 @@ class ReplicaHost(Gateway):
 
     def __init__(self, name: str, directory: Directory) -> None:
         spec = _fetch_spec(name)
-        log_directory = LogDirectory(spec.folder(name, this_machine()))
+        log_directory = LogDirectory(spec.shared_memory_name(name, this_node_id()))
         super().__init__(name, spec, log_directory, directory)
-        give_back_memory()
-        self._changes = threading.Lock()
+        release_free_heap()
+        self._replica_lock = threading.Lock()
         self._wanted = True
         with background_failures.attempt(spec.origin, RESTART_JOB), explain_full_shared_memory():
-            if self._may_hold():
-                self._hold(log_directory.membership.claim_id)
-        threading.Thread(target=self._keep_replica, name="replica start", daemon=True).start()
+            if self._may_start_replica():
+                self._start_replica(log_directory.membership.claim_id)
+        threading.Thread(target=self._replica_restart_loop, name="replica start", daemon=True).start()
 
-    def _keep_replica(self) -> None:
+    def _replica_restart_loop(self) -> None:
         """Start the replica whenever it is wanted but missing.
 
         The constructor must not raise to get a retry, because Ray never restarts a Ray actor whose constructor raised.
         """
         while True:
-            time.sleep(SHORT_LIFE)  # this also spaces out the crashes of a crash loop
-            with self._changes:
+            time.sleep(CRASH_LOOP_WINDOW_S)  # this also spaces out the crashes of a crash loop
+            with self._replica_lock:
                 self._start_if_wanted()
 
     def _start_if_wanted(self) -> None:
-        if self._replica is None and not self._excluded:
+        if self._replica is None and not self._exclusion_reason:
             with background_failures.attempt(self._spec.origin, RESTART_JOB):
-                if self._wanted and not self._folder.vacated and not self._folder.removed:
-                    self._hold(self._folder.reload().membership.claim_id)
+                if self._wanted and not self._log_directory.vacated and not self._log_directory.removed:
+                    self._start_replica(self._log_directory.reload().membership.claim_id)
 
-    @method(concurrency_group=CALLS)  # type: ignore[untyped-decorator]
+    @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def hold(self, wanted: bool) -> None:
         """Start hosting a replica if ``wanted`` is true. Otherwise remove the replica and act only as a gateway."""
-        with self._changes:
+        with self._replica_lock:
             replica, self._wanted = self._replica, wanted
             if replica is not None and not wanted:
                 self._replica = None
                 replica.leave()
                 del replica
-                give_back_memory()
+                release_free_heap()
             else:
                 self._start_if_wanted()
 
 
-def _fetch_spec(name: str) -> ObjectSpec:
+def _fetch_spec(name: str) -> ActorSpec:
     """Return an actor's spec, with its initial state, from its manager, which responds once the memories exist."""
     manager = ray.get_actor(name, namespace=NAMESPACE)
     while True:
         description, *_ = ray.get(manager.describe.remote(FORMAT, True))
         # If the manager cannot restart yet, it reports that itself; keep retrying.
-        if not isinstance(description, Unavailable):
-            return expect_spec(name, description)
+        if not isinstance(description, ManagerUnavailable):
+            return spec_from_response(name, description)
         time.sleep(RESTART_DELAY_S)
 
 
-ReplicaActor = ray.remote(**TAKES_CALLS)(ReplicaHost)
+ReplicaActor = ray.remote(**GATEWAY_RAY_OPTIONS)(ReplicaHost)
 """`ReplicaHost` as a Ray actor."""
 pickle_by_name(ReplicaActor, "ReplicaActor")
 
 
-def replica_places(name: str, spec: ObjectSpec, nodes: Mapping[int, str], manager_node: str) -> dict[str, str]:
+def assign_replicas(name: str, spec: ActorSpec, nodes: Mapping[int, str], manager_node: str) -> dict[str, str]:
     """Return the node for each Ray actor that should host a replica, by Ray actor name.
 
     Replicas are assigned to nodes round-robin. Those of a lost node are omitted until the node has been replaced.
@@ -124,7 +130,7 @@ def replica_places(name: str, spec: ObjectSpec, nodes: Mapping[int, str], manage
     }
 
 
-def make_replicas(name: str, assignment: Mapping[str, str], directory: Directory) -> None:
-    """Create the Ray actors in a result of `replica_places`, skipping those that already exist."""
+def start_replica_actors(name: str, assignment: Mapping[str, str], directory: Directory) -> None:
+    """Create the Ray actors in a result of `assign_replicas`, skipping those that already exist."""
     for actor, node in assignment.items():
-        ReplicaActor.options(name=actor, **on(node)).remote(name, directory)
+        ReplicaActor.options(name=actor, **pinned_actor_options(node)).remote(name, directory)

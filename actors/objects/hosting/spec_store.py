@@ -14,8 +14,8 @@ from typing import NamedTuple
 import cloudpickle
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
 
-from rayrdma.actors.objects.node.errors import ObjectStopped
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.actors.objects.node.errors import ActorStopped
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.ray_support.nodes import NAMESPACE
 
 MAX_INLINE_BYTES = 90_000
@@ -31,7 +31,7 @@ class SpecKey(NamedTuple):
     chunks: int
 
 
-def hand_in(spec: ObjectSpec) -> ObjectSpec | SpecKey:
+def store_spec(spec: ActorSpec) -> ActorSpec | SpecKey:
     """Return the constructor argument for a manager: a small spec itself, or a large one's key after storing it."""
     if len(data := cloudpickle.dumps(spec)) < MAX_INLINE_BYTES:
         return spec
@@ -41,19 +41,19 @@ def hand_in(spec: ObjectSpec) -> ObjectSpec | SpecKey:
     return SpecKey(spec.birth, len(starts))
 
 
-def take_out(spec_or_key: ObjectSpec | SpecKey) -> ObjectSpec:
-    """Return the spec behind a result of `hand_in`. Raise ObjectStopped if the spec has been deleted."""
-    if isinstance(spec_or_key, ObjectSpec):
+def load_spec(spec_or_key: ActorSpec | SpecKey) -> ActorSpec:
+    """Return the spec behind a result of `store_spec`. Raise ActorStopped if the spec has been deleted."""
+    if isinstance(spec_or_key, ActorSpec):
         return spec_or_key
     data = bytearray()
     for index in range(spec_or_key.chunks):
         if (chunk := _internal_kv_get(_key(spec_or_key.birth, index), namespace=NAMESPACE)) is None:
-            raise ObjectStopped
+            raise ActorStopped
         data += chunk
     return pickle.loads(data)  # type: ignore[no-any-return]
 
 
-def drop(spec: ObjectSpec) -> None:
+def delete_spec(spec: ActorSpec) -> None:
     """Delete the stored chunks, if any, of the spec of an actor that has stopped or could not be created."""
     for index in itertools.count():
         if not _internal_kv_del(_key(spec.birth, index), namespace=NAMESPACE):

@@ -10,7 +10,7 @@ from typing import Protocol
 
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShares
-from rayrdma.actors.process.omega import goes_on
+from rayrdma.actors.process.omega import is_process_running
 from rayrdma.model.cached import cached_property
 from rayrdma.transports.local_socket import LocalSocketClient
 from rayrdma.transports.tcp import TcpCaller
@@ -105,7 +105,7 @@ class LocalDialer:
             OSError: the replica would not respond, because it has exited, is paused, or was on a lost node.
         """
         if process in self._membership.ids:
-            if not goes_on(self._membership.pid(process) or 0):
+            if not is_process_running(self._membership.pid(process) or 0):
                 raise ProcessLookupError(f"process {process} has exited or is paused")
             return LocalSocketClient(self._membership.socket_path(process))
         return connect_over_tcp(self._segments.shares, process)

@@ -21,7 +21,7 @@ class MajorityLost(EnvironmentProblem):
     """
 
 
-class ObjectStopped(EnvironmentProblem, ActorDiedError):  # type: ignore[misc]
+class ActorStopped(EnvironmentProblem, ActorDiedError):  # type: ignore[misc]
     """The actor was stopped, or Ray has shut down on this node. Code that catches Ray's `ActorDiedError` catches it."""
 
     def __init__(self, why: str = "the actor was stopped, or Ray has shut down on this node") -> None:

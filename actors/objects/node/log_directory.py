@@ -17,11 +17,11 @@ import os
 import shutil
 from collections.abc import Sequence
 
-from rayrdma.actors.objects.node.errors import MajorityLost, ObjectStopped
+from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
 from rayrdma.actors.objects.node.membership import Membership
 from rayrdma.actors.objects.node.ray_user import trust_ray_user
 from rayrdma.actors.objects.node.segments import SHAPE_FILE, MachineShare, MachineShares, Segments
-from rayrdma.actors.process.sweeper import make_swept
+from rayrdma.actors.process.sweeper import create_swept_directory
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Region
 from rayrdma.replication.consensus.entries import LogShape, MemorySet
@@ -68,7 +68,7 @@ class LogDirectory:
         if (self.path / SHAPE_FILE).exists():
             return
         shutil.rmtree(self.path, ignore_errors=True)
-        make_swept(self.path, owner_pid)
+        create_swept_directory(self.path, owner_pid)
         self.segments.write_shape(shape, max_processes)
 
     def add_memory_set(
@@ -157,7 +157,7 @@ class LogDirectory:
             UntrustedPath: the directory is not private to a trusted user.
             Moved: another cluster now owns the actor.
             MajorityLost: a majority of the memories is lost.
-            ObjectStopped: the directory no longer exists.
+            ActorStopped: the directory no longer exists.
         """
         check_directory(self.path)
         if self.taken_over:
@@ -165,7 +165,7 @@ class LogDirectory:
         if (self.path / "lost").exists():
             raise MajorityLost("a majority of the actor's log copies was lost with the nodes that hosted them")
         if not self.path.exists():
-            raise ObjectStopped
+            raise ActorStopped
 
     def remove(self) -> None:
         """Crash the local memories, so that no later request gets a response from them, and delete the directory."""

@@ -19,7 +19,7 @@ from typing import NamedTuple
 import msgspec
 
 from rayrdma.actors.objects.node.metadata import write_metadata
-from rayrdma.actors.process.omega import is_ending
+from rayrdma.actors.process.omega import is_process_dead
 from rayrdma.actors.process.robust_mutex import RobustMutex
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
@@ -141,7 +141,7 @@ class Membership:
 
     def register(self, process: int) -> None:
         """Publish the caller's pid under a process id, and create its liveness mutex. Open its socket first."""
-        RobustMutex.make(self._path / f"{process}.mutex")
+        RobustMutex.create(self._path / f"{process}.mutex")
         temporary = self._path / f"{process}.new"
         temporary.write_text(str(os.getpid()))
         temporary.rename(self._path / f"{process}.pid")
@@ -176,7 +176,7 @@ class Membership:
 
     def alive(self) -> Iterator[int]:
         """Yield the ids of this node's live processes in ascending order."""
-        return (process for process in self.registered() if not is_ending(self.pid(process) or 0))
+        return (process for process in self.registered() if not is_process_dead(self.pid(process) or 0))
 
     def highest_alive(self) -> int:
         """Return the highest live id on this node, or 0 if there is none. With two or more alive, it is a follower."""

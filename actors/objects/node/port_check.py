@@ -5,22 +5,22 @@ from __future__ import annotations
 import socket
 
 from rayrdma.actors.objects.node.segments import MachineShare, MachineShares
-from rayrdma.actors.ray_support.nodes import this_machine
+from rayrdma.actors.ray_support.nodes import this_node_id
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports.endpoints import host_and_port
 
-OPENING = 3.0
+PORT_CONNECT_TIMEOUT_S = 3.0
 """The timeout for connecting to a port. It is long enough for TCP to retransmit a lost first packet."""
 
 
-def expect_open(shares: MachineShares) -> None:
+def check_ports_reachable(shares: MachineShares) -> None:
     """Check that this node can connect to every other node that hosts a share of an actor.
 
     Raises:
         EnvironmentProblem: a port is unreachable, for example because a firewall blocks it.
     """
     for share in shares:
-        if error := closed(share, OPENING):
+        if error := probe_port(share, PORT_CONNECT_TIMEOUT_S):
             host, port = host_and_port(share.address)
             raise EnvironmentProblem(
                 f"port {port} of {host} cannot be reached from this node ({error}); a multi-node actor uses any free "
@@ -28,9 +28,9 @@ def expect_open(shares: MachineShares) -> None:
             ) from error
 
 
-def closed(share: MachineShare, seconds: float) -> OSError | None:
+def probe_port(share: MachineShare, seconds: float) -> OSError | None:
     """Try to connect to a share's port. Return the error, or None if the port is open or the share is local."""
-    if share.machine == this_machine():
+    if share.machine == this_node_id():
         return None
     try:
         socket.create_connection(host_and_port(share.address), seconds).close()

@@ -18,7 +18,7 @@ from rayrdma.actors.objects.node.metadata import write_metadata
 from rayrdma.actors.process.omega import heartbeat_region
 from rayrdma.model.cached import cached_property
 from rayrdma.model.regions import Record, Region
-from rayrdma.replication.consensus.entries import LOG, LogShape, MemorySet, snapshot_of
+from rayrdma.replication.consensus.entries import LOG, LogShape, MemorySet, snapshot_region
 from rayrdma.transports.ownership import check_directory, read_private
 from rayrdma.transports.shm import BadSegment, Segment
 from rayrdma.version import FORMAT
@@ -131,7 +131,7 @@ class Segments:
         """Create empty segments for the given memories, with the log's regions and ``extra_regions``."""
         n = self.max_processes
         regions = [*self.shape.regions(n), *extra_regions]
-        snapshots = {snapshot_of(process) for process in range(n)}
+        snapshots = {snapshot_region(process) for process in range(n)}
         for memory in memories:
             for path in (self._memory_path(memory), self._heartbeat_path(memory)):
                 path.unlink(missing_ok=True)  # a process that was killed in this method may have left the file behind
@@ -152,7 +152,7 @@ class Segments:
         segment = Segment.attach(self._memory_path(memory))
         if process is not None:
             segment.claim(LOG, process)
-            segment.claim(snapshot_of(process), process)
+            segment.claim(snapshot_region(process), process)
         return segment
 
     def attach_heartbeats(self, memory: int) -> Segment:

@@ -16,7 +16,7 @@ from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.ray_support.nodes import NAMESPACE, connection
 from rayrdma.storage.bucket import take_credentials
-from rayrdma.storage.credentials import Credentials, keyring, merge, split_credentials, storage_key
+from rayrdma.storage.credentials import Credentials, keyring, merge_credentials, split_credentials, storage_key
 
 _decode = msgspec.msgpack.Decoder(tuple[Credentials, ...]).decode
 _shared: dict[str, tuple[tuple[str, str] | None, frozenset[Credentials]]] = {}
@@ -35,13 +35,13 @@ def share_credentials(storage_path: str | Path | None) -> None:
         published = _get(key)
         if new := [each for each in known if each not in published]:
             _internal_kv_put(
-                f"credentials of {key}", msgspec.msgpack.encode(merge(new, published)), namespace=NAMESPACE
+                f"credentials of {key}", msgspec.msgpack.encode(merge_credentials(new, published)), namespace=NAMESPACE
             )
         _shared[key] = sharing
 
 
 def _has_ray() -> bool:
-    return ray.is_initialized() and not forks.ray_stayed
+    return ray.is_initialized() and not forks.parent_had_ray
 
 
 def _get(key: str) -> tuple[Credentials, ...]:
@@ -51,7 +51,7 @@ def _get(key: str) -> tuple[Credentials, ...]:
 
 def _fetch(key: str) -> tuple[Credentials, ...]:
     # Check the head node first, because a request to a dead one would block.
-    return _get(key) if _has_ray() and head().answers() else ()
+    return _get(key) if _has_ray() and head().is_reachable() else ()
 
 
 keyring.fetch = _fetch

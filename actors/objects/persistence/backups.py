@@ -16,42 +16,42 @@ import msgspec
 
 from rayrdma.actors.objects.persistence.pool_replay import (
     POOL_NAME_PATTERN,
-    PREFIX,
-    alone,
-    in_stored,
+    POOL_NAME_PREFIX,
+    as_stand_alone,
+    call_on_stored_pool,
+    format_name_list,
     is_stored,
-    kinds,
-    listed,
-    read_last,
-    read_names,
-    replay_elsewhere,
+    member_classes,
+    member_load_errors,
+    read_member_classes,
+    read_stored_state,
+    replay_in_subprocess,
     stored_pools,
-    troubles,
 )
 from rayrdma.actors.objects.persistence.records import (
     Description,
     Snapshot,
-    expect_dead,
-    last_sign,
+    check_no_live_owner,
     read_description,
+    read_last_heartbeat,
     read_snapshot,
 )
-from rayrdma.actors.objects.spec.settings import POOL
+from rayrdma.actors.objects.spec.settings import POOL_KIND
 from rayrdma.model.errors import EnvironmentProblem, NotWritten, UsageError
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.lifecycle.replay import read_stored_batch
-from rayrdma.storage.epochs import claim, give_up
-from rayrdma.storage.files import Folder, StorageProblem, files_in, run
-from rayrdma.storage.journal import Claim, Incomplete, SignOfLife, Stored
-from rayrdma.storage.journal_reader import read_at
-from rayrdma.storage.journal_writer import keep
+from rayrdma.storage.epochs import claim_epoch, withdraw_claim
+from rayrdma.storage.files import Folder, StorageProblem, open_storage_files, run_storage_steps
+from rayrdma.storage.journal import Claim, JournalIncomplete, SignOfLife, StoredState
+from rayrdma.storage.journal_reader import read_state_at
+from rayrdma.storage.journal_writer import write_snapshot
 from rayrdma.storage.operations import Get, Put
-from rayrdma.storage.paths import place_of, places_in, without_keys
+from rayrdma.storage.paths import actor_path_of, display_path, list_actor_paths
 
 MAX_PARALLEL_CHECKS = 4
 
 
-class StoredObject(msgspec.Struct, frozen=True):
+class StoredActor(msgspec.Struct, frozen=True):
     """One entry of ``rayrdma ls``: a stored actor or pool. The field names are the keys of its JSON output.
 
     Attributes:
@@ -87,67 +87,70 @@ class Backup(Record, frozen=True):
 _read_backup = msgspec.msgpack.Decoder(Backup).decode
 
 
-def stored_objects(storage_path: str) -> list[StoredObject]:
+def list_stored_actors(storage_path: str) -> list[StoredActor]:
     """Return all actors in a storage path. Each is replayed in a subprocess, to check that it can be restored.
 
     Raises:
         UsageError: the storage path does not exist.
     """
     with ThreadPoolExecutor(min(MAX_PARALLEL_CHECKS, os.cpu_count() or 1)) as checks:
-        return [each for found in checks.map(_check, places_in(storage_path)) for each in found]
+        return [each for found in checks.map(_check_stored_actor, list_actor_paths(storage_path)) for each in found]
 
 
-def _check(path: str) -> list[StoredObject]:
+def _check_stored_actor(path: str) -> list[StoredActor]:
     """Return the entry of the actor stored at a path, or those of a pool and its actors; none if it was stopped."""
-    found = StoredObject(path.partition("?")[0].rpartition("/")[2])
+    found = StoredActor(path.partition("?")[0].rpartition("/")[2])
     members: dict[str, tuple[str, str]] = {}
     try:
         if (description := read_description(path)) is None:
             return []
-        heartbeat = last_sign(files_in(path)) or SignOfLife("", 0, 0.0)
-        if not path.partition("?")[0].endswith(own := place_of("/", description.name)):
+        heartbeat = read_last_heartbeat(open_storage_files(path)) or SignOfLife("", 0, 0.0)
+        if not path.partition("?")[0].endswith(own := actor_path_of("/", description.name)):
             trouble = f"{description.name!r} cannot be found under this directory name; rename it to {own[1:]}"
             return [
                 msgspec.structs.replace(
                     found, kind=description.kind, seen=heartbeat.time, host=heartbeat.host, trouble=trouble
                 )
             ]
-        found = StoredObject(description.name, description.kind, heartbeat.time, heartbeat.host)
-        if (stored := read_last(path)) is None:
+        found = StoredActor(description.name, description.kind, heartbeat.time, heartbeat.host)
+        if (stored := read_stored_state(path)) is None:
             return []
-        if description.kind == POOL:
+        if description.kind == POOL_KIND:
             members = _check_members(path, stored)
         else:
-            replay_elsewhere(description.name, path, stored)
+            replay_in_subprocess(description.name, path, stored)
     except EnvironmentProblem as error:
         return [msgspec.structs.replace(found, trouble=str(error))]
-    if description.kind == POOL and "" in members:
+    if description.kind == POOL_KIND and "" in members:
         found = msgspec.structs.replace(found, trouble=members.pop("")[1])
     return [
         found,
-        *(StoredObject(name, kind, found.seen, found.host, why) for name, (kind, why) in sorted(members.items())),
+        *(StoredActor(name, kind, found.seen, found.host, why) for name, (kind, why) in sorted(members.items())),
     ]
 
 
-def _check_members(path: str, stored: Stored) -> dict[str, tuple[str, str]]:
+def _check_members(path: str, stored: StoredState) -> dict[str, tuple[str, str]]:
     """Return the class name and the load error (empty if none) of each actor in a stored pool, by name.
 
     If the pool as a whole cannot be opened, its error is under the empty name.
     """
     try:
-        return in_stored(path, stored, troubles)
+        return call_on_stored_pool(path, stored, member_load_errors)
     except EnvironmentProblem as error:
-        names = in_stored(path, stored, kinds, verify=False)
-        return {"": (POOL, str(error)), **{name: (kind, "its pool cannot be opened") for name, kind in names.items()}}
+        names = call_on_stored_pool(path, stored, member_classes, verify=False)
+        return {
+            "": (POOL_KIND, str(error)),
+            **{name: (kind, "its pool cannot be opened") for name, kind in names.items()},
+        }
 
 
 def stored_actor_names(storage_path: str) -> list[str]:
     """Return the names of all stored actors and pools, without checking that they can be restored."""
     names = []
-    for path in places_in(storage_path):
+    for path in list_actor_paths(storage_path):
         with suppress(EnvironmentProblem):  # skip a damaged actor, which `rayrdma ls` reports
             if (description := read_description(path)) is not None:
-                names += [description.name, *(read_names(path) if description.kind == POOL else ())]
+                names += [description.name, *(read_member_classes(path) if description.kind == POOL_KIND else ())]
     return names
 
 
@@ -168,47 +171,51 @@ def back_up(storage_path: str, name: str, file: Path, at: float | None = None, f
         raise NotWritten(f"cannot write {file}: it is not a regular file")
     if file.exists() and not force:
         raise UsageError(f"{file} already exists; pass --force to overwrite it")
-    if name.startswith(PREFIX):  # a running pool's name has a suffix for its storage path, which the stored name lacks
-        name = PREFIX + name.removeprefix(PREFIX).partition(".")[0]
+    if name.startswith(
+        POOL_NAME_PREFIX
+    ):  # a running pool's name has a suffix for its storage path, which the stored name lacks
+        name = POOL_NAME_PREFIX + name.removeprefix(POOL_NAME_PREFIX).partition(".")[0]
     try:
-        backup = _own_backup(storage_path, name, at) or _member_backup(storage_path, name, at)
-    except Incomplete as error:
+        backup = _stand_alone_backup(storage_path, name, at) or _pooled_backup(storage_path, name, at)
+    except JournalIncomplete as error:
         hint = "" if at else "; pass --at with a time to back up an earlier state"
         raise EnvironmentProblem(f"cannot back up {name!r}: {error}{hint}") from error
     if backup is None:
         if name in (stored_names := stored_actor_names(storage_path)):
             raise UsageError(f"{name!r} did not exist at that time, or that state has expired; pass a later --at")
         raise UsageError(
-            f"there is no actor {name!r} in {without_keys(storage_path)}; stored actors: {listed(stored_names)}"
+            f"there is no actor {name!r} in {display_path(storage_path)}; stored actors: {format_name_list(stored_names)}"
         )
     content = ENCODE(backup)
     try:
-        Folder(file.absolute().parent).carry_out(Put(file.name, content))
+        Folder(file.absolute().parent).execute(Put(file.name, content))
     except StorageProblem as error:
         raise NotWritten(f"cannot write {file}: {error}") from error
 
 
-def _read(path: str, at: float | None) -> Stored | None:
+def _read_state(path: str, at: float | None) -> StoredState | None:
     if at is None:
-        return read_last(path)
-    return run(files_in(path), read_at(at, lambda batch: read_stored_batch(batch)[0].time / 1e9))
+        return read_stored_state(path)
+    return run_storage_steps(
+        open_storage_files(path), read_state_at(at, lambda batch: read_stored_batch(batch)[0].time / 1e9)
+    )
 
 
-def _own_backup(storage_path: str, name: str, at: float | None) -> Backup | None:
+def _stand_alone_backup(storage_path: str, name: str, at: float | None) -> Backup | None:
     """Return a backup of a stand-alone actor or a whole pool, or None if no directory of that name has the state."""
-    path = place_of(storage_path, name)
-    if (description := read_description(path)) is None or (stored := _read(path, at)) is None:
+    path = actor_path_of(storage_path, name)
+    if (description := read_description(path)) is None or (stored := _read_state(path, at)) is None:
         return None
     snapshot = read_snapshot(stored.state)
     snapshot = msgspec.structs.replace(snapshot, batches=(*snapshot.batches, *stored.batches))
     return Backup(description, stored.slot + len(stored.batches), snapshot)
 
 
-def _member_backup(storage_path: str, name: str, at: float | None) -> Backup | None:
+def _pooled_backup(storage_path: str, name: str, at: float | None) -> Backup | None:
     """Return a backup of a pooled actor, in the format of a stand-alone actor, or None if no pool has the actor."""
     for path in stored_pools(storage_path).values():
-        if (description := read_description(path)) is not None and (stored := _read(path, at)) is not None:
-            found = in_stored(path, stored, partial(alone, name=name, settings=description.settings))
+        if (description := read_description(path)) is not None and (stored := _read_state(path, at)) is not None:
+            found = call_on_stored_pool(path, stored, partial(as_stand_alone, name=name, settings=description.settings))
             if found is not None:
                 return Backup(found[0], 0, found[1])
     return None
@@ -226,50 +233,65 @@ def restore(storage_path: str, name: str, file: Path, replace: bool = False) -> 
     if not name:
         raise UsageError("the name is empty; pass the name under which to restore the actor")
     try:
-        (content,) = Folder(file.absolute().parent).carry_out(Get(file.name))
+        (content,) = Folder(file.absolute().parent).execute(Get(file.name))
         backup = _read_backup(content)
     except (TypeError, ValueError, msgspec.DecodeError) as error:
         raise EnvironmentProblem(f"{file} is not an intact backup; use another copy of the backup") from error
-    path = place_of(storage_path, name)
-    if (backup.about.kind == POOL) != name.startswith(PREFIX):
-        must = "must" if backup.about.kind == POOL else "must not"
-        raise UsageError(f"{file} is a backup of a {backup.about.kind}, so the name {must} start with {PREFIX!r}")
-    if backup.about.kind == POOL:
-        _expect_free_names(storage_path, name, backup)
-    pools = [pool for pool in stored_pools(storage_path).values() if name in read_names(pool)]
+    path = actor_path_of(storage_path, name)
+    if (backup.about.kind == POOL_KIND) != name.startswith(POOL_NAME_PREFIX):
+        must = "must" if backup.about.kind == POOL_KIND else "must not"
+        raise UsageError(
+            f"{file} is a backup of a {backup.about.kind}, so the name {must} start with {POOL_NAME_PREFIX!r}"
+        )
+    if backup.about.kind == POOL_KIND:
+        _check_pool_names_unused(storage_path, name, backup)
+    pools = [pool for pool in stored_pools(storage_path).values() if name in read_member_classes(pool)]
     if not replace and (pools or read_description(path) is not None):
-        where = without_keys(storage_path)
+        where = display_path(storage_path)
         raise UsageError(f"{name!r} is already stored in {where}; back it up, then pass --replace to overwrite it")
     for each in path, *pools:
-        expect_dead(name, files_in(each), "stop the actor or that cluster first")
-    begin_with(path, msgspec.structs.replace(backup.about, name=name), lambda _: (backup.slot, backup.snapshot), True)
+        check_no_live_owner(name, open_storage_files(each), "stop the actor or that cluster first")
+    write_new_epoch(
+        path, msgspec.structs.replace(backup.about, name=name), lambda _: (backup.slot, backup.snapshot), True
+    )
     for pool in pools:  # remove the replaced actor from its pool, where a lookup would find it first
         description = read_description(pool)
         assert description is not None
-        begin_with(pool, description, partial(_without, description.name, pool, name), False)
+        write_new_epoch(pool, description, partial(_pool_without_actor, description.name, pool, name), False)
 
 
-def _expect_free_names(storage_path: str, name: str, backup: Backup) -> None:
+def _check_pool_names_unused(storage_path: str, name: str, backup: Backup) -> None:
     """Raise UsageError if ``name`` is not a valid pool name, or an actor in the pool's backup is stored elsewhere."""
-    if not re.fullmatch(POOL_NAME_PATTERN, name.removeprefix(PREFIX)):
-        raise UsageError(f"a pool's name must be {PREFIX!r} plus up to 60 letters, digits and hyphens, not {name!r}")
-    members = in_stored(name, Stored(0, backup.slot, ENCODE(backup.snapshot), (), {}), kinds, verify=False)
-    others = {each for pool, path in stored_pools(storage_path).items() if pool != name for each in read_names(path)}
-    if duplicates := [member for member in members if member in others or is_stored(place_of(storage_path, member))]:
+    if not re.fullmatch(POOL_NAME_PATTERN, name.removeprefix(POOL_NAME_PREFIX)):
         raise UsageError(
-            f"actors in this pool's backup have names that are already in use in {without_keys(storage_path)}: "
-            f"{listed(duplicates)}; restore the pool to another storage path"
+            f"a pool's name must be {POOL_NAME_PREFIX!r} plus up to 60 letters, digits and hyphens, not {name!r}"
+        )
+    members = call_on_stored_pool(
+        name, StoredState(0, backup.slot, ENCODE(backup.snapshot), (), {}), member_classes, verify=False
+    )
+    others = {
+        each for pool, path in stored_pools(storage_path).items() if pool != name for each in read_member_classes(path)
+    }
+    if duplicates := [
+        member for member in members if member in others or is_stored(actor_path_of(storage_path, member))
+    ]:
+        raise UsageError(
+            f"actors in this pool's backup have names that are already in use in {display_path(storage_path)}: "
+            f"{format_name_list(duplicates)}; restore the pool to another storage path"
         )
 
 
-def _without(pool: str, path: str, name: str, stored: Stored | None) -> tuple[int, Snapshot]:
+def _pool_without_actor(pool: str, path: str, name: str, stored: StoredState | None) -> tuple[int, Snapshot]:
     """Return the slot and snapshot with which a stored pool starts its next epoch without the actor ``name``."""
     assert stored is not None
-    return 0, replay_elsewhere(pool, path, stored, without=[name])
+    return 0, replay_in_subprocess(pool, path, stored, without=[name])
 
 
-def begin_with(
-    path: str, description: Description, first: Callable[[Stored | None], tuple[int, Snapshot]], discard_stored: bool
+def write_new_epoch(
+    path: str,
+    description: Description,
+    first: Callable[[StoredState | None], tuple[int, Snapshot]],
+    discard_stored: bool,
 ) -> None:
     """Claim a new epoch for a stored actor and write its first snapshot, without starting the actor.
 
@@ -277,12 +299,14 @@ def begin_with(
         first: returns the slot and the snapshot to write, given the state that is currently stored.
         discard_stored: whether to skip reading the stored state, which may be damaged, and pass None to ``first``.
     """
-    files, nonce = files_in(path), uuid.uuid4().hex
-    epoch, stored = run(files, claim(nonce, Claim(time.time(), ENCODE(description)), discard_stored))
+    files, nonce = open_storage_files(path), uuid.uuid4().hex
+    epoch, stored = run_storage_steps(
+        files, claim_epoch(nonce, Claim(time.time(), ENCODE(description)), discard_stored)
+    )
     try:
         slot, snapshot = first(stored)
-        run(files, keep(epoch, slot, ENCODE(snapshot)))
+        run_storage_steps(files, write_snapshot(epoch, slot, ENCODE(snapshot)))
     except BaseException:
         with suppress(EnvironmentProblem):  # the first error is the one to report
-            run(files, give_up(epoch, nonce))
+            run_storage_steps(files, withdraw_claim(epoch, nonce))
         raise

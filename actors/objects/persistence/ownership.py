@@ -13,36 +13,36 @@ from dataclasses import replace
 
 import msgspec
 
-from rayrdma.actors.objects.persistence.pool_replay import replay_elsewhere
+from rayrdma.actors.objects.persistence.pool_replay import replay_in_subprocess
 from rayrdma.actors.objects.persistence.records import (
     Description,
     Snapshot,
-    expect_dead,
+    check_no_live_owner,
+    heartbeat_steps,
     read_description,
     read_snapshot,
-    sign_of_life,
 )
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Storage
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import HUGE, OtherCode
-from rayrdma.replication.consensus.sessions import machine_in
+from rayrdma.replication.consensus.interface import HUGE_SNAPSHOT_BYTES, CodeUnavailable
+from rayrdma.replication.consensus.sessions import extract_machine_snapshot
 from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.snapshot_format import split_snapshot
-from rayrdma.storage.epochs import claim, end, forget, give_up
+from rayrdma.storage.epochs import claim_epoch, delete_epochs_before, end_journal, withdraw_claim
 from rayrdma.storage.file_names import snapshot_name
-from rayrdma.storage.files import StorageProblem, files_in, run
-from rayrdma.storage.journal import Claim, Incomplete, Stored
-from rayrdma.storage.journal_writer import Journal, keep
+from rayrdma.storage.files import StorageProblem, open_storage_files, run_storage_steps
+from rayrdma.storage.journal import Claim, JournalIncomplete, StoredState
+from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
 from rayrdma.storage.operations import Epochs, Get, List
 
-KEPT = 1
+RETAINED_EPOCHS = 1
 """The number of earlier epochs that stay in storage after a restore, besides those within the retention time."""
 
 logger = logging.getLogger(__name__)
 
 
-def begin_epoch(spec: ObjectSpec, storage: Storage, again: bool = False) -> ObjectSpec:
+def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> ActorSpec:
     """Claim a new epoch, and return the spec with the state to start from: the stored state, or else the initial one.
 
     The call is idempotent: a manager that Ray has restarted finds the epoch that it claimed before, and reuses it.
@@ -53,23 +53,23 @@ def begin_epoch(spec: ObjectSpec, storage: Storage, again: bool = False) -> Obje
         EnvironmentProblem: another running cluster owns the actor, or the stored state cannot be read.
         UsageError: an actor of another class is stored under that name.
     """
-    storage, files = _with_keep(storage), files_in(storage.place)
-    epochs = sorted(files.carry_out(Epochs()), reverse=True)
+    storage, files = _with_stored_retention(storage), open_storage_files(storage.place)
+    epochs = sorted(files.execute(Epochs()), reverse=True)
     if again and not epochs:
-        raise EnvironmentProblem(_elsewhere(storage))
+        raise EnvironmentProblem(_not_shared_message(storage))
     for epoch in epochs:
-        if f"{epoch:08}/claim-{spec.birth}" in files.carry_out(List(epoch)):
-            if pieces := files.carry_out(Get(snapshot_name(epoch, 0))):
-                return _as_stored(spec, storage, epoch, read_snapshot(pieces[0]))
+        if f"{epoch:08}/claim-{spec.birth}" in files.execute(List(epoch)):
+            if pieces := files.execute(Get(snapshot_name(epoch, 0))):
+                return _spec_for_epoch(spec, storage, epoch, read_snapshot(pieces[0]))
             break
     if not storage.take_over:
-        expect_dead(storage.name, files)
+        check_no_live_owner(storage.name, files)
     try:
         description = ENCODE(Description(storage.name, spec.kind, storage.settings))
-        epoch, stored = run(files, claim(spec.birth, Claim(time.time(), description)))
-    except Incomplete as error:
+        epoch, stored = run_storage_steps(files, claim_epoch(spec.birth, Claim(time.time(), description)))
+    except JournalIncomplete as error:
         raise EnvironmentProblem(
-            f"{storage.name!r} is stored in {storage.where}, but {error}; restore a backup with "
+            f"{storage.name!r} is stored in {storage.display_path}, but {error}; restore a backup with "
             "`rayrdma restore --replace` or, if you have none, delete that directory to start from scratch"
         ) from error
     try:
@@ -82,47 +82,49 @@ def begin_epoch(spec: ObjectSpec, storage: Storage, again: bool = False) -> Obje
         first_snapshot = msgspec.structs.replace(
             first_snapshot, atomic=spec.atomic, origin=first_snapshot.origin or spec.origin
         )
-        run(files, keep(epoch, 0, ENCODE(first_snapshot)))
+        run_storage_steps(files, write_snapshot(epoch, 0, ENCODE(first_snapshot)))
     except BaseException:
         with suppress(EnvironmentProblem):  # the first error is the one to report; a later claim supersedes this one
-            run(files, give_up(epoch, spec.birth))
+            run_storage_steps(files, withdraw_claim(epoch, spec.birth))
         raise
     try:
-        run(files, forget(epoch - KEPT, time.time() - storage.keep))
+        run_storage_steps(files, delete_epochs_before(epoch - RETAINED_EPOCHS, time.time() - storage.keep))
     except EnvironmentProblem as error:
         logger.warning("could not delete the old epochs of %r; its next restore will retry: %s", storage.name, error)
-    return _as_stored(spec, storage, epoch, first_snapshot)
+    return _spec_for_epoch(spec, storage, epoch, first_snapshot)
 
 
-def show_life(spec: ObjectSpec) -> None:
+def write_first_heartbeat(spec: ActorSpec) -> None:
     """Write the epoch's first heartbeat, so that other clusters see an owner before a leader writes one each second.
 
     Raises:
         Moved: another cluster has claimed a later epoch in the meantime.
     """
     assert spec.storage is not None
-    run(files_in(spec.storage.place), sign_of_life(Journal(spec.storage.epoch, "manager")))
+    run_storage_steps(
+        open_storage_files(spec.storage.place), heartbeat_steps(JournalWriter(spec.storage.epoch, "manager"))
+    )
 
 
-def expect_stored_here(storage: Storage) -> None:
+def check_storage_is_shared(storage: Storage) -> None:
     """Check that this node sees the epoch that the manager claimed, which shows that the storage path is shared.
 
     Raises:
-        OtherCode: the epoch's files are not visible on this node, so this process cannot run a replica.
+        CodeUnavailable: the epoch's files are not visible on this node, so this process cannot run a replica.
     """
     try:
-        run(files_in(storage.place), Journal(storage.epoch, "").expect_epoch())
-    except Incomplete as error:
-        raise OtherCode(f"process {os.getpid()} cannot run a replica: {_elsewhere(storage)}") from error
+        run_storage_steps(open_storage_files(storage.place), JournalWriter(storage.epoch, "").check_ownership())
+    except JournalIncomplete as error:
+        raise CodeUnavailable(f"process {os.getpid()} cannot run a replica: {_not_shared_message(storage)}") from error
     except EnvironmentProblem:
         pass  # any other storage error may be transient, so let the replica start
 
 
-def _elsewhere(storage: Storage) -> str:
-    return f"{storage.name!r} is not in {storage.where} on this node; use a storage_path that all nodes share"
+def _not_shared_message(storage: Storage) -> str:
+    return f"{storage.name!r} is not in {storage.display_path} on this node; use a storage_path that all nodes share"
 
 
-def _with_keep(storage: Storage) -> Storage:
+def _with_stored_retention(storage: Storage) -> Storage:
     """Return the storage settings with the stored retention time (``keep``), if the user did not specify one.
 
     Otherwise a cluster that omits ``keep`` would delete the history that earlier clusters were asked to retain.
@@ -140,17 +142,17 @@ def _with_keep(storage: Storage) -> Storage:
     return storage
 
 
-def _restore(spec: ObjectSpec, storage: Storage, stored: Stored) -> Snapshot:
+def _restore(spec: ActorSpec, storage: Storage, stored: StoredState) -> Snapshot:
     """Replay the stored state and return the new epoch's first snapshot. Raise UsageError if the class differs."""
     snapshot = read_snapshot(stored.state)
     if snapshot.kind != spec.kind:
         raise UsageError(
-            f"{storage.name!r} is stored in {storage.where} as a {snapshot.kind}, not a {spec.kind}; use another name"
+            f"{storage.name!r} is stored in {storage.display_path} as a {snapshot.kind}, not a {spec.kind}; use another name"
         )
-    return replay_elsewhere(storage.name, storage.place, stored)
+    return replay_in_subprocess(storage.name, storage.place, stored)
 
 
-def _as_stored(spec: ObjectSpec, storage: Storage, epoch: int, first_snapshot: Snapshot) -> ObjectSpec:
+def _spec_for_epoch(spec: ActorSpec, storage: Storage, epoch: int, first_snapshot: Snapshot) -> ActorSpec:
     storage = replace(storage, epoch=epoch, began=first_snapshot.time, stuck=first_snapshot.stuck)
     return replace(
         spec,
@@ -163,15 +165,17 @@ def _as_stored(spec: ObjectSpec, storage: Storage, epoch: int, first_snapshot: S
     )
 
 
-def stored_snapshot(spec: ObjectSpec, state: bytes) -> bytes:
+def encode_stored_snapshot(spec: ActorSpec, state: bytes) -> bytes:
     """Encode a replica's state as a `Snapshot` for storage.
 
     Raises:
         UsageError: the state cannot be unpickled, so the snapshot would be useless.
     """
-    if len(state) >= HUGE and not spec.is_pool:  # smaller states and pools were checked when they were pickled
+    if (
+        len(state) >= HUGE_SNAPSHOT_BYTES and not spec.is_pool
+    ):  # smaller states and pools were checked when they were pickled
         try:
-            load(split_snapshot(machine_in(state))[1])
+            load(split_snapshot(extract_machine_snapshot(state))[1])
         except Exception as error:
             raise UsageError(f"the state cannot be unpickled: {error}; remove that value from the state") from error
     return ENCODE(Snapshot(spec.kind, spec.code, b"", state, 0, spec.atomic, origin=spec.origin))
@@ -179,4 +183,4 @@ def stored_snapshot(spec: ObjectSpec, state: bytes) -> bytes:
 
 def end_epoch(storage: Storage) -> None:
     """Mark the actor as stopped and delete its files, so that the next actor of this name starts from scratch."""
-    run(files_in(storage.place), end(storage.epoch))
+    run_storage_steps(open_storage_files(storage.place), end_journal(storage.epoch))

@@ -17,20 +17,20 @@ from typing import TypeVar
 import msgspec
 
 from rayrdma.actors.objects.code.bundle import NO_CODE, read_code
-from rayrdma.actors.objects.code.cross_version import dumps, expect_no_code, without_code
-from rayrdma.actors.objects.code.importer import ObjectModules, pool_loading
-from rayrdma.actors.objects.common.subprocess_call import StepAborted, begin_step, elsewhere
+from rayrdma.actors.objects.code.cross_version import check_no_foreign_code, dumps, forbid_pickled_code
+from rayrdma.actors.objects.code.importer import BundleImporter, make_pool_class_loader
+from rayrdma.actors.objects.common.subprocess_call import StepAborted, begin_step, call_in_subprocess
 from rayrdma.actors.objects.persistence.records import (
-    PYTHON,
+    PYTHON_VERSION,
     Description,
     Snapshot,
-    last_sign,
     read_description,
+    read_last_heartbeat,
     read_snapshot,
 )
 from rayrdma.actors.objects.persistence.replay import (
-    LOADING,
-    SAVING,
+    LOADING_STEP,
+    PICKLING_STEP,
     STEP_TIMEOUT_S,
     apply_batches,
     replay,
@@ -38,43 +38,43 @@ from rayrdma.actors.objects.persistence.replay import (
     warn_unverified,
 )
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, POOL_SHAPE, shape_for
-from rayrdma.actors.objects.spec.settings import POOL, Settings
+from rayrdma.actors.objects.spec.settings import POOL_KIND, Settings
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import OtherCode
+from rayrdma.replication.consensus.interface import CodeUnavailable
 from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.lifecycle.replay import Replay
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass
-from rayrdma.replication.pools.pool_machine import EMPTY, Pool
-from rayrdma.replication.state_machine.outcomes import ReplayDiffers, remedy
+from rayrdma.replication.pools.pool_machine import EMPTY_POOL_SNAPSHOT, Pool
+from rayrdma.replication.state_machine.outcomes import ReplayDiffers, replay_remedy
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot
-from rayrdma.storage.files import files_in, run
-from rayrdma.storage.journal import SignOfLife, Stored
-from rayrdma.storage.journal_reader import read_newest
+from rayrdma.storage.files import open_storage_files, run_storage_steps
+from rayrdma.storage.journal import SignOfLife, StoredState
+from rayrdma.storage.journal_reader import read_latest_state
 from rayrdma.storage.operations import Epochs
-from rayrdma.storage.paths import place_of, without_keys
+from rayrdma.storage.paths import actor_path_of, display_path
 
 T = TypeVar("T")
-PREFIX = "rayrdma.pool."
+POOL_NAME_PREFIX = "rayrdma.pool."
 """The prefix of a pool's actor name. The name that users pass as ``pool=`` follows it."""
 POOL_NAME_PATTERN = r"[A-Za-z0-9-]{1,60}"
 """The valid values of ``pool=``."""
-NAMED = 20
+MAX_LISTED_NAMES = 20
 """The maximum number of actor names that an error message lists."""
-STALE = 10.0
-"""How long `stored_names` may return cached names for a pool that is running in another cluster."""
+NAME_CACHE_TTL_S = 10.0
+"""How long `cached_member_classes` may return cached names for a pool that is running in another cluster."""
 
-_FOLDER = re.compile(r"(?m)^rayrdma-pool-([\w-]+)-[0-9a-f]{12}$")
+_POOL_DIRECTORY = re.compile(r"(?m)^rayrdma-pool-([\w-]+)-[0-9a-f]{12}$")
 
 logger = logging.getLogger(__name__)
-_names_read: dict[str, tuple[tuple[list[int], SignOfLife | None], float, dict[str, str]]] = {}
+_member_name_cache: dict[str, tuple[tuple[list[int], SignOfLife | None], float, dict[str, str]]] = {}
 read_export = msgspec.msgpack.Decoder(tuple[MemberRecord, PooledClass]).decode
 
 
 def stored_pools(storage_path: str, ended: bool = False) -> dict[str, str]:
     """Return the path of each pool in a storage path, by name. With ``ended``, include pools that were stopped."""
-    folders = _FOLDER.findall("\n".join(files_in(storage_path).names() or ()))
-    paths = {PREFIX + pool: place_of(storage_path, PREFIX + pool) for pool in folders}
+    folders = _POOL_DIRECTORY.findall("\n".join(open_storage_files(storage_path).list_entries() or ()))
+    paths = {POOL_NAME_PREFIX + pool: actor_path_of(storage_path, POOL_NAME_PREFIX + pool) for pool in folders}
     return {name: path for name, path in paths.items() if ended or is_stored(path)}
 
 
@@ -86,13 +86,13 @@ def is_stored(path: str) -> bool:
         return True
 
 
-def read_last(path: str) -> Stored | None:
+def read_stored_state(path: str) -> StoredState | None:
     """Return the latest stored state of the actor or pool at a path, or None if nothing is stored."""
-    files = files_in(path)
-    return run(files, read_newest(sorted(files.carry_out(Epochs()), reverse=True)))
+    files = open_storage_files(path)
+    return run_storage_steps(files, read_latest_state(sorted(files.execute(Epochs()), reverse=True)))
 
 
-def in_stored(path: str, stored: Stored, function: Callable[[Pool], T], verify: bool = True) -> T:
+def call_on_stored_pool(path: str, stored: StoredState, function: Callable[[Pool], T], verify: bool = True) -> T:
     """Replay a stored pool in a subprocess, call ``function`` on the pool there, and return the result.
 
     Args:
@@ -101,57 +101,61 @@ def in_stored(path: str, stored: Stored, function: Callable[[Pool], T], verify: 
     Raises:
         EnvironmentProblem: the pool cannot be opened on this host.
     """
-    result = elsewhere(partial(_with_pool, function, stored, _pool_name(path), verify))
+    result = call_in_subprocess(partial(_with_pool, function, stored, _pool_name(path), verify))
     if isinstance(result, str):
-        raise EnvironmentProblem(f"the actors in {without_keys(path)} cannot be opened here: {result}")
+        raise EnvironmentProblem(f"the actors in {display_path(path)} cannot be opened here: {result}")
     return result[0]
 
 
 def _pool_name(path: str) -> str:
-    return PREFIX + "".join(_FOLDER.findall(without_keys(path).rpartition("/")[2]))
+    return POOL_NAME_PREFIX + "".join(_POOL_DIRECTORY.findall(display_path(path).rpartition("/")[2]))
 
 
-def _with_pool(function: Callable[[Pool], T], stored: Stored, name: str, verify: bool) -> tuple[T]:
-    pool, _ = _verified(stored, name) if verify else _replayed(stored)
-    begin_step(LOADING, STEP_TIMEOUT_S)
+def _with_pool(function: Callable[[Pool], T], stored: StoredState, name: str, verify: bool) -> tuple[T]:
+    pool, _ = _replay_and_verify(stored, name) if verify else _replay_batches(stored)
+    begin_step(LOADING_STEP, STEP_TIMEOUT_S)
     try:
         return (function(pool),)
     except RayrdmaError as error:
         raise SystemExit(str(error)) from error
 
 
-def listed(names: Iterable[str]) -> str:
-    """Return the first `NAMED` names in sorted order as one line for an error message, or "none"."""
-    shown = [name if name.isprintable() else repr(name) for name in sorted(names)[: NAMED + 1]]
-    return ", ".join(shown[:NAMED]) + (" and more" if len(shown) > NAMED else "") or "none"
+def format_name_list(names: Iterable[str]) -> str:
+    """Return the first `MAX_LISTED_NAMES` names in sorted order as one line for an error message, or "none"."""
+    shown = [name if name.isprintable() else repr(name) for name in sorted(names)[: MAX_LISTED_NAMES + 1]]
+    return ", ".join(shown[:MAX_LISTED_NAMES]) + (" and more" if len(shown) > MAX_LISTED_NAMES else "") or "none"
 
 
-def read_names(path: str) -> dict[str, str]:
+def read_member_classes(path: str) -> dict[str, str]:
     """Return the class name of each actor in a stored pool, by actor name."""
-    return {} if (stored := read_last(path)) is None else in_stored(path, stored, kinds, verify=False)
+    return (
+        {}
+        if (stored := read_stored_state(path)) is None
+        else call_on_stored_pool(path, stored, member_classes, verify=False)
+    )
 
 
-def stored_names(path: str) -> dict[str, str]:
+def cached_member_classes(path: str) -> dict[str, str]:
     """Return the class name of each actor in a stored pool, by actor name, cached until the pool runs again.
 
-    While the pool is running in another cluster, the result may be up to `STALE` seconds old.
+    While the pool is running in another cluster, the result may be up to `NAME_CACHE_TTL_S` seconds old.
     """
-    files = files_in(path)
-    epochs, heartbeat = sorted(files.carry_out(Epochs())), last_sign(files)
-    if path in _names_read:
-        (known_epochs, known_heartbeat), read_at, names = _names_read[path]
-        if known_epochs == epochs and (known_heartbeat == heartbeat or time.monotonic() < read_at + STALE):
+    files = open_storage_files(path)
+    epochs, heartbeat = sorted(files.execute(Epochs())), read_last_heartbeat(files)
+    if path in _member_name_cache:
+        (known_epochs, known_heartbeat), read_at, names = _member_name_cache[path]
+        if known_epochs == epochs and (known_heartbeat == heartbeat or time.monotonic() < read_at + NAME_CACHE_TTL_S):
             return names
-    _names_read[path] = (epochs, heartbeat), time.monotonic(), (names := read_names(path))
+    _member_name_cache[path] = (epochs, heartbeat), time.monotonic(), (names := read_member_classes(path))
     return names
 
 
-def kinds(pool: Pool) -> dict[str, str]:
+def member_classes(pool: Pool) -> dict[str, str]:
     """Return the class name of each actor in a pool, by actor name."""
     return {record.name: record.kind for record in pool.records.values()}
 
 
-def troubles(pool: Pool) -> dict[str, tuple[str, str]]:
+def member_load_errors(pool: Pool) -> dict[str, tuple[str, str]]:
     """Try to load each actor of a pool. Return its class name and its load error (empty if none), by actor name."""
     found = {}
     for origin, record in pool.records.items():
@@ -159,14 +163,16 @@ def troubles(pool: Pool) -> dict[str, tuple[str, str]]:
         if record.watched:
             begin_step(f"loading the state of {record.name!r}", STEP_TIMEOUT_S)
             try:
-                pool.wake(origin)
-            except OtherCode as error:
+                pool.load_member(origin)
+            except CodeUnavailable as error:
                 load_error = str(error)
         found[record.name] = record.kind, load_error
     return found
 
 
-def replay_elsewhere(name: str, path: str, stored: Stored, accept: str = "", without: Sequence[str] = ()) -> Snapshot:
+def replay_in_subprocess(
+    name: str, path: str, stored: StoredState, accept: str = "", without: Sequence[str] = ()
+) -> Snapshot:
     """Replay a stored actor or pool in a subprocess, and return the result as the first snapshot of a new epoch.
 
     Args:
@@ -176,23 +182,23 @@ def replay_elsewhere(name: str, path: str, stored: Stored, accept: str = "", wit
         EnvironmentProblem: the replay fails on this host, or differs from the acknowledged calls.
     """
     snapshot = read_snapshot(stored.state)
-    if snapshot.kind == POOL:
-        result = elsewhere(partial(replay_pool, stored, name, accept, without))
+    if snapshot.kind == POOL_KIND:
+        result = call_in_subprocess(partial(replay_pool, stored, name, accept, without))
         # Pickling one actor hung or crashed. Retry without pickling, because one actor must not block the others (P3).
-        if isinstance(result, StepAborted) and result.step == SAVING:
-            result = elsewhere(partial(replay_pool, stored, name, accept, without, packs=False))
+        if isinstance(result, StepAborted) and result.step == PICKLING_STEP:
+            result = call_in_subprocess(partial(replay_pool, stored, name, accept, without, packs=False))
     else:
-        result = elsewhere(partial(replay, shape_for(NO_LIMIT), stored, name, bool(accept)))
+        result = call_in_subprocess(partial(replay, shape_for(NO_LIMIT), stored, name, bool(accept)))
     if isinstance(result, str):
-        other = f"; it was stored by Python {snapshot.python}" if snapshot.python != PYTHON else ""
+        other = f"; it was stored by Python {snapshot.python}" if snapshot.python != PYTHON_VERSION else ""
         raise EnvironmentProblem(
-            f"{name!r} is stored in {without_keys(path)}, but cannot be opened here: {result}{other}"
+            f"{name!r} is stored in {display_path(path)}, but cannot be opened here: {result}{other}"
         )
     return result
 
 
 def replay_pool(
-    stored: Stored, name: str, accept: str = "", without: Sequence[str] = (), packs: bool = True
+    stored: StoredState, name: str, accept: str = "", without: Sequence[str] = (), packs: bool = True
 ) -> Snapshot:
     """Replay a stored pool in this process, and return the result as the first snapshot of a new epoch.
 
@@ -201,26 +207,28 @@ def replay_pool(
         without: the names of actors to leave out.
         packs: whether to pickle the actors' states. Otherwise their records keep the calls that were replayed.
     """
-    pool, replayed = _verified(stored, name, accept, without)
+    pool, replayed = _replay_and_verify(stored, name, accept, without)
     warn_unverified(name, replayed)
-    for record in filter(None, map(pool.named, without)):
+    for record in filter(None, map(pool.find_by_name, without)):
         pool.remove(record.origin)
     # The next epoch will not know of these outages, so credit them to each ttl now.
     for record in pool.records.values():
         if record.ttl:
             record.used += downtime_ns(replayed.outages, record.used)
     if packs:  # calls that stay in a record would be executed again later, perhaps under other libraries
-        begin_step(SAVING, STEP_TIMEOUT_S)
-        pool.packs = True
+        begin_step(PICKLING_STEP, STEP_TIMEOUT_S)
+        pool.may_pickle = True
         unpacked = (origin for origin, record in pool.records.items() if record.since or record.deferred)
-        for origin in [*pool.awake, *unpacked]:
-            with suppress(OtherCode):  # skip an actor that cannot be loaded; calls to it will report why
-                if (member := pool.wake(origin)) is not None:
+        for origin in [*pool.loaded, *unpacked]:
+            with suppress(CodeUnavailable):  # skip an actor that cannot be loaded; calls to it will report why
+                if (member := pool.load_member(origin)) is not None:
                     pool.pack(member)
-    return Snapshot(POOL, NO_CODE, pool.snapshot(), b"", replayed.time, origin=read_snapshot(stored.state).origin)
+    return Snapshot(POOL_KIND, NO_CODE, pool.snapshot(), b"", replayed.time, origin=read_snapshot(stored.state).origin)
 
 
-def _verified(stored: Stored, name: str, accept: str = "", without: Sequence[str] = ()) -> tuple[Pool, Replay]:
+def _replay_and_verify(
+    stored: StoredState, name: str, accept: str = "", without: Sequence[str] = ()
+) -> tuple[Pool, Replay]:
     """Replay a pool, and check each actor's results against the calls that were acknowledged.
 
     If an actor's replay differs, the pool is replayed again with that actor's calls *withheld*: they stay unexecuted in
@@ -234,28 +242,30 @@ def _verified(stored: Stored, name: str, accept: str = "", without: Sequence[str
     withheld: set[str] = set()
     while True:
         try:
-            pool, replayed = _replayed(stored, withheld, is_accepted)
+            pool, replayed = _replay_batches(stored, withheld, is_accepted)
         except ReplayDiffers as error:  # another actor in the pool called an actor whose calls are withheld
-            raise SystemExit(f"{error.difference}; {remedy(name)}") from error
+            raise SystemExit(f"{error.difference}; {replay_remedy(name)}") from error
         differences = replayed.differences()
         refused = {origin: each for origin, each in differences.items() if not is_accepted(pool.records.get(origin))}
         if not refused:
             break
         if shared := [each for origin, each in refused.items() if origin in withheld or origin not in pool.records]:
-            raise SystemExit(f"{shared[0]}; {remedy(name)}")
+            raise SystemExit(f"{shared[0]}; {replay_remedy(name)}")
         withheld |= refused.keys()
     for difference in differences.values() if accept else ():
         logger.warning("accepted for %r: %s", accept, difference)
-    if (record := pool.named(accept)) is not None:
+    if (record := pool.find_by_name(accept)) is not None:
         try:
-            pool.wake(record.origin)
-        except OtherCode as error:  # the actor's code cannot be loaded, so there is no replay to accept
+            pool.load_member(record.origin)
+        except CodeUnavailable as error:  # the actor's code cannot be loaded, so there is no replay to accept
             raise SystemExit(f"{error}; install the actor's dependencies on this host") from error
     return pool, replayed
 
 
-def _replayed(
-    stored: Stored, withheld: Iterable[str] = (), is_accepted: Callable[[MemberRecord], bool] = lambda record: False
+def _replay_batches(
+    stored: StoredState,
+    withheld: Iterable[str] = (),
+    is_accepted: Callable[[MemberRecord], bool] = lambda record: False,
 ) -> tuple[Pool, Replay]:
     """Load a pool's stored snapshot and apply the batches after it. Return the pool and the record of the replay.
 
@@ -264,29 +274,29 @@ def _replayed(
         is_accepted: returns whether the operator accepts a differing replay of an actor's previously withheld calls.
     """
     snapshot = read_snapshot(stored.state)
-    if other_python := snapshot.python != PYTHON:
-        expect_no_code(None)
-    begin_step(LOADING, STEP_TIMEOUT_S)
-    pool = Pool(pool_loading(ObjectModules()))
-    pool.restore(snapshot.first or EMPTY)
-    pool.packs = False
-    pool.notes.suspects = dict.fromkeys(withheld, "its replay differs")
+    if other_python := snapshot.python != PYTHON_VERSION:
+        forbid_pickled_code(None)
+    begin_step(LOADING_STEP, STEP_TIMEOUT_S)
+    pool = Pool(make_pool_class_loader(BundleImporter()))
+    pool.restore(snapshot.first or EMPTY_POOL_SNAPSHOT)
+    pool.may_pickle = False
+    pool.markers.suspects = dict.fromkeys(withheld, "its replay differs")
     replayed = start_replay(pool, POOL_SHAPE, snapshot)
     unavailable = [record for record in pool.records.values() if record.deferred]
     for record in unavailable:
         if record.outcomes and is_accepted(record):
             _accept_withheld(pool, record)
     apply_batches(replayed, stored, snapshot)
-    pool.notes.suspects = {}
+    pool.markers.suspects = {}
     for record in unavailable:  # the time in which an actor rejected calls does not count against its ttl
         record.used = max(record.used, replayed.time)
     # The next snapshot is labelled with this Python version, so it must not contain the old version's bytecode.
     if other_python:
-        begin_step(LOADING, STEP_TIMEOUT_S)
+        begin_step(LOADING_STEP, STEP_TIMEOUT_S)
         for origin, record in pool.records.items():
             leaves, record.leaves = record.leaves, ""
-            if record.watched and (member := pool.wake(origin)) is not None:
-                member.keep(without_code(member.pickled()))
+            if record.watched and (member := pool.load_member(origin)) is not None:
+                member.store_state(check_no_foreign_code(member.pickled()))
             record.leaves = leaves
         for key, pooled in pool.classes.items():
             code = msgspec.structs.replace(read_code(pooled.code), kind=dumps(pool.load(pooled.code, False)))
@@ -297,49 +307,49 @@ def _replayed(
 def _accept_withheld(pool: Pool, record: MemberRecord) -> None:
     """Execute the calls that an earlier restore withheld from an actor, accept the result, and log any difference."""
     try:
-        pool.wake(record.origin)
+        pool.load_member(record.origin)
     except ReplayDiffers as error:
         logger.warning("accepted for %r: %s", record.name, error.reason)
         pool.accept_replay(record)
-    except OtherCode:  # the actor cannot be loaded here, so its calls stay withheld, with their outcomes
+    except CodeUnavailable:  # the actor cannot be loaded here, so its calls stay withheld, with their outcomes
         pass
 
 
-def alone(pool: Pool, name: str, settings: Settings | None) -> tuple[Description, Snapshot] | None:
+def as_stand_alone(pool: Pool, name: str, settings: Settings | None) -> tuple[Description, Snapshot] | None:
     """Return a pooled actor's description and snapshot as a stand-alone actor, or None if it is not in the pool.
 
     Args:
         settings: the pool's settings, from which the actor's are derived.
     """
-    if (record := pool.named(name)) is None:
+    if (record := pool.find_by_name(name)) is None:
         return None
     record.leaves = ""
     try:
-        member = pool.wake(record.origin)
+        member = pool.load_member(record.origin)
     except ReplayDiffers as error:
         raise EnvironmentProblem(f"{error.difference}; back up its pool, which `rayrdma ls` lists") from error
     assert member is not None
     member.use_modules()
-    first = join_snapshot(b"", member.packed(), member.mail.snapshot())
+    first = join_snapshot(b"", member.pickled_state(), member.outbox.snapshot())
     code = read_code(member.pooled.code)
     snapshot = Snapshot(record.kind, code, first, b"", record.used, record.atomic, origin=record.origin)
-    return Description(name, record.kind, settings_of(record, settings)), snapshot
+    return Description(name, record.kind, stand_alone_settings(record, settings)), snapshot
 
 
-def exported(export: bytes, settings: Settings | None) -> tuple[Description, Snapshot] | None:
+def export_as_stand_alone(export: bytes, settings: Settings | None) -> tuple[Description, Snapshot] | None:
     """Return the description and snapshot, as a stand-alone actor, of an actor that a pool has exported."""
     record, pooled = read_export(export)
-    pool = Pool(pool_loading(ObjectModules()))
+    pool = Pool(make_pool_class_loader(BundleImporter()))
     pool.add(record, pooled)
-    return alone(pool, record.name, settings)
+    return as_stand_alone(pool, record.name, settings)
 
 
-def settings_of(record: MemberRecord, pool: Settings | None) -> Settings:
+def stand_alone_settings(record: MemberRecord, pool: Settings | None) -> Settings:
     """Return a pooled actor's settings as a stand-alone actor: its pool's, with its own limit, atomicity and ttl."""
     limit = NO_LIMIT if record.state_bytes == shape_for(NO_LIMIT).limit else record.state_bytes
-    own = msgspec.structs.replace(pool or USUAL, state_bytes=limit, atomic=record.atomic)
+    own = msgspec.structs.replace(pool or DEFAULT_SETTINGS, state_bytes=limit, atomic=record.atomic)
     return msgspec.structs.replace(own, ttl=record.ttl)
 
 
-USUAL = Settings(3, 3, None, NO_LIMIT, {}, {}, False)
+DEFAULT_SETTINGS = Settings(3, 3, None, NO_LIMIT, {}, {}, False)
 """The settings of a pool, and of an actor that was created without options."""

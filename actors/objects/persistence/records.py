@@ -15,19 +15,19 @@ import msgspec
 
 from rayrdma.actors.objects.code.bundle import ClassCode
 from rayrdma.actors.objects.spec.settings import Settings
-from rayrdma.actors.process.omega import is_ending, pid_namespace
+from rayrdma.actors.process.omega import is_process_dead, pid_namespace
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Record
-from rayrdma.storage.files import StorageFiles, files_in, run
+from rayrdma.storage.files import StorageFiles, open_storage_files, run_storage_steps
 from rayrdma.storage.journal import NO_CLAIM, SignOfLife
-from rayrdma.storage.journal_reader import read_about, read_sign
-from rayrdma.storage.journal_writer import Journal
+from rayrdma.storage.journal_reader import read_heartbeat, read_latest_claim
+from rayrdma.storage.journal_writer import JournalWriter
 from rayrdma.storage.operations import Epochs, Steps
-from rayrdma.storage.paths import similar_places
+from rayrdma.storage.paths import similar_actor_paths
 
-ALIVE = 3.0
+OWNER_HEARTBEAT_TIMEOUT_S = 3.0
 """The time without a new heartbeat after which the cluster that owned an actor is considered dead."""
-PYTHON = "{}.{}".format(*sys.version_info)
+PYTHON_VERSION = "{}.{}".format(*sys.version_info)
 
 
 class Description(Record, frozen=True):
@@ -69,12 +69,12 @@ class Snapshot(Record, frozen=True):
     time: int
     atomic: bool = False
     batches: tuple[bytes, ...] = ()
-    python: str = PYTHON
+    python: str = PYTHON_VERSION
     origin: str = ""
     stuck: bool = False
 
 
-_read_description = msgspec.msgpack.Decoder(Description).decode
+_decode_description = msgspec.msgpack.Decoder(Description).decode
 read_snapshot = msgspec.msgpack.Decoder(Snapshot).decode
 
 
@@ -84,42 +84,42 @@ def read_description(path: str) -> Description | None:
     Raises:
         EnvironmentProblem: the claim file that holds the description is damaged.
     """
-    claim = run(files_in(path), read_about())
+    claim = run_storage_steps(open_storage_files(path), read_latest_claim())
     if claim == NO_CLAIM:
         raise EnvironmentProblem(
             "the actor's claim file is damaged; create the actor with its class and name to restore its state"
         )
-    return None if claim is None else _read_description(claim.about)
+    return None if claim is None else _decode_description(claim.about)
 
 
-def similar_names(path: str) -> list[str]:
+def similar_stored_names(path: str) -> list[str]:
     """Return the names of stored actors that resemble that of the missing actor at a path, as suggestions."""
     found = []
-    for other in similar_places(path):
+    for other in similar_actor_paths(path):
         with suppress(EnvironmentProblem):  # do not suggest an actor whose description is damaged
             if (description := read_description(other)) is not None:
                 found.append(description.name)
     return found
 
 
-def expect_dead(name: str, files: StorageFiles, advice: str = "") -> None:
+def check_no_live_owner(name: str, files: StorageFiles, advice: str = "") -> None:
     """Raise EnvironmentProblem if another running cluster owns the actor.
 
-    This waits up to `ALIVE` seconds for a new heartbeat, or less if the last heartbeat's process is on this host and
-    has exited. It never compares the clocks of different hosts.
+    This waits up to `OWNER_HEARTBEAT_TIMEOUT_S` seconds for a new heartbeat, or less if the last heartbeat's process is
+    on this host and has exited. It never compares the clocks of different hosts.
 
     Args:
         advice: the fix with which the error message ends; empty for the default, which suggests ``take_over=True``.
     """
-    seen = last_sign(files)
+    seen = read_last_heartbeat(files)
     if seen is None:
         return
-    deadline = time.monotonic() + ALIVE
-    while not (seen.pid_namespace == pid_namespace() and is_ending(seen.pid)):
+    deadline = time.monotonic() + OWNER_HEARTBEAT_TIMEOUT_S
+    while not (seen.pid_namespace == pid_namespace() and is_process_dead(seen.pid)):
         if time.monotonic() > deadline:
             return
-        time.sleep(ALIVE / 10)
-        if last_sign(files) != seen:
+        time.sleep(OWNER_HEARTBEAT_TIMEOUT_S / 10)
+        if read_last_heartbeat(files) != seen:
             advice = advice or (
                 f"stop that cluster, or take the actor over with rayrdma.get_actor({name!r}, take_over=True)"
             )
@@ -128,14 +128,14 @@ def expect_dead(name: str, files: StorageFiles, advice: str = "") -> None:
             )
 
 
-def sign_of_life(journal: Journal) -> Steps[None]:
+def heartbeat_steps(journal: JournalWriter) -> Steps[None]:
     """Return the storage operations that write this process's heartbeat. They raise `Moved` if it lost ownership."""
-    return journal.sign(socket.gethostname(), os.getpid(), time.time(), pid_namespace())
+    return journal.write_heartbeat(socket.gethostname(), os.getpid(), time.time(), pid_namespace())
 
 
-def last_sign(files: StorageFiles) -> SignOfLife | None:
+def read_last_heartbeat(files: StorageFiles) -> SignOfLife | None:
     """Return the newest heartbeat of the latest epoch that has one, or None if no cluster has written any."""
-    for epoch in sorted(files.carry_out(Epochs()), reverse=True):
-        if (heartbeat := run(files, read_sign(epoch))) is not None:
+    for epoch in sorted(files.execute(Epochs()), reverse=True):
+        if (heartbeat := run_storage_steps(files, read_heartbeat(epoch))) is not None:
             return heartbeat
     return None

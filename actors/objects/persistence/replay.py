@@ -14,90 +14,90 @@ import cloudpickle
 import msgspec
 
 from rayrdma.actors.objects.code.bundle import read_code
-from rayrdma.actors.objects.code.cross_version import dumps, expect_no_code
-from rayrdma.actors.objects.code.importer import ObjectModules, loading
+from rayrdma.actors.objects.code.cross_version import dumps, forbid_pickled_code
+from rayrdma.actors.objects.code.importer import BundleImporter, make_class_loader
 from rayrdma.actors.objects.common.subprocess_call import begin_step
-from rayrdma.actors.objects.persistence.records import PYTHON, Snapshot, read_snapshot
+from rayrdma.actors.objects.persistence.records import PYTHON_VERSION, Snapshot, read_snapshot
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import LogShape, MemorySet
 from rayrdma.replication.lifecycle.replay import Replay, read_stored_batch
 from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.pools.sessions import sessions_of
-from rayrdma.replication.serde.values import check_loads, expect_copies, load_snapshot
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.pools.sessions import create_sessions
+from rayrdma.replication.serde.values import check_copyable, check_loads, load_snapshot
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.outbox import Mail
-from rayrdma.replication.state_machine.outcomes import remedy
+from rayrdma.replication.state_machine.outbox import Outbox
+from rayrdma.replication.state_machine.outcomes import replay_remedy
 from rayrdma.replication.state_machine.snapshot_format import join_snapshot, split_snapshot
-from rayrdma.storage.journal import Stored
+from rayrdma.storage.journal import StoredState
 
-LOADING, SAVING = "loading its state", "pickling its state"
+LOADING_STEP, PICKLING_STEP = "loading its state", "pickling its state"
 STEP_TIMEOUT_S = 600.0
 """The timeout for loading or pickling a state, and for replaying a batch whose original duration was not stored."""
-BATCH_TIMEOUT_S, BATCH_SLOWDOWN = 120.0, 30
-"""A replayed batch may take `BATCH_TIMEOUT_S`, plus `BATCH_SLOWDOWN` times its original duration."""
+BATCH_TIMEOUT_S, MAX_BATCH_SLOWDOWN = 120.0, 30
+"""A replayed batch may take `BATCH_TIMEOUT_S`, plus `MAX_BATCH_SLOWDOWN` times its original duration."""
 
 logger = logging.getLogger(__name__)
 
 
-def replay(shape: LogShape, stored: Stored, name: str, accept: bool = False) -> Snapshot:
+def replay(shape: LogShape, stored: StoredState, name: str, accept: bool = False) -> Snapshot:
     """Replay an actor's stored state, and return the result as the snapshot from which the next cluster starts.
 
     Args:
         accept: whether to keep the result of a replay that differs from the acknowledged calls.
     """
     snapshot = read_snapshot(stored.state)
-    if other_python := snapshot.python != PYTHON:
-        expect_no_code(snapshot.kind)
-    modules = ObjectModules()
-    machine = _first_machine(modules, snapshot)
-    pending_before = machine.mail.next_to_itself
+    if other_python := snapshot.python != PYTHON_VERSION:
+        forbid_pickled_code(snapshot.kind)
+    modules = BundleImporter()
+    machine = _initial_machine(modules, snapshot)
+    pending_before = machine.outbox.next_own_number
     apply_batches(replayed := start_replay(machine, shape, snapshot), stored, snapshot)
     for difference in replayed.differences().values():
         if not accept:
-            raise SystemExit(f"{difference}; {remedy(name)}")
+            raise SystemExit(f"{difference}; {replay_remedy(name)}")
         logger.warning("accepted for %r: %s", name, difference)
     warn_unverified(name, replayed)
     try:
-        state = _pickled(machine)
+        state = _pickle_state(machine)
     except UsageError as error:
-        raise SystemExit(_unsavable(error, modules, shape, stored, name)) from error
+        raise SystemExit(_explain_unpicklable_state(error, modules, shape, stored, name)) from error
     code = read_code(machine.version) if machine.version else snapshot.code
     if other_python:
         code = msgspec.structs.replace(code, kind=dumps(type(machine.value)))
-    first = join_snapshot(b"", state, machine.mail.snapshot())
-    stuck = 0 < pending_before == machine.mail.next_to_itself
+    first = join_snapshot(b"", state, machine.outbox.snapshot())
+    stuck = 0 < pending_before == machine.outbox.next_own_number
     return Snapshot(snapshot.kind, code, first, b"", replayed.time, origin=snapshot.origin, stuck=stuck)
 
 
-def _first_machine(modules: ObjectModules, snapshot: Snapshot) -> ObjectMachine:
-    begin_step(LOADING, STEP_TIMEOUT_S)
+def _initial_machine(modules: BundleImporter, snapshot: Snapshot) -> ActorMachine:
+    begin_step(LOADING_STEP, STEP_TIMEOUT_S)
     modules.use(snapshot.code)
     _, first, outbox = split_snapshot(snapshot.first)
-    machine = (AtomicMachine if snapshot.atomic else ObjectMachine)(None, load=loading(modules, snapshot.code))
+    machine = (AtomicMachine if snapshot.atomic else ActorMachine)(None, load=make_class_loader(modules, snapshot.code))
     # Assign the value directly: the constructor would check that it can be copied, which is slow for a large state.
     machine.value = load_snapshot(first) if first else object.__new__(cloudpickle.loads(snapshot.code.kind))
-    machine.mail = Mail(outbox)
+    machine.outbox = Outbox(outbox)
     # Releases that stored no actor id also stored calls without checking that they can be loaded.
-    machine.vetted = bool(snapshot.origin)
+    machine.arguments_checked = bool(snapshot.origin)
     return machine
 
 
-def start_replay(machine: ObjectMachine | Pool, shape: LogShape, snapshot: Snapshot) -> Replay:
+def start_replay(machine: ActorMachine | Pool, shape: LogShape, snapshot: Snapshot) -> Replay:
     """Advance a state machine from its initial state to a stored snapshot, and return a `Replay` for later batches."""
-    sessions = sessions_of(machine, shape.sessions, MemorySet(0, ()), room=1 << 60, tidy=1 << 60)
+    sessions = create_sessions(machine, shape.sessions, MemorySet(0, ()), room=1 << 60, tidy=1 << 60)
     sessions.time = snapshot.time
     if snapshot.state:
         sessions.restore(snapshot.state)
     return Replay(sessions, machine, snapshot.kind)
 
 
-def apply_batches(replayed: Replay, stored: Stored, snapshot: Snapshot, count: int | None = None) -> None:
+def apply_batches(replayed: Replay, stored: StoredState, snapshot: Snapshot, count: int | None = None) -> None:
     """Apply the stored batches that follow the snapshot: all of them, or only the first ``count``."""
     batches = (*snapshot.batches, *stored.batches)[:count]
     for slot, data in enumerate(batches, stored.slot - len(snapshot.batches) + 1):
         batch, outcomes = read_stored_batch(data)
-        timeout_s = STEP_TIMEOUT_S if outcomes is None else BATCH_TIMEOUT_S + BATCH_SLOWDOWN * outcomes.took_s
+        timeout_s = STEP_TIMEOUT_S if outcomes is None else BATCH_TIMEOUT_S + MAX_BATCH_SLOWDOWN * outcomes.took_s
         begin_step(f"replaying {replayed.describe(batch)}", timeout_s)
         replayed.apply(slot, batch, outcomes)
 
@@ -113,19 +113,21 @@ def warn_unverified(name: str, replayed: Replay) -> None:
             )
 
 
-def _pickled(machine: ObjectMachine) -> bytes:
+def _pickle_state(machine: ActorMachine) -> bytes:
     """Return the actor's pickled state. Raise UsageError, which names the attribute, if it cannot be copied."""
-    begin_step(SAVING, STEP_TIMEOUT_S)
+    begin_step(PICKLING_STEP, STEP_TIMEOUT_S)
     try:
         state = dumps(machine.value)
     except Exception:
-        expect_copies(machine.value)
+        check_copyable(machine.value)
         raise
     check_loads(machine.value, state)
     return state
 
 
-def _unsavable(error: UsageError, modules: ObjectModules, shape: LogShape, stored: Stored, name: str) -> str:
+def _explain_unpicklable_state(
+    error: UsageError, modules: BundleImporter, shape: LogShape, stored: StoredState, name: str
+) -> str:
     """Return the error message for a replayed state that cannot be pickled.
 
     A binary search finds the batch that made the state unpicklable. The message names that call, and the command that
@@ -134,14 +136,14 @@ def _unsavable(error: UsageError, modules: ObjectModules, shape: LogShape, store
     snapshot = read_snapshot(stored.state)
     batches = (*snapshot.batches, *stored.batches)
 
-    def after(count: int) -> tuple[ObjectMachine, Replay]:
-        machine = _first_machine(modules, snapshot)
+    def after(count: int) -> tuple[ActorMachine, Replay]:
+        machine = _initial_machine(modules, snapshot)
         apply_batches(replayed := start_replay(machine, shape, snapshot), stored, snapshot, count)
         return machine, replayed
 
     def is_unsavable(count: int) -> bool:
         try:
-            _pickled(after(count)[0])
+            _pickle_state(after(count)[0])
         except UsageError:
             return True
         return False

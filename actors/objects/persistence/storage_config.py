@@ -16,15 +16,15 @@ from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.actors.ray_support.nodes import NAMESPACE, connection, this_job
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.storage.paths import absolute, is_bucket, place_of, storage_path_of
+from rayrdma.storage.paths import actor_path_of, is_bucket, normalize_storage_path, storage_path_of
 
-BUCKET_FLUSH = 1.0
+DEFAULT_BUCKET_FLUSH_S = 1.0
 """The default ``flush_seconds`` for a bucket: how long an acknowledged call may stay unstored. Buckets are slow."""
-VARIABLE = "RAYRDMA_STORAGE_PATH"
-TOLD = "an object is not stored"
+STORAGE_PATH_VARIABLE = "RAYRDMA_STORAGE_PATH"
+NOT_STORED_WARNING_KEY = "an object is not stored"
 """The key in Ray's key-value store that records that this cluster has already warned about an unstored actor."""
 
-_asked: set[tuple[str, tuple[str, str] | None]] = set()
+_seen_warning_keys: set[tuple[str, tuple[str, str] | None]] = set()
 logger = logging.getLogger(__name__)
 
 
@@ -49,7 +49,7 @@ def _job_key() -> str:
     return f"storage of job {this_job()}"
 
 
-def storage_of(name: str, storage_path: str | Path | None, settings: Settings | None = None) -> Storage | None:
+def resolve_storage(name: str, storage_path: str | Path | None, settings: Settings | None = None) -> Storage | None:
     """Return where and how an actor is stored, or None if it is not stored and so ends with its Ray cluster.
 
     Args:
@@ -62,10 +62,10 @@ def storage_of(name: str, storage_path: str | Path | None, settings: Settings | 
         return None
     encoded = _internal_kv_get(_job_key(), namespace=NAMESPACE)
     job = JobStorage() if encoded is None else _read_job(encoded)
-    path = storage_path or job.storage_path or _said_by_environment()
+    path = storage_path or job.storage_path or _path_from_environment()
     if not path:
         return None
-    actor_path = place_of(path, name)
+    actor_path = actor_path_of(path, name)
     if bucket := is_bucket(actor_path):
         share_credentials(storage_path_of(actor_path))
 
@@ -73,39 +73,41 @@ def storage_of(name: str, storage_path: str | Path | None, settings: Settings | 
         values = (getattr(source, option, None) for source in (settings, job))
         return next((value for value in values if value is not None), default)
 
-    flush_seconds = resolve("flush_seconds", BUCKET_FLUSH if bucket else 0.0)
+    flush_seconds = resolve("flush_seconds", DEFAULT_BUCKET_FLUSH_S if bucket else 0.0)
     # Store the job's retention time with the actor, because later jobs may not specify it.
     if settings is not None and settings.keep is None:
         settings = msgspec.structs.replace(settings, keep=job.keep)
     return Storage(name, actor_path, settings, flush_seconds, resolve("keep", 0.0))
 
 
-def expect_folder(storage_path: str | Path | None) -> None:
+def check_storage_path(storage_path: str | Path | None) -> None:
     """Raise UsageError if the storage path is malformed or names a file. This check is cheap, and needs no Ray."""
     # Without Ray there is no job setting, so the environment applies.
     if storage_path is None and not ray.is_initialized():
-        storage_path = _said_by_environment()
-    absolute(storage_path or "")
+        storage_path = _path_from_environment()
+    normalize_storage_path(storage_path or "")
 
 
-def _said_by_environment() -> str:
-    path = os.environ.get(VARIABLE, "")
+def _path_from_environment() -> str:
+    path = os.environ.get(STORAGE_PATH_VARIABLE, "")
     if path and "://" not in path and not os.path.isabs(os.path.expanduser(path)):
-        absolute(path)  # rejects a mistyped URI first, because the error below would show its credentials
-        raise UsageError(f"{VARIABLE}={path} is relative to each process's working directory; use an absolute path")
+        normalize_storage_path(path)  # rejects a mistyped URI first, because the error below would show its credentials
+        raise UsageError(
+            f"{STORAGE_PATH_VARIABLE}={path} is relative to each process's working directory; use an absolute path"
+        )
     return path
 
 
-def tell_that_it_ends(name: str) -> None:
+def warn_not_stored(name: str) -> None:
     """Warn that an actor is not stored. Only the first such actor in a Ray cluster causes a warning."""
-    _tell_once(
-        TOLD,
+    _warn_once(
+        NOT_STORED_WARNING_KEY,
         f"{name!r} is not stored, and will be lost when this Ray cluster stops; to store actors, call "
-        f"rayrdma.init(storage_path=...) or set {VARIABLE}",
+        f"rayrdma.init(storage_path=...) or set {STORAGE_PATH_VARIABLE}",
     )
 
 
-def tell_where(name: str, actual: Storage | None, wanted: Storage) -> None:
+def warn_if_storage_differs(name: str, actual: Storage | None, wanted: Storage) -> None:
     """Warn once if a running actor's storage path, ``flush_seconds`` or ``keep`` differs from the requested one.
 
     Args:
@@ -113,51 +115,51 @@ def tell_where(name: str, actual: Storage | None, wanted: Storage) -> None:
         wanted: the storage that the caller requested.
     """
     if actual is None or actual.place != wanted.place:
-        stored = "is not stored" if actual is None else f"is stored in {actual.where}"
-        _tell_once(
-            f"{name} {wanted.where}",
-            f"{name!r} is already running and {stored}; the requested path {wanted.where} is ignored, and its contents "
+        stored = "is not stored" if actual is None else f"is stored in {actual.display_path}"
+        _warn_once(
+            f"{name} {wanted.display_path}",
+            f"{name!r} is already running and {stored}; the requested path {wanted.display_path} is ignored, and its contents "
             "are left unchanged, until the next Ray cluster",
         )
         return
     for option in "flush_seconds", "keep":
         value = getattr(wanted.settings, option, None)
         if value not in (None, current := getattr(actual, option)):
-            _tell_once(
+            _warn_once(
                 f"{name} {option}",
                 f"{name!r} is already running with {option}={current:g}; "
                 f"{option}={value:g} applies from the next Ray cluster",
             )
 
 
-def _tell_once(key: str, message: str) -> None:
-    if _first_time(key, connection()) and not _internal_kv_put(key, b"", overwrite=False, namespace=NAMESPACE):
+def _warn_once(key: str, message: str) -> None:
+    if _is_new_warning_key(key, connection()) and not _internal_kv_put(key, b"", overwrite=False, namespace=NAMESPACE):
         logger.warning(message)
 
 
-def _first_time(key: str, ray: tuple[str, str] | None) -> bool:
+def _is_new_warning_key(key: str, ray: tuple[str, str] | None) -> bool:
     """Return whether this process sees a key for the first time in this Ray connection.
 
     This saves a request to Ray's key-value store, which takes longer than creating a pooled actor.
     """
-    new = (key, ray) not in _asked
-    if len(_asked) > 1_000:
-        _asked.clear()
-    _asked.add((key, ray))
+    new = (key, ray) not in _seen_warning_keys
+    if len(_seen_warning_keys) > 1_000:
+        _seen_warning_keys.clear()
+    _seen_warning_keys.add((key, ray))
     return new
 
 
-def note_taken(instance_id: str) -> None:
+def publish_takeover(instance_id: str) -> None:
     """Record in this Ray cluster that another cluster took over an actor, so that local handles do not take it back."""
     _internal_kv_put(f"taken {instance_id}", b"", namespace=NAMESPACE)
 
 
-def was_taken(instance_id: str) -> bool:
+def was_taken_over(instance_id: str) -> bool:
     """Return whether another cluster took over the actor with this instance id from this cluster."""
     return _internal_kv_get(f"taken {instance_id}", namespace=NAMESPACE) is not None
 
 
-def expect_seconds(**options: float | None) -> None:
+def check_seconds_options(**options: float | None) -> None:
     """Raise UsageError unless each option is None or a non-negative number of seconds."""
     for name, seconds in options.items():
         if seconds is not None and not (isinstance(seconds, int | float) and seconds >= 0):

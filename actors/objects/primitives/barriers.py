@@ -14,13 +14,13 @@ import ray
 
 from rayrdma.actors.objects.api.decorator import read
 from rayrdma.actors.objects.common.fork_hooks import forks
-from rayrdma.actors.objects.primitives.base import Options, ReadyMade, end_of, until_true
+from rayrdma.actors.objects.primitives.base import Options, Primitive, deadline_after, until_true
 from rayrdma.actors.objects.primitives.claims import Claim
-from rayrdma.actors.objects.primitives.lease_renewer import Renewal, Renewals
-from rayrdma.model.errors import whole
-from rayrdma.replication.state_machine.context import expect_no_step, lease_seconds_left, now
+from rayrdma.actors.objects.primitives.lease_renewer import LeaseRenewer, Renewal
+from rayrdma.model.errors import require_integer
+from rayrdma.replication.state_machine.context import forbid_in_method, lease_seconds_left, now
 
-PRESENCE = 3.0
+PARTY_LEASE_S = 3.0
 """How long a waiting party still counts after its last heartbeat, in seconds. After that it is presumed dead."""
 NO_PLACE = -1
 """The index given to a party that arrives when the current round is full, and so must wait for the next round."""
@@ -66,7 +66,7 @@ class Gate:
         if party not in places and not free:  # the round is full, and only waits for the action to finish
             return round + 1, NO_PLACE
         place = places[party] if party in places else min(free)
-        self.waiting[place] = party, now() + PRESENCE
+        self.waiting[place] = party, now() + PARTY_LEASE_S
         if len(self.waiting) == self.parties and not self.acts:
             if acts:
                 self.acts = party
@@ -105,7 +105,7 @@ class Gate:
         self._retain(lambda who, _: who != party)
 
     def _expire(self) -> None:
-        self._retain(lambda _, until: lease_seconds_left(until, PRESENCE) > 0)
+        self._retain(lambda _, until: lease_seconds_left(until, PARTY_LEASE_S) > 0)
 
     def _retain(self, stays: Callable[[str, float], bool]) -> None:
         self.waiting = {place: entry for place, entry in self.waiting.items() if stays(*entry)}
@@ -139,7 +139,7 @@ class Gate:
         return len(self.waiting), self.broken
 
 
-class Barrier(ReadyMade):
+class Barrier(Primitive):
     """A barrier for the processes of a cluster, with the interface of `threading.Barrier`.
 
     A party that dies while it waits stops counting as arrived within 3 seconds.
@@ -171,8 +171,8 @@ class Barrier(ReadyMade):
         storage_path: str | Path | None = None,
         **options: Unpack[Options],
     ) -> None:
-        parties = whole(parties, "the number of parties of a Barrier", least=1)
-        self._make(name, namespace, storage_path, options, parties)
+        parties = require_integer(parties, "the number of parties of a Barrier", least=1)
+        self._get_or_create(name, namespace, storage_path, options, parties)
         self.parties, self._action, self._timeout = parties, action, timeout
 
     def wait(self, timeout: float | None = None) -> int:
@@ -191,22 +191,22 @@ class Barrier(ReadyMade):
                 called, or the action raised an exception. The party that ran the action gets that exception instead.
             UsageError: called from a replicated method.
         """
-        expect_no_step("wait for another actor")
-        task, deadline = _this_task(), end_of(self._timeout if timeout is None else timeout)
+        forbid_in_method("wait for another actor")
+        task, deadline = _current_task_id(), deadline_after(self._timeout if timeout is None else timeout)
         party = task or uuid.uuid4().hex
         acts = () if self._action is None else (True,)
-        claim = Claim(self._actor, lambda _: self._ask("leave", party), repeatable=True)
+        claim = Claim(self._actor, lambda _: self._call("leave", party), repeatable=True)
         place: int
         try:
             round, place = claim.call("arrive", party, *acts)
             opened, event = False, until_true("is_open", round, in_turn=False)
             while not opened:
-                if self._action is not None and self._ask("is_to_act", party):
-                    self._act(self._action, party, round, place)
-                next_heartbeat = min(deadline, time.monotonic() + PRESENCE / 3)
+                if self._action is not None and self._call("is_to_act", party):
+                    self._run_action(self._action, party, round, place)
+                next_heartbeat = min(deadline, time.monotonic() + PARTY_LEASE_S / 3)
                 opened, place = claim.call("hear", party, round, place, *acts, event=event, until=next_heartbeat)
                 if not opened and time.monotonic() >= deadline:
-                    opened = self._ask("give_up", round)
+                    opened = self._call("give_up", round)
                     if not opened:
                         raise BrokenBarrierError
             return place
@@ -214,52 +214,52 @@ class Barrier(ReadyMade):
             claim.roll_back()
             raise
 
-    def _act(self, action: Callable[[], object], party: str, round: int, place: int) -> None:
+    def _run_action(self, action: Callable[[], object], party: str, round: int, place: int) -> None:
         def stay(party: str, seconds: float) -> bool:
             try:
                 return self._heartbeat(seconds, "stay", party, round, place, True) is not None
             except BrokenBarrierError:
                 return False
 
-        presence = Renewals()
+        presence = LeaseRenewer()
         try:
-            presence.begin(party, Renewal(self._actor._info.spec.origin, PRESENCE, stay))
+            presence.begin(party, Renewal(self._actor._info.spec.origin, PARTY_LEASE_S, stay))
             action()
         except BaseException:
             self.abort()
             raise
         finally:
             presence.end(party)
-        self._ask("open", round)
+        self._call("open", round)
 
     def abort(self) -> None:
         """Break the barrier. Current and future calls to `wait` raise BrokenBarrierError until `reset` is called."""
-        self._ask("set", True)
+        self._call("set", True)
 
     def reset(self) -> None:
         """Return the barrier to its empty, unbroken state. Parties that are waiting raise BrokenBarrierError."""
-        self._ask("set", False)
+        self._call("set", False)
 
     @property
     def n_waiting(self) -> int:
         """The number of parties that are currently waiting."""
-        waiting: int = self._ask("state")[0]
+        waiting: int = self._call("state")[0]
         return waiting
 
     @property
     def broken(self) -> bool:
         """Whether the barrier is broken, by a timeout, a failed action or `abort`."""
-        broken: bool = self._ask("state")[1]
+        broken: bool = self._call("state")[1]
         return broken
 
-    def _state(self) -> str:
-        waiting, broken = self._glance("state")
+    def _summary(self) -> str:
+        waiting, broken = self._call_for_repr("state")
         return "broken" if broken else f"waiters={waiting}/{self.parties}"
 
 
-def _this_task() -> str | None:
+def _current_task_id() -> str | None:
     """Return the id of the Ray task that runs on this thread, or None outside a task. Retries keep the same id."""
-    if forks.ray_stayed or not ray.is_initialized():
+    if forks.parent_had_ray or not ray.is_initialized():
         return None
     context = ray.get_runtime_context()
     return context.get_task_id() if context.worker.mode == ray.WORKER_MODE else None

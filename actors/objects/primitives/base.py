@@ -26,18 +26,29 @@ from typing import Any, ClassVar, TypedDict, Unpack
 import ray
 
 from rayrdma.actors.objects.api.call_targets import ActorWrapper
-from rayrdma.actors.objects.api.decorator import OWN_PROCESSES, Handle, check_same_pool, either_or, replicated
-from rayrdma.actors.objects.directory.create import DEFAULT
-from rayrdma.actors.objects.directory.recovery import GONE, is_final
-from rayrdma.actors.objects.node.errors import ObjectStopped
-from rayrdma.actors.objects.primitives.lease_renewer import RENEWALS_PER_LEASE, Renewal, Renewals, renewals_of
+from rayrdma.actors.objects.api.decorator import (
+    STANDALONE_OPTIONS,
+    Handle,
+    check_same_pool,
+    pool_conflict_error,
+    replicated,
+)
+from rayrdma.actors.objects.directory.create import DEFAULT_POOL
+from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, is_final
+from rayrdma.actors.objects.node.errors import ActorStopped
+from rayrdma.actors.objects.primitives.lease_renewer import (
+    RENEWALS_PER_LEASE,
+    LeaseRenewer,
+    Renewal,
+    shared_lease_renewer,
+)
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
 from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.serde.values import dump
 from rayrdma.storage.journal import Moved
 
-GLANCE = 1.0
+REPR_TIMEOUT_S = 1.0
 """How long `repr` waits for a primitive's state, in seconds."""
 MIN_RENEWAL_TIMEOUT_S = 1.0
 UNKNOWN_LEASE_S = 10.0
@@ -45,7 +56,7 @@ UNKNOWN_LEASE_S = 10.0
 
 The lease's end time was stored. The duration only determines which outages of the actor extend the lease.
 """
-NOT_YET = digest_of(dump(False, "the answer"))
+FALSE_DIGEST = digest_of(dump(False, "the answer"))
 """The digest of the response False. A blocked caller waits until its condition's response differs from this."""
 
 
@@ -76,17 +87,17 @@ class Options(TypedDict, total=False):
     """Ray node labels that a node must have to host the primitive."""
 
 
-class ReadyMade(ActorWrapper):
+class Primitive(ActorWrapper):
     """The base class of the primitives: a client that forwards its methods to a replicated actor.
 
     Attributes:
         _replicated: the state class, of which the actor is an instance.
-        _messages: the client methods that `send` and `transaction` support. Each name maps to a function that takes the
-            method's arguments and returns ``(state method name, *arguments)``.
+        _sendable_methods: the client methods that `send` and `transaction` support. Each name maps to a function that
+            takes the method's arguments and returns ``(state method name, *arguments)``.
     """
 
     _replicated: ClassVar[type]
-    _messages: ClassVar[Mapping[str, Callable[..., tuple[Any, ...]]]] = {}
+    _sendable_methods: ClassVar[Mapping[str, Callable[..., tuple[Any, ...]]]] = {}
 
     def __init__(
         self,
@@ -95,9 +106,9 @@ class ReadyMade(ActorWrapper):
         storage_path: str | Path | None = None,
         **options: Unpack[Options],
     ) -> None:
-        self._make(name, namespace, storage_path, options)
+        self._get_or_create(name, namespace, storage_path, options)
 
-    def _make(
+    def _get_or_create(
         self, name: str | None, namespace: str | None, storage_path: str | Path | None, options: Options, *args: Any
     ) -> None:
         """Find the primitive's actor by name, or create it, and keep its handle in ``self._actor``.
@@ -111,11 +122,11 @@ class ReadyMade(ActorWrapper):
             options = options.copy()
             shares = options.pop("shares")
             check_same_pool(options.setdefault("pool", shares), shares)
-        if standalone_options := [option for option in OWN_PROCESSES if option in options]:
+        if standalone_options := [option for option in STANDALONE_OPTIONS if option in options]:
             if options.get("pool") is not None:
-                raise either_or(standalone_options[0])
+                raise pool_conflict_error(standalone_options[0])
         else:
-            options = {"pool": DEFAULT} | options
+            options = {"pool": DEFAULT_POOL} | options
         actor_class = replicated(storage_path=storage_path, **options)(self._replicated)
         actor_class.label, actor_class.ready_made = f"{type(self).__name__}({', '.join(map(repr, args))})", True
         if name is not None:
@@ -123,39 +134,39 @@ class ReadyMade(ActorWrapper):
         self._actor: Handle = actor_class.remote(*args)
 
     def __repr__(self) -> str:
-        state = self._shown()
+        state = self._safe_summary()
         return f"<rayrdma.{type(self).__name__} at {self._actor._info.name!r}{state and ': '}{state}>"
 
-    def _shown(self) -> str:
+    def _safe_summary(self) -> str:
         try:
-            return self._state()
+            return self._summary()
         except Exception:  # repr must not fail, for example when a debugger shows a stopped primitive
             return "no response"
 
-    def _state(self) -> str:
+    def _summary(self) -> str:
         """Return a summary of the primitive's state for `repr`, or "" to show none."""
         return ""
 
-    def _glance(self, method: str) -> Any:
+    def _call_for_repr(self, method: str) -> Any:
         """Call a method of the state class without arguments, with the short timeout that `repr` uses."""
-        return getattr(self._actor, method).options(timeout=GLANCE)()
+        return getattr(self._actor, method).options(timeout=REPR_TIMEOUT_S)()
 
-    def _ask(self, method: str, *args: Any) -> Any:
+    def _call(self, method: str, *args: Any) -> Any:
         return getattr(self._actor, method)(*args)
 
-    def _as_message(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...]]:
+    def _as_actor_call(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...]]:
         """Translate a client method call into the actor's method and its arguments, for `send` and `transaction`."""
-        if method not in self._messages:
-            supported = ", ".join(self._messages) or "none"
+        if method not in self._sendable_methods:
+            supported = ", ".join(self._sendable_methods) or "none"
             raise UsageError(
                 f"{type(self).__name__}.{method} cannot be used in send() or transaction(). "
                 f"Supported methods: {supported}"
             )
-        command, *arguments = self._messages[method](*args, **kwargs)
+        command, *arguments = self._sendable_methods[method](*args, **kwargs)
         return getattr(self._actor, command), tuple(arguments)
 
-    def _renewals(self) -> Renewals:
-        return renewals_of(self._actor._info.spec.birth, self._replicated)
+    def _lease_renewer(self) -> LeaseRenewer:
+        return shared_lease_renewer(self._actor._info.spec.birth, self._replicated)
 
     def _renewal(self, seconds: float) -> Renewal:
         return Renewal(self._actor._info.spec.origin, seconds, self._renew)
@@ -170,9 +181,9 @@ class ReadyMade(ActorWrapper):
         try:
             # Ray has been shut down, and a call through it would start a new one.
             if not ray.is_initialized() and info.callers is None:
-                raise ObjectStopped
+                raise ActorStopped
             return self._actor._router.call(method, args, {}, timeout, False, repeatable=True)
-        except (*GONE, Moved) as error:
+        except (*ACTOR_GONE_ERRORS, Moved) as error:
             if is_final(info, error):
                 return None
             raise
@@ -192,10 +203,10 @@ def until_true(method: str, *args: Any, in_turn: bool = True) -> WaitCall:
     """
     # Use `pack` directly, because this can run inside a replicated method: unpickling the method's arguments may import
     # the primitives, which build their conditions at import time.
-    return WaitCall(method, pack(args), NOT_YET, in_turn)
+    return WaitCall(method, pack(args), FALSE_DIGEST, in_turn)
 
 
-def end_of(timeout: float | None) -> float:
+def deadline_after(timeout: float | None) -> float:
     """Convert a timeout in seconds into a deadline on the monotonic clock.
 
     None and -1 mean no deadline (infinity). Invalid values raise the same errors as in `threading.Lock.acquire`.
@@ -209,7 +220,7 @@ def end_of(timeout: float | None) -> float:
     return time.monotonic() + timeout
 
 
-def expect_lease(seconds: float) -> None:
+def check_lease_duration(seconds: float) -> None:
     """Raise UsageError unless ``seconds`` is a valid lease duration, which is any positive number."""
     if not isinstance(seconds, int | float) or not seconds > 0:
         raise UsageError(f"lease must be a positive number of seconds, not {seconds!r}. The default is 10.")

@@ -34,20 +34,20 @@ import ray
 from ray.exceptions import GetTimeoutError, RaySystemError
 
 from rayrdma.actors.objects.api.handle import Handle
-from rayrdma.actors.objects.client.blocking import nothing, result
-from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.client.blocking import noop_for, result
+from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.directory.call_router import CallRouter
-from rayrdma.actors.objects.directory.recovery import GONE
-from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
-from rayrdma.actors.objects.refs.ray_calls import answer_of, references
+from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.ray_calls import get_result, has_object_refs
 from rayrdma.actors.ray_support.ray_private import never_start_ray
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.serde.calls import Raised, error_in, may_import, unreadable
+from rayrdma.replication.serde.calls import Raised, error_in, load_error_type, may_import
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.context import expect_no_step, is_inside
+from rayrdma.replication.state_machine.context import forbid_in_method, in_replicated_method
 
 CLEANUP_WAIT_S = 5.0
 """How long an interrupted caller waits for its cleanup. After that, the cleanup continues in the background."""
@@ -55,7 +55,7 @@ EXIT_WAIT_S = 30.0
 """How long a process that exits waits for its unfinished cleanups."""
 RETRY_DELAY_S = 0.5
 POLL_INTERVAL_S = 0.001
-JOB = "cleanup after an interrupted call"
+CLEANUP_JOB = "cleanup after an interrupted call"
 
 _unfinished: set[Cleanup] = set()
 os.register_at_fork(after_in_child=_unfinished.clear)
@@ -97,7 +97,7 @@ class Cleanup:
             while refused:
                 time.sleep(RETRY_DELAY_S)
                 refused = self._attempt()
-            background_failures.resolve(self._info.spec.origin, JOB)
+            background_failures.resolve(self._info.spec.origin, CLEANUP_JOB)
         finally:
             _unfinished.discard(self)
 
@@ -111,8 +111,8 @@ class Cleanup:
         except Exception as error:
             # If the actor is gone and was not stored, there is no state left to clean up, so there is nothing to
             # report.
-            if not isinstance(error, GONE) or self._info.spec.storage is not None:
-                background_failures.report(self._info.spec.origin, JOB, error)
+            if not isinstance(error, ACTOR_GONE_ERRORS) or self._info.spec.storage is not None:
+                background_failures.report(self._info.spec.origin, CLEANUP_JOB, error)
             return isinstance(error, UsageError)
         return False
 
@@ -150,7 +150,7 @@ class Claim:
         self._actor, self._undo, self._took = actor, undo, took
         self._repeatable, self._with_birth = repeatable, with_birth
         # The response that a rollback must undo, as bytes or an ObjectRef. None if nothing was taken.
-        self._answer: Any = None
+        self._response: Any = None
         self._in_flight: _InFlight | None = None
         self._future: asyncio.Future[Any] | None = None
         self._submitting = threading.Lock()
@@ -166,9 +166,9 @@ class Claim:
         """
         # Inside a replicated method, the call is part of a pool transaction. Nothing can interrupt it, so it needs no
         # undo.
-        if is_inside():
+        if in_replicated_method():
             if event is not None:
-                expect_no_step("wait for another actor")
+                forbid_in_method("wait for another actor")
             return getattr(self._actor, method)(*args)
         call = partial(self._call, method, args, event, until)
         return self._actor._router.with_recovery(call, repeatable=self._repeatable)
@@ -198,12 +198,12 @@ class Claim:
     def _call(
         self, method: str, args: tuple[Any, ...], event: WaitCall | None, until: float, router: CallRouter
     ) -> Any:
-        info = router.info
+        info = router.ref
         if self._with_birth:
             args = info.spec.birth, *args
         if event is not None:
             until = _before_ttl(info, until)
-        if (callers := info.callers) is None or references(args, {}):
+        if (callers := info.callers) is None or has_object_refs(args, {}):
             if event is not None:
                 with contextlib.suppress(GetTimeoutError):
                     info.wait(event, until - time.monotonic())
@@ -211,10 +211,10 @@ class Claim:
         arguments, event = info.spec.pack(args, {}), event and info.addressed(event)
         self._in_flight = flight = _InFlight(callers, callers.take())
         try:
-            self._answer = flight.session.command(
-                method + info.address, arguments, None, event, until, issued=flight.issued
+            self._response = flight.session.command(
+                method + info.method_suffix, arguments, None, event, until, issued=flight.issued
             )
-        except GONE:
+        except ACTOR_GONE_ERRORS:
             self._end_flight()
             raise
         self._end_flight()
@@ -223,32 +223,32 @@ class Claim:
     async def _call_async(
         self, method: str, args: tuple[Any, ...], event: WaitCall | None, until: float, router: CallRouter, again: bool
     ) -> Any:
-        info = router.info
+        info = router.ref
         if self._with_birth:
             args = info.spec.birth, *args
         if event is not None:
             until = _before_ttl(info, until)
-        if (callers := info.callers) is None or references(args, {}):
+        if (callers := info.callers) is None or has_object_refs(args, {}):
             if event is not None:
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(None if until == math.inf else until - time.monotonic()):
-                        await info.wait_in_loop(event)
+                        await info.wait_async(event)
             reference = self._submit(router, method, args)
             with contextlib.suppress(Exception):  # `_fetch` below raises the same exception.
                 await reference
             return self._fetch(reference)
-        method, arguments = method + info.address, info.spec.pack(args, {})
+        method, arguments = method + info.method_suffix, info.spec.pack(args, {})
         if event is None:
-            self._future = callers.in_loop().call(method, arguments, False, False)
-            self._answer = await asyncio.shield(self._future)
+            self._future = callers.async_session().call(method, arguments, False, False)
+            self._response = await asyncio.shield(self._future)
             self._future = None
             return self._decode()
-        self._in_flight = flight = _InFlight(callers, callers.take_in_loop())
+        self._in_flight = flight = _InFlight(callers, callers.take_async())
         try:
-            self._answer = await flight.session.command(
+            self._response = await flight.session.command(
                 method, arguments, info.addressed(event), until, issued=flight.issued
             )
-        except GONE:
+        except ACTOR_GONE_ERRORS:
             self._end_flight()
             raise
         self._end_flight()
@@ -261,7 +261,7 @@ class Claim:
 
     def _decode(self) -> Any:
         """Decode the response of a direct call (one that bypassed Ray). Return its result, or raise its exception."""
-        response = self._answer
+        response = self._response
         try:
             value = load(response) if isinstance(response, bytes) else None
         except Exception as error:
@@ -270,10 +270,10 @@ class Claim:
                 raise
             raise self._undecodable(error) from error
         if not isinstance(response, bytes) or isinstance(value, Raised):
-            self._answer = None
+            self._response = None
             return result(response)
         if not self._took(value):
-            self._answer = None
+            self._response = None
         return value
 
     def _submit(self, router: CallRouter, method: str, args: tuple[Any, ...]) -> ray.ObjectRef:
@@ -285,7 +285,7 @@ class Claim:
             try:
                 with self._submitting:
                     if not self._abandoned:
-                        self._answer = router.remote_calls.call(method, args, {})
+                        self._response = router.remote_calls.call(method, args, {})
             except BaseException as error:
                 errors.append(error)
             running.release()
@@ -298,22 +298,22 @@ class Claim:
         running.acquire()
         if errors:
             raise errors[0]
-        return self._answer
+        return self._response
 
     def _fetch(self, reference: ray.ObjectRef) -> Any:
         """Return the result of a call through Ray, or raise its exception."""
         try:
-            value = answer_of(reference)
+            value = get_result(reference)
         except RaySystemError as error:
             cause = error.client_exc
             raise self._undecodable(cause if isinstance(cause, Exception) else error) from error
         if not self._took(value):
-            self._answer = None
+            self._response = None
         return value
 
     def _undecodable(self, error: Exception) -> Exception:
         self.decode_error = f"the item cannot be unpickled: {background_failures.describe(error)}"
-        return unreadable(error)(
+        return load_error_type(error)(
             f"an item of {self._actor._info.name!r} cannot be unpickled in this process, and was not consumed: "
             f"{background_failures.describe(error)}; install what it needs here"
         )
@@ -321,9 +321,9 @@ class Claim:
     def _start_rollback(self) -> Cleanup | None:
         self._abandoned = True
         if (future := self._future) is not None and not future.cancelled() and future.exception() is None:
-            self._answer = future.result()
-        # `_submitting` is checked first, because its holder sets `_answer` before releasing it.
-        if self._submitting.locked() or self._in_flight is not None or self._answer is not None:
+            self._response = future.result()
+        # `_submitting` is checked first, because its holder sets `_response` before releasing it.
+        if self._submitting.locked() or self._in_flight is not None or self._response is not None:
             return Cleanup(self._actor, self._roll_back)
         return None
 
@@ -331,14 +331,14 @@ class Claim:
         with self._submitting:
             if self._in_flight is not None:
                 if (settled := self._in_flight.settle()) is not None:
-                    self._answer = settled
+                    self._response = settled
                 self._end_flight()
-        response = self._answer
+        response = self._response
         if isinstance(response, bytes) and not error_in(response):
             value = _Pickled(response) if may_import(response) else load(response)
         elif isinstance(response, ray.ObjectRef):
             try:
-                value = answer_of(response)
+                value = get_result(response)
             except RaySystemError:
                 # This process cannot unpickle the result. Pass the ObjectRef to `undo`, and Ray resolves it at the
                 # replicas.
@@ -356,11 +356,11 @@ class _InFlight:
 
     Attributes:
         callers: the session pool to which the session is returned.
-        session: a `Caller`, or its counterpart for an event loop.
+        session: a `BlockingSession`, or its counterpart for an event loop.
         issued: the commands that may have been sent. Only the last one can have been executed.
     """
 
-    def __init__(self, callers: Callers, session: Any) -> None:
+    def __init__(self, callers: SessionPool, session: Any) -> None:
         self.callers, self.session = callers, session
         self.issued: list[Command] = []
 
@@ -376,8 +376,8 @@ class _InFlight:
         """
         if not self.issued:
             return None
-        with self.callers.one() as caller:
-            response = caller.client.ask(nothing(self.issued[-1]))
+        with self.callers.borrow() as caller:
+            response = caller.client.ask(noop_for(self.issued[-1]))
         if not isinstance(response, bytes):
             result(response)  # A response that is not bytes reports a failure, which `result` raises.
         return None if error_in(response) else response
@@ -401,7 +401,7 @@ def _can_load(response: bytes) -> bool:
     return True
 
 
-def _before_ttl(info: ObjectInfo, until: float) -> float:
+def _before_ttl(info: ActorRef, until: float) -> float:
     """Return the deadline ``until``, shortened to a third of the actor's ttl if it has one.
 
     Waiting does not count as a call, so the waiter must call again in time to keep the actor from expiring.

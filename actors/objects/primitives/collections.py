@@ -6,7 +6,7 @@ from collections.abc import Callable, ItemsView, Iterator, Mapping, MutableMappi
 from typing import Any, ClassVar
 
 from rayrdma.actors.objects.api.decorator import read
-from rayrdma.actors.objects.primitives.base import ReadyMade
+from rayrdma.actors.objects.primitives.base import Primitive
 from rayrdma.actors.objects.primitives.claims import Claim
 
 # Actors stored by earlier releases refer to the queue classes through this module, so it must keep exporting them.
@@ -29,7 +29,7 @@ class Agreements:
         self.values.pop(name, None)
 
 
-class Agreement(ReadyMade):
+class Agreement(Primitive):
     """A set of write-once values: for each name, the first proposal wins and all callers get that value.
 
     Args:
@@ -44,7 +44,10 @@ class Agreement(ReadyMade):
     """
 
     _replicated = Agreements
-    _messages: ClassVar = {"agree": lambda name, value: ("agree", name, value), "forget": lambda name: ("forget", name)}
+    _sendable_methods: ClassVar = {
+        "agree": lambda name, value: ("agree", name, value),
+        "forget": lambda name: ("forget", name),
+    }
 
     def agree(self, name: str, value: Any) -> Any:
         """Propose a value, and return the agreed one, which is the first value proposed under this name.
@@ -53,7 +56,7 @@ class Agreement(ReadyMade):
             name: identifies the decision.
             value: the proposal. It can be any picklable value.
         """
-        return self._ask("agree", name, value)
+        return self._call("agree", name, value)
 
     def forget(self, name: str) -> None:
         """Delete an agreed value to free its memory. A later `agree` under this name starts a new decision.
@@ -61,7 +64,7 @@ class Agreement(ReadyMade):
         Args:
             name: identifies the decision. An unknown name is ignored.
         """
-        self._ask("forget", name)
+        self._call("forget", name)
 
 
 class Count:
@@ -89,7 +92,7 @@ class Count:
         return self.value
 
 
-class Counter(ReadyMade):
+class Counter(Primitive):
     """A shared counter that starts at 0. Each call to `add` is applied exactly once.
 
     Args:
@@ -104,7 +107,7 @@ class Counter(ReadyMade):
     """
 
     _replicated = Count
-    _messages: ClassVar = {"add": lambda amount=1, once=None: ("add", amount, once), "value": lambda: ("get",)}
+    _sendable_methods: ClassVar = {"add": lambda amount=1, once=None: ("add", amount, once), "value": lambda: ("get",)}
 
     def add(self, amount: int = 1, once: Any = None) -> int:
         """Add to the counter, and return the new total.
@@ -115,16 +118,16 @@ class Counter(ReadyMade):
                 Ray may retry. A later call with the same key, from any process, adds nothing and returns the same total
                 as the first. Keys must be hashable, and are kept until the counter is stopped. None counts every call.
         """
-        total: int = self._ask("add", amount, once)
+        total: int = self._call("add", amount, once)
         return total
 
     def value(self) -> int:
         """Return the current total."""
-        total: int = self._ask("get")
+        total: int = self._call("get")
         return total
 
-    def _state(self) -> str:
-        return f"value={self._glance('get')}"
+    def _summary(self) -> str:
+        return f"value={self._call_for_repr('get')}"
 
 
 class Entries:
@@ -181,7 +184,7 @@ class Entries:
         self.entries.clear()
 
 
-class Dict(ReadyMade, MutableMapping[Any, Any]):
+class Dict(Primitive, MutableMapping[Any, Any]):
     """A shared dictionary with the interface of `dict`. Each method is atomic.
 
     Keys and values must be picklable. Values are returned as copies, so ``d["list"].append(1)`` does not change the
@@ -199,7 +202,7 @@ class Dict(ReadyMade, MutableMapping[Any, Any]):
     """
 
     _replicated = Entries
-    _messages: ClassVar = {
+    _sendable_methods: ClassVar = {
         "update": lambda *args, **kwargs: ("update", dict(*args, **kwargs)),
         "setdefault": lambda key, default=None: ("setdefault", key, default),
         "pop": lambda key: ("pop", key),
@@ -208,24 +211,24 @@ class Dict(ReadyMade, MutableMapping[Any, Any]):
     }
 
     def __getitem__(self, key: Any) -> Any:
-        return self._ask("get", key)
+        return self._call("get", key)
 
     def __setitem__(self, key: Any, value: Any) -> None:
-        self._ask("update", {key: value})
+        self._call("update", {key: value})
 
     def __delitem__(self, key: Any) -> None:
-        self._ask("delete", key)
+        self._call("delete", key)
 
     def __iter__(self) -> Iterator[Any]:
         return iter(self.copy())
 
     def __len__(self) -> int:
-        size: int = self._ask("size")
+        size: int = self._call("size")
         return size
 
     def copy(self) -> dict[Any, Any]:
         """Return a snapshot of all entries as a plain `dict`."""
-        entries: dict[Any, Any] = self._ask("copy")
+        entries: dict[Any, Any] = self._call("copy")
         return entries
 
     def items(self) -> ItemsView[Any, Any]:
@@ -243,7 +246,7 @@ class Dict(ReadyMade, MutableMapping[Any, Any]):
             *args: at most one mapping or iterable of ``(key, value)`` pairs, as for `dict.update`.
             **kwargs: further entries, with string keys.
         """
-        self._ask("update", dict(*args, **kwargs))
+        self._call("update", dict(*args, **kwargs))
 
     def __or__(self, other: Mapping[Any, Any]) -> dict[Any, Any]:
         return self.copy() | dict(other) if isinstance(other, Mapping) else NotImplemented
@@ -262,7 +265,7 @@ class Dict(ReadyMade, MutableMapping[Any, Any]):
             key: the key to look up.
             default: the value to set and return if the key is missing.
         """
-        return self._ask("setdefault", key, default)
+        return self._call("setdefault", key, default)
 
     def pop(self, key: Any, *default: Any) -> Any:
         """Remove a key and return its value.
@@ -276,7 +279,7 @@ class Dict(ReadyMade, MutableMapping[Any, Any]):
             KeyError: the key is missing and no default was given.
         """
         try:
-            return self._remove(lambda value: self._ask("put_back", key, value), "pop", key)
+            return self._remove(lambda value: self._call("put_back", key, value), "pop", key)
         except KeyError:
             if not default:
                 raise
@@ -290,7 +293,7 @@ class Dict(ReadyMade, MutableMapping[Any, Any]):
         Raises:
             KeyError: the dictionary is empty.
         """
-        item: tuple[Any, Any] = self._remove(lambda item: self._ask("put_back_item", item), "popitem")
+        item: tuple[Any, Any] = self._remove(lambda item: self._call("put_back_item", item), "popitem")
         return item
 
     def _remove(self, undo: Callable[[Any], object], method: str, *args: Any) -> Any:
@@ -303,7 +306,7 @@ class Dict(ReadyMade, MutableMapping[Any, Any]):
 
     def clear(self) -> None:
         """Remove all entries."""
-        self._ask("clear")
+        self._call("clear")
 
-    def _state(self) -> str:
-        return f"entries={self._glance('size')}"
+    def _summary(self) -> str:
+        return f"entries={self._call_for_repr('size')}"

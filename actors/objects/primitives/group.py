@@ -19,20 +19,20 @@ from typing import Any
 import cloudpickle
 
 from rayrdma.actors.objects.api.joined import Joined
-from rayrdma.actors.objects.code.bundle import code_of
-from rayrdma.actors.objects.directory.create import make_alone
-from rayrdma.actors.objects.directory.namespaces import split
-from rayrdma.actors.objects.hosting.placement import choose
-from rayrdma.actors.objects.persistence.storage_config import expect_folder, storage_of
+from rayrdma.actors.objects.code.bundle import bundle_class
+from rayrdma.actors.objects.directory.create import create_stand_alone
+from rayrdma.actors.objects.directory.namespaces import resolve_namespace
+from rayrdma.actors.objects.hosting.placement import choose_nodes
+from rayrdma.actors.objects.persistence.storage_config import check_storage_path, resolve_storage
 from rayrdma.actors.objects.primitives.collections import Agreements
-from rayrdma.actors.objects.primitives.group_registers import StoredGroup, in_log, on_memories
+from rayrdma.actors.objects.primitives.group_registers import StoredGroup, log_backed_registers, memory_backed_registers
 from rayrdma.actors.objects.primitives.ranks import Ranks
-from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.replica.runner import LocalReplica
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.spec.names import full_name
-from rayrdma.actors.ray_support.nodes import first_machines
+from rayrdma.actors.ray_support.nodes import first_nodes
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Region, Value
@@ -73,20 +73,20 @@ class Group:
         storage_path: str | Path | None = None,
         store_registers: bool = False,
     ) -> None:
-        expect_folder(storage_path)
-        space, name = split(name, namespace)
-        nodes = choose(memories, machines)
+        check_storage_path(storage_path)
+        space, name = resolve_namespace(name, namespace)
+        nodes = choose_nodes(memories, machines)
         if len(nodes) > 1:
-            nodes = tuple(dict.fromkeys((*nodes, *first_machines())))
+            nodes = tuple(dict.fromkeys((*nodes, *first_nodes())))
         ranks = Ranks(processes, len(nodes))
-        storage = storage_of(full_name(space, name), storage_path)
+        storage = resolve_storage(full_name(space, name), storage_path)
         state, methods = Agreements(), {"agree": False, "forget": False}
         if store_registers:
             if storage is None:
                 raise UsageError("store_registers=True needs a stored group. Pass storage_path=.")
             state, methods = StoredGroup(memories, tuple(regions)), methods | {"look": True, "operate": False}
-        code = code_of(type(state), methods, state)
-        spec = ObjectSpec(
+        code = bundle_class(type(state), methods, state)
+        spec = ActorSpec(
             f"group of {processes} processes and {memories}{' stored' * store_registers} memories",
             code.methods,
             cloudpickle.dumps(state),
@@ -101,7 +101,7 @@ class Group:
             storage=storage,
             namespace=space,
         )
-        self._info = make_alone(name, spec, get_if_exists=True, meant_to_end=storage_path == "")
+        self._info = create_stand_alone(name, spec, get_if_exists=True, meant_to_end=storage_path == "")
         self._ranks = Ranks(processes, len(self._info.spec.machines))
 
     def join(self, rank: int) -> Membership:
@@ -137,16 +137,18 @@ class Membership:
             Each returns its outcome after it has taken effect.
     """
 
-    def __init__(self, info: ObjectInfo, ranks: Ranks, rank: int) -> None:
+    def __init__(self, info: ActorRef, ranks: Ranks, rank: int) -> None:
         self.rank, self._ranks = rank, ranks
-        self._spec = spec = info.spec_to_begin()
-        self._folder = folder = info.folder()
-        self._watching: list[Callable[[int], None]] = []
+        self._spec = spec = info.fetch_full_spec()
+        self._folder = folder = info.log_directory()
+        self._leader_callbacks: list[Callable[[int], None]] = []
         claim_id = partial(folder.membership.claim_id, process=folder.membership.ids[rank])
-        self._replica = LocalReplica(folder, spec, claim_id, spec.regions, self._elected)
+        self._replica = LocalReplica(folder, spec, claim_id, spec.regions, self._notify_leader_change)
         self._joined = Joined(info.name, folder, spec, self._replica)
         stored = "operate" in spec.reads
-        self.process = in_log(self._joined, rank) if stored else on_memories(self._replica, ranks)
+        self.process = (
+            log_backed_registers(self._joined, rank) if stored else memory_backed_registers(self._replica, ranks)
+        )
 
     def agree(self, name: str, value: Any) -> Any:
         """Propose a value, and return the one that the group agrees on. All participants get the same result.
@@ -171,7 +173,7 @@ class Membership:
         Participants may disagree for a while, but eventually all of them get the same rank, and it is that of a live
         participant.
         """
-        return self._ranks.of(self._replica.leader)
+        return self._ranks.rank_of(self._replica.leader)
 
     def on_leader_change(self, callback: Callable[[int], None]) -> None:
         """Register a callback for changes of the leader.
@@ -180,11 +182,11 @@ class Membership:
             callback: receives the rank of each new leader. It runs on a background thread that the group needs, so it
                 must return quickly.
         """
-        self._watching.append(callback)
+        self._leader_callbacks.append(callback)
 
-    def _elected(self, leader: int) -> None:
-        for callback in self._watching:
-            callback(self._ranks.of(leader))
+    def _notify_leader_change(self, leader: int) -> None:
+        for callback in self._leader_callbacks:
+            callback(self._ranks.rank_of(leader))
 
     def run(self, protocol: type[Protocol], value: Value, name: str = "", timeout: float = 60.0) -> Value:
         """Run a consensus protocol with the other participants that call `run`, and return the decided value.

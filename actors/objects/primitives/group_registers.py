@@ -16,7 +16,7 @@ from rayrdma.actors.objects.primitives.ranks import Ranks
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.model.errors import NoSuchRegister
 from rayrdma.model.memory import Memory
-from rayrdma.model.operations import CHANGE_PERMISSION, COMPARE_AND_SWAP, READ_RANGE, READS, WRITE_RANGE, Kind
+from rayrdma.model.operations import CHANGE_PERMISSION, COMPARE_AND_SWAP, READ_KINDS, READ_RANGE, WRITE_RANGE, Kind
 from rayrdma.model.permissions import Permission
 from rayrdma.model.regions import Region
 
@@ -38,7 +38,7 @@ class Registers:
         return partial(self._operate, Kind[operation.upper()])
 
 
-def on_memories(replica: LocalReplica, ranks: Ranks) -> Registers:
+def memory_backed_registers(replica: LocalReplica, ranks: Ranks) -> Registers:
     """Return a `Registers` that operates directly on the group's memories.
 
     Permissions in the arguments are translated from ranks to process ids.
@@ -48,16 +48,16 @@ def on_memories(replica: LocalReplica, ranks: Ranks) -> Registers:
         *others, last = arguments
         if isinstance(last, Permission):
             last = ranks.permission(last)
-        return replica.calls.operate(kind.name.lower(), *others, last)
+        return replica.calls.run_memory_operation(kind.name.lower(), *others, last)
 
     return Registers(operate)
 
 
-def in_log(joined: Joined, rank: int) -> Registers:
+def log_backed_registers(joined: Joined, rank: int) -> Registers:
     """Return a `Registers` that executes each operation as a call to the group's `StoredGroup` state."""
 
     def operate(kind: Kind, *arguments: Any) -> Any:
-        return (joined.look if kind in READS else joined.operate)(rank, kind, *arguments)
+        return (joined.look if kind in READ_KINDS else joined.operate)(rank, kind, *arguments)
 
     return Registers(operate)
 
@@ -70,7 +70,10 @@ class StoredGroup(Agreements):
         self.memories = [Memory(regions) for _ in range(memories)]
 
     def look(self, rank: int, kind: Kind, memory: int, region: str, *arguments: Any) -> Any:
-        """Execute a read operation. The group declares this method read-only, so unlike `operate` it skips the log."""
+        """Execute a read operation.
+
+        The group declares this method read-only, so unlike `run_memory_operation` it skips the log.
+        """
         return self.operate(rank, kind, memory, region, *arguments)
 
     def operate(self, rank: int, kind: Kind, memory: int, region: str, *arguments: Any) -> Any:

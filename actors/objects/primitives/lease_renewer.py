@@ -15,7 +15,7 @@ from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.ray_support.ray_private import never_start_ray
 
-JOB = "lease renewal"
+RENEWAL_JOB = "lease renewal"
 RENEWALS_PER_LEASE = 3
 MAX_INTERVAL_S = 3_600.0
 STALL_S = 0.02
@@ -41,15 +41,15 @@ class Renewal(NamedTuple):
 
 
 @lru_cache(maxsize=1024)
-def renewals_of(birth: str, kind: type) -> Renewals:
+def shared_lease_renewer(birth: str, kind: type) -> LeaseRenewer:
     """Return the renewer shared by all primitives with the state class ``kind`` in the log with instance id ``birth``.
 
     Sharing keeps the number of threads low, because a pool may have thousands of locks.
     """
-    return Renewals()
+    return LeaseRenewer()
 
 
-class Renewals:
+class LeaseRenewer:
     """Renews a set of leases in the background.
 
     One thread schedules the renewals, and usually one more executes them in turn. A renewal can block, for example
@@ -58,7 +58,7 @@ class Renewals:
 
     def __init__(self) -> None:
         self.forked()
-        forks.tell(self)
+        forks.register(self)
 
     def forked(self) -> None:
         """Reset the state in a forked child, which holds none of its parent's leases."""
@@ -153,7 +153,9 @@ class Renewals:
                 return
             with self._lock:
                 self._failing.add(holder)
-            background_failures.report(renewal.actor_id, JOB, error)  # Not under the lock: a log handler may block.
+            background_failures.report(
+                renewal.actor_id, RENEWAL_JOB, error
+            )  # Not under the lock: a log handler may block.
             if holder in self._held:
                 return
             held = False
@@ -167,4 +169,4 @@ class Renewals:
         self._failing.discard(holder)
         failing = (other.actor_id for other in map(self._held.get, self._failing.copy()) if other is not None)
         if renewal.actor_id not in failing:
-            background_failures.resolve(renewal.actor_id, JOB)
+            background_failures.resolve(renewal.actor_id, RENEWAL_JOB)

@@ -23,11 +23,18 @@ from typing import Any, NamedTuple, Unpack
 
 from rayrdma.actors.objects.api.decorator import read
 from rayrdma.actors.objects.common.fork_hooks import forks
-from rayrdma.actors.objects.primitives.base import UNKNOWN_LEASE_S, Options, ReadyMade, end_of, expect_lease, until_true
+from rayrdma.actors.objects.primitives.base import (
+    UNKNOWN_LEASE_S,
+    Options,
+    Primitive,
+    check_lease_duration,
+    deadline_after,
+    until_true,
+)
 from rayrdma.actors.objects.primitives.claims import Claim, Cleanup
-from rayrdma.actors.objects.primitives.lease_renewer import Renewals
-from rayrdma.model.errors import UsageError, whole
-from rayrdma.replication.state_machine.context import expect_no_step, lease_seconds_left, now
+from rayrdma.actors.objects.primitives.lease_renewer import LeaseRenewer
+from rayrdma.model.errors import UsageError, require_integer
+from rayrdma.replication.state_machine.context import forbid_in_method, lease_seconds_left, now
 
 
 class Grant(NamedTuple):
@@ -175,10 +182,10 @@ class Permit(NamedTuple):
 
     holder: str
     thread: int
-    renewals: Renewals
+    renewals: LeaseRenewer
 
 
-class Leased(ReadyMade):
+class LeasedPrimitive(Primitive):
     """The base of `Semaphore`, `Lock` and `Election`, which hold permits under leases that this process renews.
 
     Attributes:
@@ -196,11 +203,11 @@ class Leased(ReadyMade):
         storage_path: str | Path | None,
         options: Options,
     ) -> None:
-        expect_lease(lease)
-        self._make(name, namespace, storage_path, options, permits)
+        check_lease_duration(lease)
+        self._get_or_create(name, namespace, storage_path, options, permits)
         self.lease = lease
         self.forked()
-        forks.tell(self)
+        forks.register(self)
 
     def forked(self) -> None:
         """Forget all permits. Called in a forked child, because permits stay with the process that acquired them."""
@@ -214,18 +221,18 @@ class Leased(ReadyMade):
     def __setstate__(self, state: dict[str, Any]) -> None:
         vars(self).update(state)
         self.forked()  # an unpickled copy holds none of the original's permits
-        forks.tell(self)
+        forks.register(self)
 
-    def _ask(self, method: str, *args: Any) -> Any:
-        _check_outside()
-        return super()._ask(method, *args)
+    def _call(self, method: str, *args: Any) -> Any:
+        _forbid_lease_in_method()
+        return super()._call(method, *args)
 
-    def _take(self, says: Any, timeout: float | None) -> int:
+    def _acquire_permit(self, says: Any, timeout: float | None) -> int:
         """Wait for a permit, and return its token, or 0 after the timeout. ``says`` describes this holder to others."""
-        _check_outside()
-        permit, deadline, seen = self._new_permit(), end_of(timeout), _highest_token(self._actor._info.name)
+        _forbid_lease_in_method()
+        permit, deadline, seen = self._new_permit(), deadline_after(timeout), _highest_token(self._actor._info.name)
         claim = Claim(
-            self._actor, lambda _: self._ask("release", permit.holder), itemgetter(0), repeatable=True, with_birth=True
+            self._actor, lambda _: self._call("release", permit.holder), itemgetter(0), repeatable=True, with_birth=True
         )
         call = "acquire_fenced", permit.holder, self.lease, says, seen[0]
         token: int
@@ -235,7 +242,7 @@ class Leased(ReadyMade):
                 token, seconds = claim.call(*call, event=IS_FREE, until=min(deadline, time.monotonic() + seconds))
             if token:
                 seen[0] = max(seen[0], token)
-                self._keep(permit)
+                self._hold_permit(permit)
             return token
         except BaseException:
             self._forget(permit)
@@ -243,9 +250,9 @@ class Leased(ReadyMade):
             raise
 
     def _new_permit(self) -> Permit:
-        return Permit(uuid.uuid4().hex, threading.get_ident(), self._renewals())
+        return Permit(uuid.uuid4().hex, threading.get_ident(), self._lease_renewer())
 
-    def _keep(self, permit: Permit) -> None:
+    def _hold_permit(self, permit: Permit) -> None:
         """Record a permit as held, and renew its lease until it is released or this process ends."""
         permit.renewals.begin(permit.holder, self._renewal(self.lease))
         self._held.append(permit)
@@ -257,12 +264,12 @@ class Leased(ReadyMade):
                 if permit in self._held:
                     self._held.remove(permit)
 
-    def _give_back(self, count: int = 1) -> None:
+    def _release_permits(self, count: int = 1) -> None:
         releasing: list[Permit] = []
 
         def release() -> list[bool]:
             self._forget(*releasing)
-            return [self._ask("release", permit.holder) for permit in releasing]
+            return [self._call("release", permit.holder) for permit in releasing]
 
         try:
             with self._changing:
@@ -291,7 +298,7 @@ class Leased(ReadyMade):
             )
 
 
-class Semaphore(Leased):
+class Semaphore(LeasedPrimitive):
     """A semaphore for the processes of a cluster, with an interface like that of `threading.Semaphore`.
 
     A permit is held under a lease, which a background thread renews. If the holder dies, the permit is freed when its
@@ -321,7 +328,7 @@ class Semaphore(Leased):
         storage_path: str | Path | None = None,
         **options: Unpack[Options],
     ) -> None:
-        value = whole(value, "the value of a Semaphore (its first argument)")
+        value = require_integer(value, "the value of a Semaphore (its first argument)")
         if value < 1:
             raise UsageError(
                 f"the value of a Semaphore must be at least 1, not {value}, because only a holder can release a permit"
@@ -346,7 +353,7 @@ class Semaphore(Leased):
         """
         if not blocking and timeout not in (None, -1):
             raise ValueError("can't specify a timeout for a non-blocking call")
-        return self._take(_this_process(), timeout if blocking else 0)
+        return self._acquire_permit(_this_process(), timeout if blocking else 0)
 
     def take_over(self, token: int) -> None:
         """Transfer a permit from another process to this one, which must then release it.
@@ -358,13 +365,13 @@ class Semaphore(Leased):
         Raises:
             RuntimeError: no permit with this token is held, because it was released or its lease expired.
         """
-        _check_outside()
+        _forbid_lease_in_method()
         permit = self._new_permit()
-        claim = Claim(self._actor, lambda _: self._ask("hand_back", permit.holder), bool)
+        claim = Claim(self._actor, lambda _: self._call("hand_back", permit.holder), bool)
         try:
             if not claim.call("take_over", token, permit.holder, self.lease, _this_process()):
                 raise RuntimeError(f"cannot take over token {token}: it is not held. Call acquire() instead.")
-            self._keep(permit)
+            self._hold_permit(permit)
         except BaseException:
             self._forget(permit)
             claim.roll_back()
@@ -382,7 +389,7 @@ class Semaphore(Leased):
         """
         if n < 1:
             raise ValueError("n must be one or more")
-        self._give_back(n)
+        self._release_permits(n)
 
     def __enter__(self) -> int:
         return self.acquire()
@@ -390,8 +397,8 @@ class Semaphore(Leased):
     def __exit__(self, *_: object) -> None:
         self.release()
 
-    def _state(self) -> str:
-        holders = self._glance("holders")
+    def _summary(self) -> str:
+        holders = self._call_for_repr("holders")
         return f"value={self.value - len(holders)}{_held_by(holders)}"
 
 
@@ -426,18 +433,18 @@ class Lock(Semaphore):
 
     def locked(self) -> bool:
         """Return whether any process holds the lock."""
-        return bool(self._ask("holders"))
+        return bool(self._call("holders"))
 
     def __repr__(self) -> str:
-        state, _, held = self._shown().partition(", ")
+        state, _, held = self._safe_summary().partition(", ")
         return f"<{state} rayrdma.Lock object at {self._actor._info.name!r}{held and ', '}{held}>"
 
-    def _state(self) -> str:
-        holders = self._glance("holders")
+    def _summary(self) -> str:
+        holders = self._call_for_repr("holders")
         return f"{'locked' if holders else 'unlocked'}{_held_by(holders)}"
 
 
-class Election(Leased):
+class Election(LeasedPrimitive):
     """A leader election among your own processes: at most one leads at a time, and any process can ask which.
 
     Leadership is held under a lease, which a background thread renews.
@@ -477,11 +484,11 @@ class Election(Leased):
             ValueError: ``timeout`` is negative and not -1.
             UsageError: called from a replicated method.
         """
-        return self._take(says, timeout)
+        return self._acquire_permit(says, timeout)
 
     def leader(self) -> Any:
         """Return the value that the current leader passed to `campaign`, or None if there is no leader."""
-        return _leader(self._ask("holders"))
+        return _leader(self._call("holders"))
 
     def resign(self) -> None:
         """Give up the leadership, so that another candidate can be elected.
@@ -489,14 +496,14 @@ class Election(Leased):
         Raises:
             RuntimeError: this process was not elected, or has lost the leadership because its lease expired.
         """
-        self._give_back()
+        self._release_permits()
 
-    def _state(self) -> str:
-        return f"leader={_leader(self._glance('holders'))!r}"
+    def _summary(self) -> str:
+        return f"leader={_leader(self._call_for_repr('holders'))!r}"
 
 
-def _check_outside() -> None:
-    expect_no_step("use a lease, which belongs to a process")
+def _forbid_lease_in_method() -> None:
+    forbid_in_method("use a lease, which belongs to a process")
 
 
 def _leader(holders: list[tuple[float, Any]]) -> Any:

@@ -16,15 +16,22 @@ from ray.util.queue import Empty, Full
 
 from rayrdma.actors.objects.api.decorator import read
 from rayrdma.actors.objects.common.background_failures import describe
-from rayrdma.actors.objects.primitives.base import UNKNOWN_LEASE_S, Options, ReadyMade, end_of, expect_lease, until_true
+from rayrdma.actors.objects.primitives.base import (
+    UNKNOWN_LEASE_S,
+    Options,
+    Primitive,
+    check_lease_duration,
+    deadline_after,
+    until_true,
+)
 from rayrdma.actors.objects.primitives.claims import Claim, Cleanup
 from rayrdma.actors.objects.primitives.dead_letters import DeadLetter, ids_of
-from rayrdma.model.errors import EnvironmentProblem, UsageError, whole
+from rayrdma.model.errors import EnvironmentProblem, UsageError, require_integer
 from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.serde.calls import LACKING
-from rayrdma.replication.state_machine.context import expect_no_step, lease_seconds_left, now
+from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS
+from rayrdma.replication.state_machine.context import forbid_in_method, lease_seconds_left, now
 
-DECODE_ERRORS = *LACKING, EnvironmentProblem, RaySystemError
+DECODE_ERRORS = *MISSING_CODE_ERRORS, EnvironmentProblem, RaySystemError
 """The exceptions that a call may raise if its result cannot be unpickled."""
 
 
@@ -222,7 +229,7 @@ HAS_ITEMS, HAS_ROOM = until_true("has_items"), until_true("has_room")
 HAS_ITEMS_OR_LOANS = until_true("has_items_or_loans")
 
 
-class Queue(ReadyMade):
+class Queue(Primitive):
     """A FIFO queue with the interface of `ray.util.queue.Queue`, whose items survive the crash of any process.
 
     Args:
@@ -240,7 +247,7 @@ class Queue(ReadyMade):
     """
 
     _replicated = Items
-    _messages: ClassVar = {"put": lambda item: ("push", item)}
+    _sendable_methods: ClassVar = {"put": lambda item: ("push", item)}
 
     def __init__(
         self,
@@ -250,8 +257,8 @@ class Queue(ReadyMade):
         storage_path: str | Path | None = None,
         **options: Unpack[Options],
     ) -> None:
-        self.maxsize = whole(maxsize, "the maxsize of a Queue (its first argument)")
-        self._make(name, namespace, storage_path, options, self.maxsize)
+        self.maxsize = require_integer(maxsize, "the maxsize of a Queue (its first argument)")
+        self._get_or_create(name, namespace, storage_path, options, self.maxsize)
 
     def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
         """Add an item to the back of the queue. If the queue is full, wait for a free slot.
@@ -264,14 +271,14 @@ class Queue(ReadyMade):
             Full: the queue is still full after ``timeout``, or is full and ``block`` is False.
             ValueError: ``timeout`` is negative.
         """
-        until = _end(block, timeout)
-        if self._ask("put", [item]):
+        until = _deadline(block, timeout)
+        if self._call("put", [item]):
             return
         claim = Claim(self._actor)
         try:
-            expect_time(until, Full)
+            raise_if_expired(until, Full)
             while not claim.call("put", [item], event=HAS_ROOM, until=until):
-                expect_time(until, Full)
+                raise_if_expired(until, Full)
         except BaseException:
             claim.roll_back()
             raise
@@ -289,7 +296,7 @@ class Queue(ReadyMade):
             Empty: no item arrived within ``timeout``, or there is none and ``block`` is False.
             ValueError: ``timeout`` is negative.
         """
-        until, claim = _end(block, timeout), self._claim_items()
+        until, claim = _deadline(block, timeout), self._claim_items()
         try:
             return self._wait_for_item(claim, until, "get", 1)
         except BaseException:
@@ -321,20 +328,20 @@ class Queue(ReadyMade):
                 replicated method.
             ValueError: ``timeout`` is negative.
         """
-        expect_no_step("use a lease, which belongs to a process")
-        expect_lease(lease)
-        limit, until = _attempt_limit(max_attempts), _end(block, timeout)
-        holder, renewals = uuid.uuid4().hex, self._renewals()
+        forbid_in_method("use a lease, which belongs to a process")
+        check_lease_duration(lease)
+        limit, until = _attempt_limit(max_attempts), _deadline(block, timeout)
+        holder, renewals = uuid.uuid4().hex, self._lease_renewer()
 
         def undo(_: Any) -> None:
             if claim.decode_error:
-                self._ask("done", holder, False, claim.decode_error)
+                self._call("done", holder, False, claim.decode_error)
             else:
-                self._ask("cancel_loan", holder)
+                self._call("cancel_loan", holder)
 
         def finish() -> Any:
             renewals.end(holder)
-            return self._ask("done", holder, not failure, failure)
+            return self._call("done", holder, not failure, failure)
 
         claim: Claim = Claim(self._actor, undo, bool, repeatable=True)
         try:
@@ -371,14 +378,14 @@ class Queue(ReadyMade):
         # Try a single call first. If an item cannot be unpickled, fetch the items one by one below, so that only its
         # letter is affected.
         with contextlib.suppress(*DECODE_ERRORS):
-            return [DeadLetter(*letter) for letter in self._ask("list_dead", True)]
+            return [DeadLetter(*letter) for letter in self._call("list_dead", True)]
         letters = []
-        for id, attempts, error, failed_at, _ in self._ask("list_dead", False):
+        for id, attempts, error, failed_at, _ in self._call("list_dead", False):
             try:
-                letters += [DeadLetter(id, attempts, error, failed_at, item) for item in self._ask("dead_item", id)]
+                letters += [DeadLetter(id, attempts, error, failed_at, item) for item in self._call("dead_item", id)]
             except DECODE_ERRORS as problem:
                 if isinstance(problem, EnvironmentProblem) and type(problem) is not EnvironmentProblem:
-                    raise  # A subclass, such as ObjectStopped, concerns the queue and not the item.
+                    raise  # A subclass, such as ActorStopped, concerns the queue and not the item.
                 letters.append(DeadLetter(id, attempts, error, failed_at, None, problem))
         return letters
 
@@ -391,7 +398,7 @@ class Queue(ReadyMade):
             Full: the letters do not all fit into ``maxsize``, so none was moved.
             UsageError: ``letters`` is not a collection of letters or ids.
         """
-        count: int | None = self._ask("requeue_dead", ids_of(letters))
+        count: int | None = self._call("requeue_dead", ids_of(letters))
         if count is None:
             raise Full(f"the dead letters do not fit into maxsize={self.maxsize}; requeue fewer at a time")
         return count
@@ -404,17 +411,17 @@ class Queue(ReadyMade):
         Raises:
             UsageError: ``letters`` is not a collection of letters or ids.
         """
-        count: int = self._ask("clear_dead", ids_of(letters))
+        count: int = self._call("clear_dead", ids_of(letters))
         return count
 
     def _claim_items(self) -> Claim:
-        return Claim(self._actor, lambda items: self._ask("give_back", items), bool)
+        return Claim(self._actor, lambda items: self._call("give_back", items), bool)
 
     def _wait_for_item(self, claim: Claim, until: float, method: str, *args: Any) -> Any:
         items = claim.call(method, *args)
         while not items:
-            expect_time(until, Empty)
-            event, at = _wake_up(self._ask("first_back"), until)
+            raise_if_expired(until, Empty)
+            event, at = _consumer_wait(self._call("first_back"), until)
             items = claim.call(method, *args, event=event, until=at)
         return items[0]
 
@@ -431,14 +438,14 @@ class Queue(ReadyMade):
             Full: the queue is still full after ``timeout``, or is full and ``block`` is False.
             ValueError: ``timeout`` is negative.
         """
-        until = _end(block, timeout)
+        until = _deadline(block, timeout)
         if await self._actor.put.call_async([item]):
             return
         claim = Claim(self._actor)
         try:
-            expect_time(until, Full)
+            raise_if_expired(until, Full)
             while not await claim.call_async("put", [item], event=HAS_ROOM, until=until):
-                expect_time(until, Full)
+                raise_if_expired(until, Full)
         except BaseException as error:
             await claim.roll_back_async(error)
             raise
@@ -453,12 +460,12 @@ class Queue(ReadyMade):
             Empty: no item arrived within ``timeout``, or there is none and ``block`` is False.
             ValueError: ``timeout`` is negative.
         """
-        until, claim = _end(block, timeout), self._claim_items()
+        until, claim = _deadline(block, timeout), self._claim_items()
         try:
             items = await claim.call_async("get", 1)
             while not items:
-                expect_time(until, Empty)
-                event, at = _wake_up(await self._actor.first_back.call_async(), until)
+                raise_if_expired(until, Empty)
+                event, at = _consumer_wait(await self._actor.first_back.call_async(), until)
                 items = await claim.call_async("get", 1, event=event, until=at)
             return items[0]
         except BaseException as error:
@@ -494,7 +501,7 @@ class Queue(ReadyMade):
         """
         if not isinstance(items, Iterable):
             raise TypeError("Argument 'items' must be an Iterable")
-        if not self._ask("put", list(items)):
+        if not self._call("put", list(items)):
             raise Full
 
     def get_nowait_batch(self, num_items: int) -> list[Any]:
@@ -523,7 +530,7 @@ class Queue(ReadyMade):
 
     def qsize(self) -> int:
         """Return the number of items, including those that workers hold through `take`, but not dead letters."""
-        size: int = self._ask("size")
+        size: int = self._call("size")
         return size
 
     size = __len__ = qsize
@@ -545,11 +552,11 @@ class Queue(ReadyMade):
         """
         self.stop()
 
-    def _state(self) -> str:
-        return f"items={self._glance('size')}" + (f"/{self.maxsize}" if self.maxsize > 0 else "")
+    def _summary(self) -> str:
+        return f"items={self._call_for_repr('size')}" + (f"/{self.maxsize}" if self.maxsize > 0 else "")
 
 
-def _wake_up(first_back_s: float, until: float) -> tuple[WaitCall, float]:
+def _consumer_wait(first_back_s: float, until: float) -> tuple[WaitCall, float]:
     """Return the condition that a blocked consumer waits for, and the time at which it retries regardless.
 
     The expiry of a lease does not wake any waiter, so a consumer sets its own timer for the earliest one. If nothing is
@@ -567,7 +574,7 @@ def _wake_up(first_back_s: float, until: float) -> tuple[WaitCall, float]:
 def _attempt_limit(max_attempts: Any) -> int:
     if isinstance(max_attempts, bool):
         raise UsageError(f"max_attempts must be an integer >= 1, not {max_attempts!r}")
-    return 0 if max_attempts is None else whole(max_attempts, "max_attempts", least=1)
+    return 0 if max_attempts is None else require_integer(max_attempts, "max_attempts", least=1)
 
 
 def _describe(error: BaseException) -> str:
@@ -578,14 +585,14 @@ def _describe(error: BaseException) -> str:
         return type(error).__name__
 
 
-def _end(block: bool, timeout: float | None) -> float:
+def _deadline(block: bool, timeout: float | None) -> float:
     """Return the monotonic deadline for a call's ``block`` and ``timeout`` arguments."""
     if block and timeout is not None and timeout < 0:
         raise ValueError("'timeout' must be a non-negative number")
-    return end_of(timeout if block else 0)
+    return deadline_after(timeout if block else 0)
 
 
-def expect_time(until: float, error: type[Exception]) -> None:
+def raise_if_expired(until: float, error: type[Exception]) -> None:
     """Raise ``error`` if the monotonic deadline ``until`` has passed."""
     if time.monotonic() >= until:
         raise error

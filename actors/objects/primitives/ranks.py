@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
 
-from rayrdma.model.errors import whole
+from rayrdma.model.errors import require_integer
 from rayrdma.model.permissions import LegalChange, Permission
 from rayrdma.model.regions import Region
 
@@ -27,9 +27,9 @@ class Ranks:
     machines: int
 
     def __post_init__(self) -> None:
-        whole(self.count, "the number of processes of a group", least=1)
+        require_integer(self.count, "the number of processes of a group", least=1)
 
-    def of(self, process: int) -> int:
+    def rank_of(self, process: int) -> int:
         """Return the rank that a process id belongs to."""
         return process % self.count
 

@@ -1,6 +1,6 @@
 """The reference to a stand-alone replicated actor, and the functions that create one or find one by name.
 
-A reference (`ObjectInfo`) knows two routes to its actor: direct sessions with the replicas, and the gateways, which are
+A reference (`ActorRef`) knows two routes to its actor: direct sessions with the replicas, and the gateways, which are
 Ray actors. It refers to one instance of the actor. Following a restore or a move is the job of
 ``directory/call_router.py``.
 
@@ -20,40 +20,47 @@ import ray
 from ray.exceptions import ActorDiedError, ActorUnschedulableError, GetTimeoutError, RayActorError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.code.bundle import NO_CODE
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.hosting.manager_actor import ObjectManagerActor
-from rayrdma.actors.objects.hosting.placement import ENDED, end
-from rayrdma.actors.objects.hosting.replica_actor import make_replicas, replica_places
-from rayrdma.actors.objects.hosting.spec_store import drop, hand_in
-from rayrdma.actors.objects.node.errors import ObjectStopped
+from rayrdma.actors.objects.hosting.placement import SHUTDOWN_TIMEOUT_S, stop_helper_actors
+from rayrdma.actors.objects.hosting.replica_actor import assign_replicas, start_replica_actors
+from rayrdma.actors.objects.hosting.spec_store import delete_spec, store_spec
+from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.actors.objects.node.port_check import expect_open
+from rayrdma.actors.objects.node.port_check import check_ports_reachable
 from rayrdma.actors.objects.persistence.ownership import end_epoch
-from rayrdma.actors.objects.persistence.storage_config import tell_that_it_ends, tell_where
-from rayrdma.actors.objects.refs.endpoints import RemoteDialer, callers_of, close_callers_of_stopped_actors
+from rayrdma.actors.objects.persistence.storage_config import warn_if_storage_differs, warn_not_stored
+from rayrdma.actors.objects.refs.endpoints import RemoteDialer, close_sessions_of_stopped_actors, local_session_pool
 from rayrdma.actors.objects.refs.exit_snapshots import snapshot_at_exit
-from rayrdma.actors.objects.refs.gateway_selector import Gateways, find_again
+from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector, find_gateways
 from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.status import Status
-from rayrdma.actors.objects.spec.actor_spec import NotRestored, ObjectSpec, expect_spec
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, NotRestored, spec_from_response
 from rayrdma.actors.objects.spec.names import full_name
 from rayrdma.actors.ray_support.head import get, head
-from rayrdma.actors.ray_support.nodes import NAMESPACE, connection, named, naming_lost, on, this_machine
+from rayrdma.actors.ray_support.nodes import (
+    NAMESPACE,
+    actor_names,
+    connection,
+    explain_lost_nodes,
+    pinned_actor_options,
+    this_node_id,
+)
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.waits import WaitCall
-from rayrdma.replication.state_machine.context import expect_outside
+from rayrdma.replication.state_machine.context import forbid_call_in_method
 from rayrdma.transports.ownership import UntrustedPath
 from rayrdma.version import FORMAT
 
-CONNECTION_CHECK_S = 1.0
+CONNECTION_CHECK_INTERVAL_S = 1.0
 """Interval at which a wait through Ray checks that this process is still connected."""
 
 
-class ObjectInfo:
+class ActorRef:
     """A picklable reference to one replicated actor. On the actor's own node it works without any request to Ray.
 
     Nothing is looked up until the reference is used. It may be part of another actor's state, and unpickling that state
@@ -66,21 +73,23 @@ class ObjectInfo:
         gateways: the selector for the actor's gateways; None means to look them up on first use.
     Attributes:
         spec: the actor's spec. A pickled copy omits the initial state and the code.
-        address: the suffix of method names that selects this actor within a pool; empty for a stand-alone actor.
-        awaited: the number of calls from event loops that are in flight through this reference.
+        method_suffix: the suffix of method names that selects this actor within a pool; empty for a stand-alone actor.
+        async_calls_in_flight: the number of calls from event loops that are in flight through this reference.
     """
 
-    address = ""
-    awaited = 0
+    method_suffix = ""
+    async_calls_in_flight = 0
 
-    def __init__(self, name: str, spec: ObjectSpec, directory_name: str, gateways: Gateways | None = None) -> None:
-        self.name, self.spec, self._said_home, self._known = name, spec, directory_name, gateways
+    def __init__(
+        self, name: str, spec: ActorSpec, directory_name: str, gateways: GatewaySelector | None = None
+    ) -> None:
+        self.name, self.spec, self._given_home, self._selector = name, spec, directory_name, gateways
         if gateways is not None:
             vars(self)["_home"] = directory_name
 
     def __reduce__(self) -> Any:
         spec = replace(self.spec, first=b"", code=NO_CODE, present=NO_CODE, regions=())
-        return ObjectInfo, (self.name, spec, vars(self).get("_home", self._said_home))
+        return ActorRef, (self.name, spec, vars(self).get("_home", self._given_home))
 
     @cached_property
     def _home(self) -> str:
@@ -90,14 +99,14 @@ class ObjectInfo:
         actor may have stopped since.
         """
         try:
-            if LogDirectory(self._said_home).segments.has_active_set:
-                return self._said_home
+            if LogDirectory(self._given_home).segments.has_active_set:
+                return self._given_home
         except UntrustedPath:  # another user owns the directory; with Ray, the actor is still reachable over TCP
             if not ray.is_initialized():
                 raise
-        return self.gateways.spec.folder(self.name, this_machine())
+        return self.gateways.spec.shared_memory_name(self.name, this_node_id())
 
-    def folder(self) -> LogDirectory:
+    def log_directory(self) -> LogDirectory:
         """Return the actor's shared-memory directory on this node.
 
         Raises:
@@ -109,63 +118,63 @@ class ObjectInfo:
         return log_directory
 
     @cached_property
-    def callers(self) -> Callers | None:
+    def callers(self) -> SessionPool | None:
         """This process's sessions for calling the leader directly, or None if only Ray reaches the actor."""
-        expect_outside()
+        forbid_call_in_method()
         directory_name = self._home
         # Fall back to TCP if the actor is on another node or belongs to another user.
         with contextlib.suppress(EnvironmentProblem, PermissionError):
-            self.folder()
-            return callers_of(self.name, self.spec.birth, directory_name)
+            self.log_directory()
+            return local_session_pool(self.name, self.spec.birth, directory_name)
         dialer = RemoteDialer(self.gateways)
-        return Callers(self.name, dialer, birth=self.spec.birth) if dialer.open else None
+        return SessionPool(self.name, dialer, birth=self.spec.birth) if dialer.is_reachable else None
 
     @property
-    def gateways(self) -> Gateways:
+    def gateways(self) -> GatewaySelector:
         """The selector for the actor's gateways. It is looked up again after this process has reconnected to Ray.
 
         Raises:
-            ObjectStopped: the actor was stopped, even if a newer actor has its name.
+            ActorStopped: the actor was stopped, even if a newer actor has its name.
         """
-        forks.expect_ray()
-        selector = self._known
+        forks.require_ray()
+        selector = self._selector
         if selector is None or selector.connection != connection():
-            if selector is not None and selector.near:
+            if selector is not None and selector.is_local:
                 # Raise now if the local actor is gone. If Ray has ended, the lookup below would start a new Ray.
                 LogDirectory(self._home).check_available()
-            expect_outside()
-            self._known = selector = find_again(self.name, self.spec.birth)
-            vars(self).setdefault("_home", selector.spec.folder(self.name, this_machine()))
+            forbid_call_in_method()
+            self._selector = selector = find_gateways(self.name, self.spec.birth)
+            vars(self).setdefault("_home", selector.spec.shared_memory_name(self.name, this_node_id()))
         return selector
 
-    def expect(self) -> Gateways:
+    def require_gateways(self) -> GatewaySelector:
         """Contact the actor's gateways, and return their selector.
 
         Raises:
-            ObjectStopped: the gateways are dead.
+            ActorStopped: the gateways are dead.
         """
         gateways = self.gateways
         try:
-            gateways.choose()
+            gateways.select()
         except RayActorError:
-            raise ObjectStopped from None
+            raise ActorStopped from None
         return gateways
 
-    def expect_alive(self) -> None:
-        """Raise ObjectStopped, MajorityLost or Moved if the actor is known to be gone. Do not wait for a response."""
+    def check_alive(self) -> None:
+        """Raise ActorStopped, MajorityLost or Moved if the actor is known to be gone. Do not wait for a response."""
         gateways = self.gateways
-        gateways.expect()
-        if gateways.near:
+        gateways.check_alive()
+        if gateways.is_local:
             LogDirectory(self._home).check_available()
 
-    def spec_to_begin(self) -> ObjectSpec:
+    def fetch_full_spec(self) -> ActorSpec:
         """Fetch the actor's full spec, including the initial state that a new replica needs.
 
         Raises:
-            ObjectStopped: the actor no longer exists.
+            ActorStopped: the actor no longer exists.
         """
-        description, *_ = ray.get(self.expect().present().describe.remote(FORMAT, True))
-        return expect_spec(self.name, description)
+        description, *_ = ray.get(self.require_gateways().current().describe.remote(FORMAT, True))
+        return spec_from_response(self.name, description)
 
     def addressed(self, call: WaitCall) -> WaitCall:
         """Return the request as the actor's log expects it. Only a pooled actor's reference has to change it."""
@@ -182,42 +191,42 @@ class ObjectInfo:
         deadline, response = time.monotonic() + timeout, None
         while response is None:  # None means that the gateway's long poll has timed out, so poll again
             remaining = max(0.0, deadline - time.monotonic())
-            response = get(self._wait_by_ray(call), remaining)
+            response = get(self._wait_through_ray(call), remaining)
         return response
 
-    async def wait_in_loop(self, call: WaitCall) -> Any:
+    async def wait_async(self, call: WaitCall) -> Any:
         """Wait until the result of a read changes and return it, without blocking the event loop."""
         if self.callers is not None:
-            return await self.callers.wait_in_loop(self.addressed(call))
+            return await self.callers.wait_async(self.addressed(call))
         while True:
-            connected, waiting = connection(), asyncio.ensure_future(self._wait_by_ray(call).as_future())
+            connected, waiting = connection(), asyncio.ensure_future(self._wait_through_ray(call).as_future())
             try:
-                while not (await asyncio.wait([waiting], timeout=CONNECTION_CHECK_S))[0]:
+                while not (await asyncio.wait([waiting], timeout=CONNECTION_CHECK_INTERVAL_S))[0]:
                     if connection() != connected:  # Ray never resolves the ObjectRefs of an earlier connection
-                        raise ObjectStopped("this process has disconnected from the actor's Ray cluster")
+                        raise ActorStopped("this process has disconnected from the actor's Ray cluster")
             finally:
                 waiting.cancel()
             if (response := waiting.result()) is not None:
                 return response
 
-    def _wait_by_ray(self, call: WaitCall) -> ray.ObjectRef:
+    def _wait_through_ray(self, call: WaitCall) -> ray.ObjectRef:
         gateways = self.gateways
-        return gateways.watched(gateways.present().wait.remote(ENCODE(self.addressed(call))))
+        return gateways.cancel_on_head_loss(gateways.current().wait.remote(ENCODE(self.addressed(call))))
 
     def status(self) -> Status:
-        """Return the actor's current status from a gateway. Raise ObjectStopped if the actor was stopped."""
+        """Return the actor's current status from a gateway. Raise ActorStopped if the actor was stopped."""
         try:
-            return get(self.gateways.present().status.remote())  # type: ignore[no-any-return]
+            return get(self.gateways.current().status.remote())  # type: ignore[no-any-return]
         except ActorDiedError:
-            raise ObjectStopped from None
+            raise ActorStopped from None
 
     def stop(self) -> None:
         """Stop the actor permanently, for all of its callers. Do nothing if it has already been stopped."""
         try:
             manager = self.gateways.manager
-            head().expect()
-            ray.get(manager.stop.remote(), timeout=ENDED)
-        except ObjectStopped:
+            head().wait_until_reachable()
+            ray.get(manager.stop.remote(), timeout=SHUTDOWN_TIMEOUT_S)
+        except ActorStopped:
             return
         # The manager's node is busy or lost, and Ray may need a minute to restart the manager. Clean up from here.
         except (ActorDiedError, GetTimeoutError):
@@ -225,21 +234,21 @@ class ObjectInfo:
                 # This actor was stopped earlier, and a newer one has its name.
                 if ray.get_actor(self.name, namespace=NAMESPACE) != manager:
                     return
-            end(self.name)
-            drop(self.spec)
+            stop_helper_actors(self.name)
+            delete_spec(self.spec)
             if (storage := self.gateways.spec.storage) is not None:
                 end_epoch(storage)
         except RayTaskError as error:  # raise the manager's one-line error without Ray's traceback
             raise error.cause from None
         ray.kill(manager)
         LogDirectory(self._home).remove()
-        close_callers_of_stopped_actors()
+        close_sessions_of_stopped_actors()
         # Sessions over TCP to another node are not in the cache that was just cleaned up.
         if (callers := vars(self).get("callers")) is not None:
             callers.close()
 
 
-def of_all(name: str, running: Collection[str]) -> ObjectInfo | None:
+def find_global_actor(name: str, running: Collection[str]) -> ActorRef | None:
     """Return the running actor of this name if it is visible from every namespace, or else None.
 
     Such an actor was created without a name, or by a release that had no namespaces.
@@ -248,34 +257,34 @@ def of_all(name: str, running: Collection[str]) -> ObjectInfo | None:
         name: the name without a namespace.
         running: the names of rayrdma's running Ray actors.
     """
-    ref = find(name) if name in running else None
+    ref = find_running_actor(name) if name in running else None
     return ref if ref is not None and ref.spec.namespace is None else None
 
 
-def find(name: str) -> ObjectInfo:
+def find_running_actor(name: str) -> ActorRef:
     """Return a reference to the running stand-alone actor or pool with this full name.
 
     Raises:
         UsageError: the caller is a replicated method.
         ValueError: no such actor is running. `ray.get_actor` raises the same type.
     """
-    expect_outside()
-    forks.expect_ray()
-    head().expect()
+    forbid_call_in_method()
+    forks.require_ray()
+    head().wait_until_reachable()
     try:
         manager = ray.get_actor(name, namespace=NAMESPACE)
     except ValueError as error:
         raise ValueError(f"there is no replicated actor {name!r}") from error
-    return _info(name, Gateways(name, manager))
+    return _ref_from_gateways(name, GatewaySelector(name, manager))
 
 
-def _info(name: str, gateways: Gateways) -> ObjectInfo:
-    return ObjectInfo(name, gateways.spec, gateways.spec.folder(name, this_machine()), gateways)
+def _ref_from_gateways(name: str, gateways: GatewaySelector) -> ActorRef:
+    return ActorRef(name, gateways.spec, gateways.spec.shared_memory_name(name, this_node_id()), gateways)
 
 
-def make(
-    name: str, spec: ObjectSpec, directory: Directory, get_if_exists: bool, meant_to_end: bool = False
-) -> ObjectInfo:
+def create_actor(
+    name: str, spec: ActorSpec, directory: Directory, get_if_exists: bool, meant_to_end: bool = False
+) -> ActorRef:
     """Create a stand-alone actor or a pool, and return a reference to it. A stored one is restored.
 
     Args:
@@ -288,78 +297,80 @@ def make(
         UsageError: an actor of another class has the name.
         ValueError: the name is taken. Ray raises the same type for its own actors.
     """
-    running, short_name, name = named(), name, full_name(spec.namespace or "", name)
+    running, short_name, name = actor_names(), name, full_name(spec.namespace or "", name)
     is_new = name not in running
-    if is_new and get_if_exists and (existing := of_all(short_name, running)) is not None:
-        return expect_kind(existing, spec.kind)
+    if is_new and get_if_exists and (existing := find_global_actor(short_name, running)) is not None:
+        return require_class(existing, spec.kind)
     try:
-        ref = _start(name, spec, directory, get_if_exists, is_new)
+        ref = _start_ray_actors(name, spec, directory, get_if_exists, is_new)
     except Exception:
-        drop(spec)
+        delete_spec(spec)
         raise
     if ref.spec.birth != spec.birth:
-        drop(spec)
-    expect_kind(ref, spec.kind)
-    if is_new and ref.spec.machines[0] == this_machine():
+        delete_spec(spec)
+    require_class(ref, spec.kind)
+    if is_new and ref.spec.machines[0] == this_node_id():
         try:
-            expect_open(ref.folder().segments.shares)
+            check_ports_reachable(ref.log_directory().segments.shares)
         except EnvironmentProblem:  # the nodes cannot reach each other's ports, so the actor would never respond
             if spec.storage is None:
                 ref.stop()
             else:  # tear down by hand, because `stop` would delete the stored state that has just been restored
-                end(name)
-                log_directory = ref.folder()
+                stop_helper_actors(name)
+                log_directory = ref.log_directory()
                 ray.kill(ref.gateways.manager)
                 log_directory.remove()
-                drop(spec)
+                delete_spec(spec)
             raise
     if spec.storage is not None:
-        tell_where(name, ref.spec.storage, spec.storage)
+        warn_if_storage_differs(name, ref.spec.storage, spec.storage)
         snapshot_at_exit(name)
     # An unnamed actor (namespace None) gets no notice, because nobody expects to find it in a later cluster.
     elif is_new and spec.namespace is not None and not meant_to_end:
-        tell_that_it_ends(name)
+        warn_not_stored(name)
     return ref
 
 
-def _start(name: str, spec: ObjectSpec, directory: Directory, get_if_exists: bool, is_new: bool) -> ObjectInfo:
+def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_exists: bool, is_new: bool) -> ActorRef:
     """Start an actor's manager and replicas unless they exist, and return a reference once a gateway responds.
 
     Args:
         is_new: whether the name was free a moment ago. Only then does a failure stop the other Ray actors.
     """
-    options = on(spec.machines[0]) | {"get_if_exists": get_if_exists}
+    options = pinned_actor_options(spec.machines[0]) | {"get_if_exists": get_if_exists}
     # Use soft affinity, so that Ray restarts the manager on another node if this one is lost.
     if len(spec.machines) > 1:
         # Ray first places an actor that requests no resources on any node, whatever its strategy. So request one byte.
         options |= {"scheduling_strategy": NodeAffinitySchedulingStrategy(spec.machines[0], soft=True), "memory": 1}
     try:
-        manager = ObjectManagerActor.options(name=name, **options).remote(name, hand_in(spec), directory)
+        manager = ObjectManagerActor.options(name=name, **options).remote(name, store_spec(spec), directory)
     except ValueError as error:
-        raise taken(name) from error
+        raise name_taken_error(name) from error
     # Start the replicas in parallel with the manager. With storage the manager starts them, as a restore may fail.
     if is_new and spec.storage is None:
-        make_replicas(name, replica_places(name, spec, dict(enumerate(spec.machines)), spec.machines[0]), directory)
+        start_replica_actors(
+            name, assign_replicas(name, spec, dict(enumerate(spec.machines)), spec.machines[0]), directory
+        )
     try:
-        return _info(name, Gateways(name, manager))
+        return _ref_from_gateways(name, GatewaySelector(name, manager))
     except (RayActorError, ActorUnschedulableError):
         if is_new:  # clean up after a failed creation, but leave an existing actor's replicas and memories alone
-            end(name)
-        with naming_lost(spec.machines, f"{name!r} was being created"):
+            stop_helper_actors(name)
+        with explain_lost_nodes(spec.machines, f"{name!r} was being created"):
             raise
     except NotRestored:
         if is_new:
-            end(name)
+            stop_helper_actors(name)
         ray.kill(manager)
         raise
 
 
-def taken(name: str) -> ValueError:
+def name_taken_error(name: str) -> ValueError:
     """Return the error for a name that is already taken. It is a ValueError, as for Ray's own actors."""
     return ValueError(f"there is a replicated actor {name!r} already; pass get_if_exists=True to get it")
 
 
-def expect_kind(ref: ObjectInfo, kind: str) -> ObjectInfo:
+def require_class(ref: ActorRef, kind: str) -> ActorRef:
     """Return the reference if its actor has the expected class, and raise UsageError otherwise."""
     if ref.spec.kind != kind:
         raise UsageError(f"{ref.name!r} is the name of a {ref.spec.kind}, not of a {kind}; use another name")

@@ -1,7 +1,8 @@
 """Connects a process directly to an actor's replicas, without going through Ray for each call.
 
 `RemoteDialer` serves a process that cannot use the actor's shared-memory directory: one on another node, in a
-container, or of another user. `RelocatingDialer` serves local processes, and `callers_of` caches their sessions.
+container, or of another user. `RelocatingDialer` serves local processes, and `local_session_pool` caches their
+sessions.
 
 Everything runs on the calling thread. The cache has no lock; it relies on single dict operations being atomic.
 """
@@ -11,19 +12,19 @@ from __future__ import annotations
 import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError, RayError
 
-from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.node.dialing import Dialer, LocalDialer, connect_over_tcp
-from rayrdma.actors.objects.node.errors import MajorityLost, ObjectStopped
+from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
 from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.actors.objects.node.port_check import OPENING, closed
+from rayrdma.actors.objects.node.port_check import PORT_CONNECT_TIMEOUT_S, probe_port
 from rayrdma.actors.objects.node.segments import MachineShares
-from rayrdma.actors.objects.refs.gateway_selector import Gateways, find_again
+from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector, find_gateways
 from rayrdma.actors.ray_support.head import get
 from rayrdma.actors.ray_support.nodes import connection
 from rayrdma.transports.tcp import TcpCaller
 
-MAX_CACHED_CALLERS = 256
+MAX_CACHED_SESSION_POOLS = 256
 
 
 class RemoteDialer:
@@ -31,15 +32,15 @@ class RemoteDialer:
 
     moved = prefers_local_reads = single_node = False
 
-    def __init__(self, gateways: Gateways) -> None:
+    def __init__(self, gateways: GatewaySelector) -> None:
         self._gateways = gateways
-        self._shares: MachineShares = get(gateways.present().shares.remote())
-        self._asked: ray.ObjectRef | None = None
+        self._shares: MachineShares = get(gateways.current().shares.remote())
+        self._placement_request: ray.ObjectRef | None = None
 
     @property
-    def open(self) -> bool:
+    def is_reachable(self) -> bool:
         """Whether this process can reach the TCP port of each of the actor's nodes, which a firewall may prevent."""
-        return all(closed(share, OPENING) is None for share in self._shares)
+        return all(probe_port(share, PORT_CONNECT_TIMEOUT_S) is None for share in self._shares)
 
     def reload(self) -> RemoteDialer:
         """Return this dialer unchanged, because `check_available` keeps its placement up to date."""
@@ -70,29 +71,32 @@ class RemoteDialer:
 
         Raises:
             MajorityLost: most of the log's copies are lost, so nothing can be committed any more.
-            ObjectStopped: the actor was stopped, or this process has disconnected from Ray.
+            ActorStopped: the actor was stopped, or this process has disconnected from Ray.
         """
         # Ray handles and ObjectRefs from an earlier connection to Ray are unusable.
         if self._gateways.connection != connection():
             if not ray.is_initialized():  # a lookup would start a new Ray, which must not happen here
-                raise ObjectStopped("the actor is on another node, and this process has disconnected from Ray")
-            self._gateways, self._asked = find_again(self._gateways.name, self._gateways.spec.birth), None
-        if self._asked is None:
-            self._asked = self._gateways.present().shares.remote()
-        if not ray.wait([self._asked], timeout=0)[0]:
+                raise ActorStopped("the actor is on another node, and this process has disconnected from Ray")
+            self._gateways, self._placement_request = (
+                find_gateways(self._gateways.name, self._gateways.spec.birth),
+                None,
+            )
+        if self._placement_request is None:
+            self._placement_request = self._gateways.current().shares.remote()
+        if not ray.wait([self._placement_request], timeout=0)[0]:
             return
-        request, self._asked = self._asked, None
+        request, self._placement_request = self._placement_request, None
         try:
             self._shares = ray.get(request)
         except MajorityLost:
             raise
         except (RayActorError, ActorUnschedulableError):
             try:
-                self._gateways.choose()
-            except ObjectStopped:
+                self._gateways.select()
+            except ActorStopped:
                 raise
             except RayActorError:
-                raise ObjectStopped from None
+                raise ActorStopped from None
         except RayError:
             pass  # the error may be temporary, and the next check sends a new request
 
@@ -117,28 +121,30 @@ class RelocatingDialer(LocalDialer):
 
     def reload(self) -> Dialer:
         """Return a dialer for the current placement: a remote one if the actor has left and Ray is usable."""
-        if self.directory.vacated and ray.is_initialized() and not forks.ray_stayed:
-            return RemoteDialer(find_again(self._name, self._instance_id))
+        if self.directory.vacated and ray.is_initialized() and not forks.parent_had_ray:
+            return RemoteDialer(find_gateways(self._name, self._instance_id))
         return RelocatingDialer(self.directory.reload(), self._name, self._instance_id)
 
 
-_callers: dict[str, Callers] = {}
+_session_pools: dict[str, SessionPool] = {}
 """The session pools of local actors, by shared-memory directory name, with the least recently requested first."""
 
 
-def callers_of(name: str, instance_id: str, directory_name: str) -> Callers:
+def local_session_pool(name: str, instance_id: str, directory_name: str) -> SessionPool:
     """Return this process's session pool for the local actor with this shared-memory directory. Handles share it."""
-    if (callers := _callers.pop(directory_name, None)) is None:
-        close_callers_of_stopped_actors()
-        callers = Callers(name, RelocatingDialer(LogDirectory(directory_name), name, instance_id), birth=instance_id)
-    callers = _callers.setdefault(directory_name, callers)
-    for oldest in list(_callers)[:-MAX_CACHED_CALLERS]:
-        _callers.pop(oldest, None)
+    if (callers := _session_pools.pop(directory_name, None)) is None:
+        close_sessions_of_stopped_actors()
+        callers = SessionPool(
+            name, RelocatingDialer(LogDirectory(directory_name), name, instance_id), birth=instance_id
+        )
+    callers = _session_pools.setdefault(directory_name, callers)
+    for oldest in list(_session_pools)[:-MAX_CACHED_SESSION_POOLS]:
+        _session_pools.pop(oldest, None)
     return callers
 
 
-def close_callers_of_stopped_actors() -> None:
+def close_sessions_of_stopped_actors() -> None:
     """Close this process's connections to the actors on this node that were stopped or lost."""
-    for directory_name, callers in _callers.copy().items():
+    for directory_name, callers in _session_pools.copy().items():
         if callers.close_if_gone():
-            _callers.pop(directory_name, None)
+            _session_pools.pop(directory_name, None)

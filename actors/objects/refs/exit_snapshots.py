@@ -16,7 +16,7 @@ from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.ray_support.ray_private import owns_cluster
 from rayrdma.model.errors import RayrdmaError
 
-TIMEOUT_S = 10.0
+EXIT_SNAPSHOT_TIMEOUT_S = 10.0
 
 logger = logging.getLogger(__name__)
 _names: set[str] = set()
@@ -36,6 +36,6 @@ def _take_snapshots(pid: int) -> None:
         return
     try:
         calls = [gateway.checkpoint.remote() for name in _names for gateway in gateways_of(name).values()]
-        ray.wait(calls, num_returns=len(calls), timeout=TIMEOUT_S)
+        ray.wait(calls, num_returns=len(calls), timeout=EXIT_SNAPSHOT_TIMEOUT_S)
     except (RayError, RayrdmaError) as error:
         logger.warning("no snapshots were taken at exit, so the next restore replays the last calls: %s", error)

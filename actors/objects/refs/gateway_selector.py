@@ -15,39 +15,39 @@ import ray
 from ray.exceptions import ActorUnschedulableError, RayActorError
 
 from rayrdma.actors.objects.hosting.gateway import gateways_of
-from rayrdma.actors.objects.node.errors import ObjectStopped
+from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.actors.objects.refs.head_loss import far_answers
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Unavailable, expect_spec
-from rayrdma.actors.process.omega import goes_on
+from rayrdma.actors.objects.refs.head_loss import head_loss_canceller
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, ManagerUnavailable, spec_from_response
+from rayrdma.actors.process.omega import is_process_running
 from rayrdma.actors.ray_support.head import head
-from rayrdma.actors.ray_support.nodes import NAMESPACE, connection, this_machine
+from rayrdma.actors.ray_support.nodes import NAMESPACE, connection, this_node_id
 from rayrdma.version import FORMAT
 
-PATIENCE, FAR_PATIENCE = 0.01, 1.0
+SINGLE_NODE_SELECTION_WINDOW_S, MULTI_NODE_SELECTION_WINDOW_S = 0.01, 1.0
 """After the first gateway has responded, how long to wait for a better one: for single-node and multi-node actors."""
-LOOK = 0.005
+GATEWAY_CHECK_INTERVAL_S = 0.005
 """The minimum interval between checks that the selected local gateway's process is still running."""
-ANOTHER, GLANCE = 5.0, 0.1
+RESELECT_INTERVAL_S, RESELECT_TIMEOUT_S = 5.0, 0.1
 """While the manager or a remote gateway is selected: the interval between searches for a better one, and their timeout.
 """
 WITHOUT_MANAGER_TIMEOUT_S = 2.0
 """How long the replicas' gateways have to respond once the manager has reported that it cannot restart."""
-LOST = "the actor was lost with its node"
+NODE_LOST_MESSAGE = "the actor was lost with its node"
 
 
-class Rank(IntEnum):
+class GatewayRank(IntEnum):
     """How suitable a gateway is for this process's calls. Lower is better."""
 
-    NEAR_REPLICA = 0
-    NEAR_MANAGER = 1
+    LOCAL_REPLICA = 0
+    LOCAL_MANAGER = 1
     """The manager hosts the first leader, so if it dies, its calls also have to wait for a failover."""
-    FAR_MANAGER = 2
+    REMOTE_MANAGER = 2
     """Better than a remote replica: if the manager's node is lost, Ray restarts it elsewhere and retries its calls."""
-    FAR_REPLICA = 3
+    REMOTE_REPLICA = 3
 
 
-class Gateway(NamedTuple):
+class GatewayCandidate(NamedTuple):
     """A gateway that has responded to a selection.
 
     Attributes:
@@ -61,7 +61,7 @@ class Gateway(NamedTuple):
     leads: bool
 
 
-class Gateways:
+class GatewaySelector:
     """Selects among the gateways of one actor. The constructor blocks until a gateway has responded.
 
     Args:
@@ -75,49 +75,49 @@ class Gateways:
         EnvironmentProblem: the actor runs on an incompatible version of rayrdma.
     """
 
-    spec: ObjectSpec
+    spec: ActorSpec
 
     def __init__(self, name: str, manager: Any) -> None:
         self.name, self.manager = name, manager
-        self._look_at = 0.0
-        self._others: list[Any] = []
-        self._ended = False
-        self.choose()
+        self._next_check_at = 0.0
+        self._replica_gateways: list[Any] = []
+        self._is_dead = False
+        self.select()
         self.connection = connection()
-        self._folder = LogDirectory(self.spec.folder(name, this_machine()))
+        self._log_directory = LogDirectory(self.spec.shared_memory_name(name, this_node_id()))
 
     @property
-    def near(self) -> bool:
+    def is_local(self) -> bool:
         """Whether the selected gateway is on this node."""
-        return bool(self._chosen.pid)
+        return bool(self._selected.pid)
 
-    def present(self) -> Any:
+    def current(self) -> Any:
         """Return the Ray actor to send calls to. First select again if its process has died or is suspended."""
-        if (now := time.monotonic()) > self._look_at:
-            _, pid, is_manager = self._chosen
-            self._look_at = now + LOOK
-            gone = pid and (not goes_on(pid) or self._folder.vacated)
-            if gone or ((is_manager or not pid) and now > self._again):
+        if (now := time.monotonic()) > self._next_check_at:
+            _, pid, is_manager = self._selected
+            self._next_check_at = now + GATEWAY_CHECK_INTERVAL_S
+            gone = pid and (not is_process_running(pid) or self._log_directory.vacated)
+            if gone or ((is_manager or not pid) and now > self._next_reselect_at):
                 try:
-                    self.choose(None if gone else GLANCE)
+                    self.select(None if gone else RESELECT_TIMEOUT_S)
                 except RayActorError:  # the actor was stopped; calls to the dead gateway will raise that error
-                    self._ended = True
-        return self._chosen.actor
+                    self._is_dead = True
+        return self._selected.actor
 
-    def expect(self) -> None:
-        """Raise ObjectStopped if the gateways are known to be dead. A working gateway is not contacted to find out."""
-        self.present()
-        if self._ended:
-            raise ObjectStopped
+    def check_alive(self) -> None:
+        """Raise ActorStopped if the gateways are known to be dead. A working gateway is not contacted to find out."""
+        self.current()
+        if self._is_dead:
+            raise ActorStopped
 
-    def watched(self, call: ray.ObjectRef) -> ray.ObjectRef:
+    def cancel_on_head_loss(self, call: ray.ObjectRef) -> ray.ObjectRef:
         """Return a call's ObjectRef. If the gateway is remote, arrange to cancel the call should Ray's head be lost."""
-        if not self._chosen.pid:
-            far_answers.add(call, self.connection)
+        if not self._selected.pid:
+            head_loss_canceller.add(call, self.connection)
         return call
 
-    def choose(self, timeout: float | None = None) -> None:
-        """Query all gateways, and select the one with the best `Rank` among those that respond.
+    def select(self, timeout: float | None = None) -> None:
+        """Query all gateways, and select the one with the best `GatewayRank` among those that respond.
 
         Args:
             timeout: seconds after which to keep the current gateway if none has responded. None waits for a response.
@@ -125,14 +125,16 @@ class Gateways:
             RayActorError: the manager is dead, so the actor no longer exists.
             Unavailable: the manager cannot restart yet, and no other gateway responds.
         """
-        unavailable: Unavailable | None = None
-        found: dict[Rank, Gateway] = {}
+        unavailable: ManagerUnavailable | None = None
+        found: dict[GatewayRank, GatewayCandidate] = {}
         # Pass a keyword argument: if this version cannot load the manager's class, Ray accepts no positional ones.
         pending = {self.manager.describe.remote(format=FORMAT): self.manager}
-        if head().answers():  # if the head is down, reuse the known gateways, so that calls do not depend on the head
-            self._others = [actor for name, actor in gateways_of(self.name).items() if name != self.name]
+        if (
+            head().is_reachable()
+        ):  # if the head is down, reuse the known gateways, so that calls do not depend on the head
+            self._replica_gateways = [actor for name, actor in gateways_of(self.name).items() if name != self.name]
         # No retries: Ray prints a warning for each retry, and a dead replica host can simply be skipped.
-        for actor in self._others:
+        for actor in self._replica_gateways:
             pending[actor.describe.options(max_task_retries=0).remote(format=FORMAT)] = actor
         deadline = None if timeout is None else time.monotonic() + timeout
         while pending and not (found and self._is_best(min(found))):
@@ -151,43 +153,47 @@ class Gateways:
                 if actor is not self.manager:
                     continue
                 if isinstance(error, ActorUnschedulableError):
-                    raise ObjectStopped(LOST) from error
+                    raise ActorStopped(NODE_LOST_MESSAGE) from error
                 raise
-            if isinstance(description, Unavailable):  # the other gateways can serve calls without the manager
+            if isinstance(description, ManagerUnavailable):  # the other gateways can serve calls without the manager
                 unavailable, deadline = description, deadline or time.monotonic() + WITHOUT_MANAGER_TIMEOUT_S
                 continue
-            spec = expect_spec(self.name, description)
+            spec = spec_from_response(self.name, description)
             # This gateway belongs to a newer actor that has the same name.
             if spec.birth != getattr(self, "spec", spec).birth:
                 continue
             self.spec = spec
-            deadline = deadline or time.monotonic() + (PATIENCE if len(self.spec.machines) == 1 else FAR_PATIENCE)
-            is_local, is_manager = node == this_machine(), actor is self.manager
+            deadline = deadline or time.monotonic() + (
+                SINGLE_NODE_SELECTION_WINDOW_S if len(self.spec.machines) == 1 else MULTI_NODE_SELECTION_WINDOW_S
+            )
+            is_local, is_manager = node == this_node_id(), actor is self.manager
             local_rank, remote_rank = (
-                (Rank.NEAR_MANAGER, Rank.FAR_MANAGER) if is_manager else (Rank.NEAR_REPLICA, Rank.FAR_REPLICA)
+                (GatewayRank.LOCAL_MANAGER, GatewayRank.REMOTE_MANAGER)
+                if is_manager
+                else (GatewayRank.LOCAL_REPLICA, GatewayRank.REMOTE_REPLICA)
             )
             found.setdefault(
-                local_rank if is_local else remote_rank, Gateway(actor, pid[0] if is_local else 0, is_manager)
+                local_rank if is_local else remote_rank, GatewayCandidate(actor, pid[0] if is_local else 0, is_manager)
             )
         if unavailable is not None and not found and timeout is None:
             raise unavailable
         if found or timeout is None:
-            self._chosen = found[min(found)]
-        self._again = time.monotonic() + ANOTHER
+            self._selected = found[min(found)]
+        self._next_reselect_at = time.monotonic() + RESELECT_INTERVAL_S
 
-    def _is_best(self, rank: Rank) -> bool:
+    def _is_best(self, rank: GatewayRank) -> bool:
         """Return whether no gateway of a better rank can exist. If so, do not wait for others, which may be lost."""
-        if rank is Rank.FAR_MANAGER:
-            return not LogDirectory(self.spec.folder(self.name, this_machine())).membership.has_ids
-        if rank is Rank.NEAR_MANAGER:
+        if rank is GatewayRank.REMOTE_MANAGER:
+            return not LogDirectory(self.spec.shared_memory_name(self.name, this_node_id())).membership.has_ids
+        if rank is GatewayRank.LOCAL_MANAGER:
             return self.spec.replicas <= len(self.spec.machines)
-        return rank is Rank.NEAR_REPLICA
+        return rank is GatewayRank.LOCAL_REPLICA
 
 
-def find_again(name: str, instance_id: str) -> Gateways:
-    """Return a new selector for this instance of an actor. Raise ObjectStopped if its name is free or was reused."""
-    head().expect()
+def find_gateways(name: str, instance_id: str) -> GatewaySelector:
+    """Return a new selector for this instance of an actor. Raise ActorStopped if its name is free or was reused."""
+    head().wait_until_reachable()
     with contextlib.suppress(ValueError, RayActorError):
-        if (found := Gateways(name, ray.get_actor(name, namespace=NAMESPACE))).spec.birth == instance_id:
+        if (found := GatewaySelector(name, ray.get_actor(name, namespace=NAMESPACE))).spec.birth == instance_id:
             return found
-    raise ObjectStopped
+    raise ActorStopped

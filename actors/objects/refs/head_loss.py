@@ -16,50 +16,50 @@ import ray
 
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
-from rayrdma.actors.ray_support.head import LOOK, Head, HeadLost, head
+from rayrdma.actors.ray_support.head import HEAD_PROBE_INTERVAL_S, Head, HeadLost, head
 from rayrdma.actors.ray_support.nodes import connection
 
 
-class FarAnswers:
+class HeadLossCanceller:
     """Tracks this process's calls to remote gateways. A finished call's ObjectRef is kept until a later `add`."""
 
     def __init__(self) -> None:
         self.forked()
-        forks.tell(self)
+        forks.register(self)
 
     def forked(self) -> None:
         """Reset to having no calls in flight, initially and in a forked child."""
-        self._turn = threading.RLock()
-        self._answers: list[ray.ObjectRef] = []
+        self._lock = threading.RLock()
+        self._calls: list[ray.ObjectRef] = []
         self._connection: tuple[str, str] | None = None  # the connection to Ray through which the calls were made
-        self._look_at = 0
+        self._prune_threshold = 0
 
     def add(self, call: ray.ObjectRef, ray_connection: tuple[str, str] | None) -> None:
         """Register a call made through this connection to Ray, so that it is cancelled if the head is lost."""
-        with self._turn:
+        with self._lock:
             if self._connection != ray_connection:
-                self._connection, self._answers = ray_connection, []
+                self._connection, self._calls = ray_connection, []
                 threading.Thread(target=self._run, args=(ray_connection, head()), name="head", daemon=True).start()
-            elif len(self._answers) > self._look_at:
-                self._answers = ray.wait(self._answers, num_returns=len(self._answers), timeout=0, fetch_local=False)[1]
-                self._look_at = 2 * len(self._answers)
-            self._answers.append(call)
+            elif len(self._calls) > self._prune_threshold:
+                self._calls = ray.wait(self._calls, num_returns=len(self._calls), timeout=0, fetch_local=False)[1]
+                self._prune_threshold = 2 * len(self._calls)
+            self._calls.append(call)
 
     def _run(self, ray_connection: tuple[str, str] | None, ray_head: Head) -> None:
         while ray.is_initialized() and self._connection == ray_connection:
             # The empty actor id means that a failure is only logged, and appears in no actor's status.
             with background_failures.attempt("", "check of Ray's head"):
                 self._check(ray_connection, ray_head)
-            time.sleep(LOOK)
+            time.sleep(HEAD_PROBE_INTERVAL_S)
 
     def _check(self, ray_connection: tuple[str, str] | None, ray_head: Head) -> None:
         try:
             ray_head.check()  # this check avoids Ray's API, because another thread may be shutting Ray down
         except HeadLost:
-            with self._turn:
-                calls, self._answers = self._answers if connection() == ray_connection else [], []
+            with self._lock:
+                calls, self._calls = self._calls if connection() == ray_connection else [], []
             for call in calls:
                 ray.cancel(call, recursive=False)
 
 
-far_answers = FarAnswers()
+head_loss_canceller = HeadLossCanceller()

@@ -1,7 +1,7 @@
 """References to a pool and to the pooled actors (*members*) in it.
 
 All members of a pool share the pool's gateways and sessions. A call selects its member by the suffix ``@actor_id`` on
-the method name. A member may leave its pool to become a stand-alone actor; `MemberInfo.follow` finds it then.
+the method name. A member may leave its pool to become a stand-alone actor; `PooledRef.follow` finds it then.
 
 Everything runs on the calling thread. This module has no locks: each shared `RemoteCalls` session has its own.
 """
@@ -21,143 +21,147 @@ import ray
 from ray.exceptions import ActorDiedError, GetTimeoutError
 
 from rayrdma.actors.objects.client.blocking import result
-from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.common.fork_hooks import forks
-from rayrdma.actors.objects.node.errors import ObjectStopped
-from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
-from rayrdma.actors.objects.refs.gateway_selector import Gateways
-from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, answer_of, references
+from rayrdma.actors.objects.node.errors import ActorStopped
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
+from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector
+from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, get_result, has_object_refs
 from rayrdma.actors.objects.replica.status import Status
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.ray_support.head import get
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.pool_machine import FIND, STOP, WHERE, MemberFacts
+from rayrdma.replication.pools.pool_machine import FIND_MEMBER, LOCATE_MEMBER, STOP_MEMBER, MemberFacts
 from rayrdma.replication.serde.calls import pack, raised_in
-from rayrdma.replication.state_machine.context import expect_outside
+from rayrdma.replication.state_machine.context import forbid_call_in_method
 
-ORIGIN = 16
+POOLED_ACTOR_ID_DIGITS = 16
 """The number of hexadecimal digits in the id of an actor that was created in a pool."""
-TICK = 0.05
+MOVE_POLL_INTERVAL_S = 0.05
 """The interval between requests for the new location of a member that is being moved."""
 MOVE_CHECK_TIMEOUT_S = 0.05
 """How long a ``.remote()`` call waits for the pool to report whether its member has moved out."""
-FRESH = 1.0
+SHARED_SESSION_CHECK_INTERVAL_S = 1.0
 """The interval between checks of whether the session that handles share must be replaced."""
 LOCATION_CACHE_S = 1.0
 """How long a handle assumes that its member is still in the pool before it checks again."""
 
-_read_facts = msgspec.msgpack.Decoder(MemberFacts).decode
+_decode_facts = msgspec.msgpack.Decoder(MemberFacts).decode
 
 
 class MoveFailed(EnvironmentProblem):
     """A pooled actor has to leave its pool, but creating its stand-alone processes has failed so far."""
 
 
-class PoolInfo:
+class PoolRef:
     """This process's reference to a pool. It sends the pool's own commands, and holds the session that members share.
 
     Attributes:
-        packed: the pickled reference to the pool, from which any process can build a `PoolInfo`.
-        info: the reference to the pool as a replicated actor in its own right.
+        packed: the pickled reference to the pool, from which any process can build a `PoolRef`.
+        ref: the reference to the pool as a replicated actor in its own right.
     """
 
     def __init__(self, packed: bytes) -> None:
         self.packed = packed
-        self.info: ObjectInfo = pickle.loads(packed)
-        self._own = RemoteCalls(self.info)  # a separate session for the pool's own commands, which are never forwarded
-        self._shared: RemoteCalls | None = None
-        self._since = -math.inf
+        self.ref: ActorRef = pickle.loads(packed)
+        self._control_calls = RemoteCalls(
+            self.ref
+        )  # a separate session for the pool's own commands, which are never forwarded
+        self._shared_calls: RemoteCalls | None = None
+        self._shared_checked_at = -math.inf
 
-    def ask(self, method: str, *args: Any, timeout: float | None = None) -> Any:
-        """Execute one of the pool's own commands or reads, such as `FIND` or `STOP`, and return its result."""
-        expect_outside()
-        if (callers := self.info.callers) is None:
-            return answer_of(self._own.call(method, args, {}), timeout)
-        return result(callers.call(method, pack(args), self.info.spec.skips_log(method), timeout))
+    def call(self, method: str, *args: Any, timeout: float | None = None) -> Any:
+        """Execute one of the pool's own commands or reads, such as `FIND_MEMBER` or `STOP_MEMBER`, and return its
+        result.
+        """
+        forbid_call_in_method()
+        if (callers := self.ref.callers) is None:
+            return get_result(self._control_calls.call(method, args, {}), timeout)
+        return result(callers.call(method, pack(args), self.ref.spec.skips_log(method), timeout))
 
-    def find(self, name: str, short_name: str = "", *, timeout: float) -> MemberInfo | bool:
+    def find(self, name: str, short_name: str = "", *, timeout: float) -> PooledRef | bool:
         """Return the member with this name. If there is none, return whether an actor of this name has left the pool.
 
         Args:
             name: the actor's full name.
             short_name: the name without its namespace, which matches a member that is visible from every namespace.
         """
-        found = self.ask(FIND, name, short_name, timeout=timeout)
+        found = self.call(FIND_MEMBER, name, short_name, timeout=timeout)
         return found if isinstance(found, bool) else self.member(found)
 
-    def member(self, facts: bytes) -> MemberInfo:
+    def member(self, facts: bytes) -> PooledRef:
         """Return a reference to the member that these encoded `MemberFacts` describe."""
-        return MemberInfo(_read_facts(facts), self.packed)
+        return PooledRef(_decode_facts(facts), self.packed)
 
     def remote_calls(self) -> RemoteCalls:
         """Return the session for calls through Ray. Members' handles share it, as a log keeps few sessions."""
-        shared = self._shared
-        if shared is not None and time.monotonic() > self._since + FRESH:
-            self._since = time.monotonic()
+        shared = self._shared_calls
+        if shared is not None and time.monotonic() > self._shared_checked_at + SHARED_SESSION_CHECK_INTERVAL_S:
+            self._shared_checked_at = time.monotonic()
             # Replace the session if a slow call holds it up. Also replace it if there is no direct connection, because
             # a moved member's calls are then forwarded in a session that nothing keeps alive.
-            if shared.has_slow_call or self.info.callers is None:
+            if shared.has_slow_call or self.ref.callers is None:
                 shared = None
         if shared is None:
-            shared = self._shared = RemoteCalls(self.info)
-            self._since = time.monotonic()
+            shared = self._shared_calls = RemoteCalls(self.ref)
+            self._shared_checked_at = time.monotonic()
         return shared
 
     def retire(self, calls: RemoteCalls) -> None:
         """Stop giving this session to other handles, because its calls may block while Ray resolves an argument."""
-        if calls is self._shared:
-            self._shared = None
+        if calls is self._shared_calls:
+            self._shared_calls = None
 
 
-_pool_of = lru_cache(maxsize=256)(PoolInfo)
+_pool_of = lru_cache(maxsize=256)(PoolRef)
 
 
-def pool_of(ref: ObjectInfo) -> PoolInfo:
-    """Return this process's cached `PoolInfo` for a replicated actor that is a pool."""
+def pool_of(ref: ActorRef) -> PoolRef:
+    """Return this process's cached `PoolRef` for a replicated actor that is a pool."""
     return _pool_of(cloudpickle.dumps(ref))
 
 
-class MemberInfo(ObjectInfo):
-    """A reference to a pooled actor. Like every `ObjectInfo`, it can be pickled and sent to any process."""
+class PooledRef(ActorRef):
+    """A reference to a pooled actor. Like every `ActorRef`, it can be pickled and sent to any process."""
 
     def __init__(self, facts: MemberFacts, pool: bytes) -> None:
         self.name, self.facts, self._pool = facts.name, facts, pool
-        self.address = f"@{facts.origin}"
+        self.method_suffix = f"@{facts.origin}"
 
     def __reduce__(self) -> Any:
-        return MemberInfo, (self.facts, self._pool)
+        return PooledRef, (self.facts, self._pool)
 
     @cached_property
-    def pool(self) -> PoolInfo:
+    def pool(self) -> PoolRef:
         """The pool that contains the actor, or contained it before the actor moved out."""
         return _pool_of(self._pool)
 
     @cached_property
-    def spec(self) -> ObjectSpec:
+    def spec(self) -> ActorSpec:
         """The actor's spec, derived from its pool's spec."""
-        return self.pool.info.spec.of_member(self.facts)
+        return self.pool.ref.spec.for_pooled_actor(self.facts)
 
     @cached_property
-    def callers(self) -> Callers | None:
+    def callers(self) -> SessionPool | None:
         """The pool's sessions for direct calls, or None if only calls through Ray reach the pool."""
-        return self.pool.info.callers
+        return self.pool.ref.callers
 
     @property
-    def gateways(self) -> Gateways:
+    def gateways(self) -> GatewaySelector:
         """The selector for the pool's gateways."""
-        return self.pool.info.gateways
+        return self.pool.ref.gateways
 
     def addressed(self, call: WaitCall) -> WaitCall:
-        return msgspec.structs.replace(call, method=call.method + self.address)
+        return msgspec.structs.replace(call, method=call.method + self.method_suffix)
 
-    def follow(self, timeout: float | None = None) -> ObjectInfo:
+    def follow(self, timeout: float | None = None) -> ActorRef:
         """Return ``self`` if the actor is still in its pool. Otherwise wait for its move and return the new reference.
 
         Raises:
-            ObjectStopped: the actor was stopped, or its ttl has expired.
+            ActorStopped: the actor was stopped, or its ttl has expired.
             MoveFailed: the actor has to leave its pool, but the move has failed so far.
             GetTimeoutError: the actor is still being moved after ``timeout`` seconds.
         """
@@ -166,29 +170,29 @@ class MemberInfo(ObjectInfo):
             location: bool | str | bytes = ""
             # NotHere means that the leader replaced this request with the actor's move or expiry, so ask again.
             with contextlib.suppress(NotHere):
-                location = self.pool.ask(WHERE, self.facts.origin, timeout=timeout)
+                location = self.pool.call(LOCATE_MEMBER, self.facts.origin, timeout=timeout)
             if location is True:
                 return self
             if location is False:
                 ttl_hint = f", or has had no call for its ttl of {self.facts.ttl:g} s" if self.facts.ttl else ""
-                raise ObjectStopped(f"{self.name!r} was stopped{ttl_hint}")
+                raise ActorStopped(f"{self.name!r} was stopped{ttl_hint}")
             if isinstance(location, bytes):
-                self._moved: ObjectInfo = pickle.loads(location)
+                self._moved: ActorRef = pickle.loads(location)
             elif location:
                 raise MoveFailed(f"{self.name!r} cannot accept calls: {location}")
             elif time.monotonic() > deadline:
                 raise GetTimeoutError(f"{self.name!r} is still moving out of its pool, so the call was not executed")
             else:
-                time.sleep(TICK)
+                time.sleep(MOVE_POLL_INTERVAL_S)
         return self._moved
 
     def status(self) -> Status:
         """Return the actor's status, which includes its pool's health. Follow the actor if it has left the pool."""
         while True:
             try:
-                pool: Status = get(self.gateways.present().status.remote(self.facts.origin))
+                pool: Status = get(self.gateways.current().status.remote(self.facts.origin))
             except ActorDiedError:
-                raise ObjectStopped from None
+                raise ActorStopped from None
             if members := pool.members():
                 return members[0]
             if (current := self.follow()) is not self:
@@ -196,60 +200,60 @@ class MemberInfo(ObjectInfo):
 
     def stop(self) -> None:
         """Stop the actor permanently, for all of its callers, whether it is in its pool or has moved out."""
-        with contextlib.suppress(ObjectStopped):
+        with contextlib.suppress(ActorStopped):
             try:
-                self.pool.ask(STOP, self.facts.origin)
+                self.pool.call(STOP_MEMBER, self.facts.origin)
             except NotHere:
                 try:
                     self.follow().stop()
-                except ObjectStopped:
+                except ActorStopped:
                     return
                 except EnvironmentProblem:  # the move has failed, so the actor is still in the pool
-                    self.pool.ask(STOP, self.facts.origin)
+                    self.pool.call(STOP_MEMBER, self.facts.origin)
 
 
-class MemberCalls:
+class PooledCalls:
     """Sends the ``.remote()`` calls of one pooled actor's handle, through a session shared with other handles.
 
     The handle stays on one session while it has calls in flight, which keeps them in order.
     """
 
-    def __init__(self, ref: MemberInfo) -> None:
-        self._info = ref
+    def __init__(self, ref: PooledRef) -> None:
+        self._ref = ref
         self.forked()
-        forks.tell(self)
+        forks.register(self)
 
     def forked(self) -> None:
         """Reset to having no calls in flight, initially and in a forked child."""
-        self._last: tuple[RemoteCalls, ray.ObjectRef] | None = None
-        self._looked = -math.inf
+        self._last_call: tuple[RemoteCalls, ray.ObjectRef] | None = None
+        self._location_checked_at = -math.inf
 
     def call(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> ray.ObjectRef:
         """Submit a call that executes after this handle's calls in flight, and return an ObjectRef of its result."""
-        pool, last = self._info.pool, self._last
-        has_references = references(args, kwargs)
-        if last is not None and self.any_under_way:
+        pool, last = self._ref.pool, self._last_call
+        has_references = has_object_refs(args, kwargs)
+        if last is not None and self.any_in_flight:
             calls = last[0]
         else:
-            calls = RemoteCalls(pool.info) if has_references else pool.remote_calls()
+            calls = RemoteCalls(pool.ref) if has_references else pool.remote_calls()
         if has_references:
             pool.retire(calls)
-        result_ref = calls.call(method + self._info.address, args, kwargs)
-        self._last = calls, result_ref
+        result_ref = calls.call(method + self._ref.method_suffix, args, kwargs)
+        self._last_call = calls, result_ref
         return result_ref
 
     @property
-    def any_under_way(self) -> bool:
+    def any_in_flight(self) -> bool:
         """Whether any call of this handle is still in flight."""
-        if (last := self._last) is None:
+        if (last := self._last_call) is None:
             return False
-        if last[0].is_answered(last[1]) and self._last is last:
-            self._last = None
-        return self._last is not None
+        if last[0].is_finished(last[1]) and self._last_call is last:
+            self._last_call = None
+        return self._last_call is not None
 
-    def settle(self) -> None:
+    def wait_until_idle(self) -> None:
         """Block until this handle has no call in flight."""
-        if self.any_under_way and (last := self._last) is not None:
+        if self.any_in_flight and (last := self._last_call) is not None:
             ray.wait([last[1]])
 
     def has_moved(self) -> bool:
@@ -257,11 +261,15 @@ class MemberCalls:
 
         The pool is queried at most once per `LOCATION_CACHE_S`. In between, the result is False.
         """
-        if time.monotonic() < self._looked + LOCATION_CACHE_S or self._info.callers is None or self.any_under_way:
+        if (
+            time.monotonic() < self._location_checked_at + LOCATION_CACHE_S
+            or self._ref.callers is None
+            or self.any_in_flight
+        ):
             return False
-        self._looked = time.monotonic()
+        self._location_checked_at = time.monotonic()
         with contextlib.suppress(GetTimeoutError, EnvironmentProblem):  # the call that follows will raise the error
-            return self._info.pool.find(self._info.name, timeout=MOVE_CHECK_TIMEOUT_S) is True
+            return self._ref.pool.find(self._ref.name, timeout=MOVE_CHECK_TIMEOUT_S) is True
         return False
 
 
@@ -272,6 +280,6 @@ def require_here(response: bytes) -> bytes:
     return response
 
 
-def remote_calls_of(ref: ObjectInfo) -> RemoteCalls | MemberCalls:
+def remote_calls_of(ref: ActorRef) -> RemoteCalls | PooledCalls:
     """Return a new sender of ``.remote()`` calls for one handle of a stand-alone or pooled actor."""
-    return MemberCalls(ref) if isinstance(ref, MemberInfo) else RemoteCalls(ref)
+    return PooledCalls(ref) if isinstance(ref, PooledRef) else RemoteCalls(ref)

@@ -21,8 +21,8 @@ from collections.abc import Callable
 
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.spec.actor_spec import Storage
-from rayrdma.storage.files import files_in, run
-from rayrdma.storage.journal_writer import Journal, keep
+from rayrdma.storage.files import open_storage_files, run_storage_steps
+from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
 from rayrdma.storage.operations import Steps
 from rayrdma.storage.paths import is_bucket
 
@@ -62,29 +62,36 @@ class Checkpoints:
         snapshot: Callable[[], tuple[int, bytes] | None],
         is_preferred: Callable[[], bool],
     ) -> None:
-        self._storage, self._actor_id, self._snapshot, self._is_preferred = storage, actor_id, snapshot, is_preferred
-        self._files = files_in(storage.place)
-        self._write_bytes = BUCKET_WRITE_BYTES if is_bucket(storage.place) else 0
+        self._storage, self._actor_id, self._take_snapshot, self._is_preferred = (
+            storage,
+            actor_id,
+            snapshot,
+            is_preferred,
+        )
+        self._files = open_storage_files(storage.place)
+        self._bytes_per_write = BUCKET_WRITE_BYTES if is_bucket(storage.place) else 0
         self._thread: threading.Thread | None = None
-        self._applied = self._covered = 0  # the last applied slot, and the last slot in this replica's stored snapshot
+        self._applied_slot = self._snapshot_slot = (
+            0  # the last applied slot, and the last slot in this replica's stored snapshot
+        )
         self._applied_at = 0.0
         self._applied_bytes = self._writes = 0  # both are counted since the last snapshot
         self._written_bytes = 0  # bytes of batches stored since the last garbage collection
-        self._size = 0  # the size of the last snapshot, in bytes
+        self._snapshot_bytes = 0  # the size of the last snapshot, in bytes
         self._stored_at = -math.inf
         self._store_after, self._collect_after = 0.0, math.inf
 
-    def applied(self, slot: int, size: int, now: float) -> None:
+    def record_applied(self, slot: int, size: int, now: float) -> None:
         """Record that this replica applied the batch in ``slot``, of ``size`` bytes, at the monotonic time ``now``."""
-        self._applied, self._applied_at = slot, now
+        self._applied_slot, self._applied_at = slot, now
         self._applied_bytes += size
 
-    def written(self, size: int) -> None:
+    def record_written(self, size: int) -> None:
         """Record that this replica has stored batches of ``size`` bytes in one write."""
         self._written_bytes += size
         self._writes += 1
 
-    def poll(self, journal: Journal | None, state_bytes: int) -> None:
+    def poll(self, journal: JournalWriter | None, state_bytes: int) -> None:
         """Start a snapshot or a garbage collection if one is due and neither is running.
 
         Args:
@@ -99,52 +106,52 @@ class Checkpoints:
             background_failures.resolve(self._actor_id, COLLECTION_JOB)
         if journal is not None and (now >= self._collect_after or self._written_bytes > MIN_BYTES_BETWEEN):
             self._written_bytes = 0
-            self._start(self._collect_garbage, journal.tidy(time.time(), self._storage.keep))
+            self._start(self._collect_garbage, journal.collect_garbage(time.time(), self._storage.keep))
         elif self._is_due(journal, state_bytes, now):
             if now >= self._store_after:
                 self._start(self._store)
         elif journal is None:
             background_failures.resolve(self._actor_id, SNAPSHOT_JOB)
 
-    def _is_due(self, journal: Journal | None, state_bytes: int, now: float) -> bool:
-        threshold = max(MIN_BYTES_BETWEEN, self._size)
+    def _is_due(self, journal: JournalWriter | None, state_bytes: int, now: float) -> bool:
+        threshold = max(MIN_BYTES_BETWEEN, self._snapshot_bytes)
         if self._applied_bytes > threshold and self._is_preferred():
             return True
-        if journal is None or self._applied <= self._covered:
+        if journal is None or self._applied_slot <= self._snapshot_slot:
             return False
-        if self._writes * self._write_bytes > max(threshold, state_bytes):
+        if self._writes * self._bytes_per_write > max(threshold, state_bytes):
             return True
         is_idle = now - self._applied_at >= max(IDLE_AFTER_S, state_bytes / PAUSE_BYTES_PER_S)
-        is_rested = now - self._stored_at >= max(MIN_IDLE_INTERVAL_S, self._size / IDLE_BYTES_PER_S)
-        return is_idle and is_rested and journal.stored >= self._applied
+        is_rested = now - self._stored_at >= max(MIN_IDLE_INTERVAL_S, self._snapshot_bytes / IDLE_BYTES_PER_S)
+        return is_idle and is_rested and journal.stored >= self._applied_slot
 
     def _start(self, work: Callable[..., None], *args: object) -> None:
         self._thread = threading.Thread(target=work, args=args, name="checkpoint", daemon=True)
         self._thread.start()
 
-    def store_last(self) -> None:
+    def store_if_outdated(self) -> None:
         """Store a snapshot on the calling thread, unless the last snapshot already covers every applied slot."""
-        if self._applied > self._covered:
+        if self._applied_slot > self._snapshot_slot:
             self._store()
 
     def _store(self) -> None:
         started_at = time.monotonic()
         try:
-            if (snapshot := self._snapshot()) is None:
+            if (snapshot := self._take_snapshot()) is None:
                 return
             slot, state = snapshot
-            run(self._files, keep(self._storage.epoch, slot, state))
+            run_storage_steps(self._files, write_snapshot(self._storage.epoch, slot, state))
         except Exception as error:
             background_failures.report(self._actor_id, SNAPSHOT_JOB, error)
             self._store_after = time.monotonic() + RETRY_AFTER_S + 10 * (time.monotonic() - started_at)
         else:
             background_failures.resolve(self._actor_id, SNAPSHOT_JOB)
-            self._covered, self._size, self._stored_at = slot, len(state), time.monotonic()
+            self._snapshot_slot, self._snapshot_bytes, self._stored_at = slot, len(state), time.monotonic()
             self._applied_bytes = self._writes = 0
             self._collect_after = 0.0
 
     def _collect_garbage(self, steps: Steps[None]) -> None:
         self._collect_after = time.monotonic() + RETRY_AFTER_S
         with background_failures.attempt(self._actor_id, COLLECTION_JOB):
-            run(self._files, steps)
+            run_storage_steps(self._files, steps)
             self._collect_after = math.inf

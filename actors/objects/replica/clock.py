@@ -24,8 +24,8 @@ from rayrdma.replication.consensus.serving import LOG_TIME, ReadCall
 from rayrdma.replication.serde.calls import NO_ARGUMENTS, unpack
 
 SYNC_JOB = "clock synchronization"
-SYNC_TIMEOUT_SECONDS = 30.0
-SYNC_RETRY_SECONDS = 1.0
+SYNC_TIMEOUT_S = 30.0
+SYNC_RETRY_DELAY_S = 1.0
 
 elapsed_ns = partial(time.clock_gettime_ns, time.CLOCK_BOOTTIME)
 """Return nanoseconds since boot. Unlike `time.monotonic_ns`, this clock keeps counting while the node is suspended."""
@@ -62,11 +62,11 @@ def synchronize(clock: weakref.ref[LogClock], log_dir: LogDirectory, actor_id: s
         while pending and clock() is not None and not (log_dir.removed or log_dir.vacated):
             sent_at = elapsed_ns()
             try:
-                log_time = unpack(client.ask(request, SYNC_TIMEOUT_SECONDS))
+                log_time = unpack(client.ask(request, SYNC_TIMEOUT_S))
             except Exception as error:
                 if not log_dir.removed:
                     report(actor_id, SYNC_JOB, error)
-                    time.sleep(SYNC_RETRY_SECONDS)
+                    time.sleep(SYNC_RETRY_DELAY_S)
             else:
                 pending -= 1
                 if (live := clock()) is not None:

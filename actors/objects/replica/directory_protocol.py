@@ -14,7 +14,7 @@ from rayrdma.actors.objects.code.bundle import ClassCode
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.replica.local_calls import LocalCalls
 from rayrdma.actors.objects.replica.outbox_view import OutboxView
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Storage
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.replication.state_machine.outbox_records import Receiver
 
@@ -25,7 +25,7 @@ class Dispatcher(Protocol):
     def wake(self) -> None:
         """Make the dispatcher check the outboxes now."""
 
-    def trouble(self, route: tuple[str, Receiver]) -> str:
+    def last_error(self, route: tuple[str, Receiver]) -> str:
         """Return the last error that delayed a (sender, receiver) route, or an empty string if nothing has failed."""
 
 
@@ -33,7 +33,7 @@ class Directory(Protocol):
     """The services that need to find or create actors by name. An implementation must be picklable for Ray."""
 
     def start_dispatcher(
-        self, outboxes: OutboxView, calls: LocalCalls, log_dir: LogDirectory, spec: ObjectSpec
+        self, outboxes: OutboxView, calls: LocalCalls, log_dir: LogDirectory, spec: ActorSpec
     ) -> Dispatcher:
         """Start the outbox dispatcher of a replica.
 
@@ -45,7 +45,7 @@ class Directory(Protocol):
         """
 
     def start_pool_controller(
-        self, name: str, spec: ObjectSpec, home: str, stop_pool: Callable[[], None], is_active: Callable[[], bool]
+        self, name: str, spec: ActorSpec, home: str, stop_pool: Callable[[], None], is_active: Callable[[], bool]
     ) -> None:
         """Start the controller of a pool in the pool's manager.
 
@@ -65,7 +65,7 @@ class Directory(Protocol):
         settings: Settings,
         storage: Storage | None,
         namespace: str | None,
-    ) -> ObjectSpec:
+    ) -> ActorSpec:
         """Choose nodes for a new actor and return its spec.
 
         Args:

@@ -9,8 +9,8 @@
 As a result, losing an idle leader delays the first call by about a second. If there are no calls, the leader is
 replaced after five seconds, and the actor's timers may fire that much later.
 
-Threads and locks: the detector runs on its own thread. Other threads call `wake` and `expect`, which only set
-attributes and an event. There is no lock.
+Threads and locks: the detector runs on its own thread. Other threads call `wake` and `expect_fast_heartbeats`, which
+only set attributes and an event. There is no lock.
 """
 
 from __future__ import annotations
@@ -20,81 +20,81 @@ import threading
 import time
 from typing import Any
 
-from rayrdma.actors.process.omega import HANGS, LiveOmega
+from rayrdma.actors.process.omega import HANG_TIMEOUT_S, LiveOmega
 
-CALM_PERIOD = 1.0
+IDLE_HEARTBEAT_INTERVAL_S = 1.0
 """The interval between two heartbeats of an idle process."""
-ALERT = HANGS
+ACTIVE_PERIOD_S = HANG_TIMEOUT_S
 """How long a process stays active after a request. A method may run this long, and must not seem idle meanwhile."""
-ANNOUNCED = 1.0
+IDLE_ANNOUNCEMENT_S = 1.0
 """How long a process keeps sending fast heartbeats, with odd counts, after its active period has ended. If it slowed
 down at once and its first odd counts were lost, the other processes would suspect it.
 """
-EXPECTED = 2.0
+EXPECT_FAST_HEARTBEATS_S = 2.0
 """How long a replica expects fast heartbeats from an idle leader after it has redirected a client to that leader."""
-WAKES = 0.3
+WAKE_UP_TIMEOUT_S = 0.3
 """How long an idle leader has to send its first fast heartbeat after a client was redirected to it."""
 
 
-class CalmOmega(LiveOmega):
+class IdleAwareOmega(LiveOmega):
     """A `LiveOmega` with slow heartbeats while the actor is idle. All other arguments are passed to `LiveOmega`.
 
     Args:
         can_idle: if False, heartbeats never slow down. A process group needs this, because its members must learn of a
             crash at once even if they make no calls.
     Attributes:
-        calm: whether this process is idle and sends slow heartbeats.
+        idle: whether this process is idle and sends slow heartbeats.
     """
 
     def __init__(self, *args: Any, can_idle: bool = True, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.calm, self._woken = False, True
-        self._quick, self._alert_until = self._period, 0.0
+        self.idle, self._woken = False, True
+        self._fast_period_s, self._active_until = self._period, 0.0
         # The leader that a client was last redirected to, and until when it must send fast heartbeats.
-        self._expected: tuple[int, float] = -1, -math.inf
-        self._alert = ALERT if can_idle else math.inf
-        self._bell = threading.Event()
+        self._redirected_to: tuple[int, float] = -1, -math.inf
+        self._active_period_s = ACTIVE_PERIOD_S if can_idle else math.inf
+        self._wake_event = threading.Event()
 
     def wake(self) -> None:
         """Mark this process as active. Every request calls this method, so it does as little as possible."""
         self._woken = True
-        if self.calm:
-            self.calm = False
-            self._bell.set()
+        if self.idle:
+            self.idle = False
+            self._wake_event.set()
 
-    def expect(self, leader: int) -> None:
+    def expect_fast_heartbeats(self, leader: int) -> None:
         """Expect fast heartbeats from ``leader``, because a client was just redirected to it and will wake it."""
-        self._expected = leader, time.monotonic() + EXPECTED
+        self._redirected_to = leader, time.monotonic() + EXPECT_FAST_HEARTBEATS_S
 
     def _next_count(self) -> int:
         """Return the next heartbeat count: even while this process is active, and odd afterwards."""
-        return self._count + 2 - self._count % 2 + (not self._woken and time.monotonic() > self._alert_until)
+        return self._count + 2 - self._count % 2 + (not self._woken and time.monotonic() > self._active_until)
 
     def _missed(self, process: int) -> float:
         """Return how many missed heartbeats one silent step of a process counts as: less than one if it is idle."""
         if self._last[process] < 0 or self._last[process] % 2 == 0:
             return 1
-        expected, deadline = self._expected
+        expected, deadline = self._redirected_to
         if process == expected and time.monotonic() < deadline:
-            return min(1, self._first_patience * self._quick / WAKES)
-        return self._period / CALM_PERIOD
+            return min(1, self._first_patience * self._fast_period_s / WAKE_UP_TIMEOUT_S)
+        return self._period / IDLE_HEARTBEAT_INTERVAL_S
 
-    def _rest(self) -> None:
-        self._bell.clear()
+    def _wait_for_next_step(self) -> None:
+        self._wake_event.clear()
         now = time.monotonic()
-        announced = self._count % 2 == 1 and now > self._alert_until + ANNOUNCED
-        self.calm = announced  # set this before reading the wake flag, so that a concurrent `wake` is not missed
+        announced = self._count % 2 == 1 and now > self._active_until + IDLE_ANNOUNCEMENT_S
+        self.idle = announced  # set this before reading the wake flag, so that a concurrent `wake` is not missed
         if self._woken:
-            self.calm, self._woken, self._alert_until = False, False, now + self._alert
-        self._period = CALM_PERIOD if self.calm else self._quick
-        super()._rest()
-        if not self.calm:  # if `wake` interrupted the sleep, count this step as a short one
-            self._period = self._quick
+            self.idle, self._woken, self._active_until = False, False, now + self._active_period_s
+        self._period = IDLE_HEARTBEAT_INTERVAL_S if self.idle else self._fast_period_s
+        super()._wait_for_next_step()
+        if not self.idle:  # if `wake` interrupted the sleep, count this step as a short one
+            self._period = self._fast_period_s
 
     def _sleep(self) -> None:
         if not self._stopped.is_set():
-            self._bell.wait(self._period)
+            self._wake_event.wait(self._period)
 
     def stop(self) -> None:
         super().stop()
-        self._bell.set()
+        self._wake_event.set()

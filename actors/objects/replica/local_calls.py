@@ -11,7 +11,7 @@ from queue import Empty, SimpleQueue
 from typing import Any
 
 from rayrdma.actors.objects.client.session_pool import FOLLOWER_READ_TIMEOUT_S
-from rayrdma.actors.objects.replica.incarnation import Awaited
+from rayrdma.actors.objects.replica.incarnation import CompletionEvent
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.tasks import Task
@@ -39,7 +39,7 @@ class LocalCalls:
         """The process id of the leader, as far as this replica knows."""
         return self._supervisor.incarnation.omega.leader
 
-    def ask(self, request: Open | Command | ReadCall) -> Any:
+    def try_execute(self, request: Open | Command | ReadCall) -> Any:
         """Execute a request on this replica, if that needs no other replica.
 
         Returns:
@@ -57,7 +57,7 @@ class LocalCalls:
             if (incarnation := supervisor.running_incarnation()) is None:
                 return None
             try:
-                incarnation.replica.ask(request, responses.put)
+                incarnation.replica.submit(request, responses.put)
                 supervisor.on_progress(incarnation)
             except BaseException as error:
                 incarnation.fail(error)
@@ -65,16 +65,16 @@ class LocalCalls:
         if incarnation.process.ready:  # run the tasks that this request has woken, such as another caller's wait
             supervisor.step()
         try:  # local memories respond at once; responses of remote ones arrive on the supervisor's thread
-            response = responses.get(timeout=0 if supervisor.folder.segments.single_node else REMOTE_COMMIT_TIMEOUT_S)
+            response = responses.get(timeout=0 if supervisor.log_dir.segments.single_node else REMOTE_COMMIT_TIMEOUT_S)
         except Empty:
             return AskAgain()
-        if incarnation.stored is None:
+        if incarnation.wal_writer is None:
             return response
         # Invariant K1: a response may be sent only once its batch is stored. Read the applied slot only now, because
         # earlier it might not have included this request.
         with supervisor.lock:
             applied = incarnation.replica.state.applied
-        return response if incarnation.stored.wait(applied) else AskAgain()
+        return response if incarnation.wal_writer.wait(applied) else AskAgain()
 
     def read(self, request: Command | ReadCall) -> bytes | None:
         """Catch up with the log, and return the response to a read or to a command that is already in the log.
@@ -92,34 +92,34 @@ class LocalCalls:
             if (incarnation := supervisor.running_incarnation()) is None:
                 return None
             try:
-                if isinstance(request, Command) and (response := incarnation.answer(request)) is not None:
+                if isinstance(request, Command) and (response := incarnation.current_response(request)) is not None:
                     return response
-                if incarnation.fresh:
-                    return incarnation.answer(request)
-                task = Task(incarnation.process, incarnation.refresh(request), 0)
-                if not supervisor.folder.segments.single_node:
-                    task.waiter = completed = Awaited()
+                if incarnation.is_caught_up:
+                    return incarnation.current_response(request)
+                task = Task(incarnation.process, incarnation.catch_up_and_respond(request), 0)
+                if not supervisor.log_dir.segments.single_node:
+                    task.waiter = completed = CompletionEvent()
                 task.step()
             except BaseException as error:
                 incarnation.fail(error)
                 raise
-        if supervisor.folder.segments.single_node:
+        if supervisor.log_dir.segments.single_node:
             deadline = time.monotonic() + FOLLOWER_READ_TIMEOUT_S
             while not task.done and incarnation.running and time.monotonic() < deadline:
-                incarnation.process.look_now()
+                incarnation.process.poll_now()
                 supervisor.step()
         else:  # responses of remote memories arrive on the supervisor's thread
             completed.wait(FOLLOWER_READ_TIMEOUT_S)
         return task.value if task.done else None
 
-    def operate(self, operation: str, *arguments: Any) -> Any:
+    def run_memory_operation(self, operation: str, *arguments: Any) -> Any:
         """Execute a memory operation, given as the name of a method of `Process`, and return its outcome.
 
         Raises:
             EnvironmentProblem: the memory does not respond, or the replica cannot restart.
         """
         supervisor = self._supervisor
-        completed, deadline = Awaited(), time.monotonic() + MEMORY_OPERATION_TIMEOUT_S
+        completed, deadline = CompletionEvent(), time.monotonic() + MEMORY_OPERATION_TIMEOUT_S
         while True:
             with supervisor.lock:
                 if (incarnation := supervisor.running_incarnation()) is not None:
@@ -131,7 +131,7 @@ class LocalCalls:
             time.sleep(RESTART_POLL_S)
         # Shared memory responds at once or never, so only a remote memory is worth waiting for.
         if not completion.done and (
-            supervisor.folder.segments.single_node or not completed.wait(MEMORY_OPERATION_TIMEOUT_S)
+            supervisor.log_dir.segments.single_node or not completed.wait(MEMORY_OPERATION_TIMEOUT_S)
         ):
             raise EnvironmentProblem(f"memory {arguments[0]} has crashed: it does not respond")
         return completion.value

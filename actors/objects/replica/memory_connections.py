@@ -45,7 +45,7 @@ class LazyConnection:
             self._connection.close()
 
 
-def connect(
+def connect_memories(
     log_dir: LogDirectory, replica_id: ReplicaId, regions: Sequence[Region], watch: Callable[[int], None]
 ) -> list[Any]:
     """Return a replica's lazy connections, indexed by memory number, up to the last memory of the next memory set.
@@ -73,7 +73,7 @@ def connect(
     return [LazyConnection(partial(reach, memory)) for memory in range(active[-1] + 1 + len(active))]
 
 
-def connect_pulses(log_dir: LogDirectory, replica_id: ReplicaId) -> list[Connection]:
+def connect_heartbeats(log_dir: LogDirectory, replica_id: ReplicaId) -> list[Connection]:
     """Return a replica's connections to the segments in which heartbeats are published.
 
     A multi-node log uses the heartbeat segment of every memory. A single-node log uses only one, because its memories

@@ -8,9 +8,9 @@ from __future__ import annotations
 import math
 
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.state_machine.outbox import Mail
+from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Receiver
 
 
@@ -42,20 +42,22 @@ class OutboxView:
         """
         with self._supervisor.lock:
             incarnation = self._supervisor.incarnation
-            outboxes, now_ns = incarnation.machine.mails, incarnation.replica.state.now()
+            outboxes, now_ns = incarnation.machine.outboxes, incarnation.replica.state.now()
             routes = [(sender, receiver) for sender, outbox in outboxes.items() for receiver in outbox.due]
-            timers = {sender: due_ns for sender, outbox in outboxes.items() if (due_ns := outbox.next_time) is not None}
+            timers = {
+                sender: due_ns for sender, outbox in outboxes.items() if (due_ns := outbox.next_due_ns) is not None
+            }
         next_ns = min((due_ns for due_ns in timers.values() if due_ns > now_ns), default=math.inf)
         return routes, [sender for sender, due_ns in timers.items() if due_ns <= now_ns], (next_ns - now_ns) / 1e9
 
-    def sender_spec(self, sender: str) -> ObjectSpec:
+    def sender_spec(self, sender: str) -> ActorSpec:
         """Return the spec of a sender. Raise KeyError if the sender has left its pool."""
         spec, machine = self._supervisor.spec, self._supervisor.incarnation.machine
-        return spec.of_member(machine.facts(machine.records[sender])) if isinstance(machine, Pool) else spec
+        return spec.for_pooled_actor(machine.facts(machine.records[sender])) if isinstance(machine, Pool) else spec
 
-    def outbox(self, sender: str) -> Mail | None:
+    def outbox(self, sender: str) -> Outbox | None:
         """Return the outbox of a sender, or None if it has none. This does not take the replica's lock."""
-        return self._supervisor.incarnation.machine.mails.get(sender)
+        return self._supervisor.incarnation.machine.outboxes.get(sender)
 
     def has_member(self, actor_id: str) -> bool:
         """Return whether the replica belongs to a pool that contains the given actor."""

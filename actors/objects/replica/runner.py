@@ -14,8 +14,8 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 
-from rayrdma.actors.objects.code.importer import USERS, Modules
-from rayrdma.actors.objects.code.ray_guard import refuse_effects
+from rayrdma.actors.objects.code.importer import USER_PROCESS_MODULES, Modules
+from rayrdma.actors.objects.code.ray_guard import install_ray_guard
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
 from rayrdma.actors.objects.replica.directory_protocol import Directory, Dispatcher
@@ -25,7 +25,7 @@ from rayrdma.actors.objects.replica.machine_factory import build_machine
 from rayrdma.actors.objects.replica.outbox_view import OutboxView
 from rayrdma.actors.objects.replica.status_reporter import StatusReporter
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.model.regions import Region
 from rayrdma.replication.state_machine.outbox_records import Receiver
 
@@ -37,12 +37,13 @@ class LocalReplica:
         log_dir: the actor's shared-memory directory on this node.
         spec: the actor's spec.
         claim_id: claims the process id for each new incarnation.
-        extra_regions: regions that the memories have in addition to those of the log, for `LocalCalls.operate`.
+        extra_regions: regions that the memories have in addition to those of the log, for
+            `LocalCalls.run_memory_operation`.
         on_leader_change: called with the process id of each new leader, on a background thread.
         modules: where to import the actor's class from. The default, the user's own modules, must match its version.
         directory: starts the outbox dispatcher. If None, this replica delivers no messages and fires no timers.
     Raises:
-        OtherCode: this process cannot load the actor's version of its class.
+        CodeUnavailable: this process cannot load the actor's version of its class.
     Attributes:
         calls: executes calls on this replica.
         reporter: reports the status of this replica.
@@ -51,15 +52,15 @@ class LocalReplica:
     def __init__(
         self,
         log_dir: LogDirectory,
-        spec: ObjectSpec,
+        spec: ActorSpec,
         claim_id: Callable[[], ReplicaId],
         extra_regions: Sequence[Region] = (),
         on_leader_change: Callable[[int], None] = lambda leader: None,
-        modules: Modules = USERS,
+        modules: Modules = USER_PROCESS_MODULES,
         directory: Directory | None = None,
     ) -> None:
         build_machine(spec, modules)  # if the class cannot be loaded, raise here and not on the supervisor's thread
-        refuse_effects()
+        install_ray_guard()
         self._directory = directory
         self._dispatcher: Dispatcher | None = None
         # The leadership term and the outboxes' change counter when the dispatcher was last woken.
@@ -77,12 +78,12 @@ class LocalReplica:
         return self.calls.leader
 
     @property
-    def leads(self) -> bool:
+    def is_leader(self) -> bool:
         """Whether this replica is running and is the leader."""
         return self._supervisor.is_leader
 
     @property
-    def news(self) -> tuple[int, int, int]:
+    def change_token(self) -> tuple[int, int, int]:
         """A value that changes with each applied slot, and whenever a replica joins, leaves or becomes the leader."""
         incarnation = self._supervisor.incarnation
         return incarnation.replica.state.applied, incarnation.omega.leader, incarnation.omega.trusted()
@@ -105,7 +106,7 @@ class LocalReplica:
 
     def checkpoint(self) -> None:
         """Store a snapshot now, if the actor has a storage path and this replica is the leader."""
-        if (wal_writer := self._supervisor.incarnation.stored) is not None:
+        if (wal_writer := self._supervisor.incarnation.wal_writer) is not None:
             wal_writer.checkpoint()
 
     def leave(self) -> None:
@@ -115,14 +116,19 @@ class LocalReplica:
     def _wake_dispatcher(self, incarnation: Incarnation) -> None:
         """Start or wake the dispatcher if this replica leads and an outbox has changed. The caller holds the lock."""
         machine, term = incarnation.machine, incarnation.replica.leader
-        if machine.news and term is not None and self._woken_for != (term, machine.news) and self._directory:
-            self._woken_for = term, machine.news
-            if machine.mails:
+        if (
+            machine.outbox_changes
+            and term is not None
+            and self._woken_for != (term, machine.outbox_changes)
+            and self._directory
+        ):
+            self._woken_for = term, machine.outbox_changes
+            if machine.outboxes:
                 supervisor = self._supervisor
                 self._dispatcher = self._dispatcher or self._directory.start_dispatcher(
-                    OutboxView(supervisor), self.calls, supervisor.folder, supervisor.spec
+                    OutboxView(supervisor), self.calls, supervisor.log_dir, supervisor.spec
                 )
                 self._dispatcher.wake()
 
     def _delivery_error(self, sender: str, receiver: Receiver) -> str:
-        return self._dispatcher.trouble((sender, receiver)) if self._dispatcher else ""
+        return self._dispatcher.last_error((sender, receiver)) if self._dispatcher else ""

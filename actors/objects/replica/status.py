@@ -25,19 +25,19 @@ from rayrdma.actors.objects.common import background_failures
 from rayrdma.model.quorums import majority
 from rayrdma.replication.consensus.state import ReplicaState
 from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
-from rayrdma.replication.state_machine.outbox import FAILURES, Mail
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.outbox import MAX_RECENT_FAILURES, Outbox
 from rayrdma.replication.state_machine.outbox_records import Receiver
 
-REPLICATION_SOURCE = Path(inspect.getfile(ObjectMachine)).parents[1]
+REPLICATION_SOURCE = Path(inspect.getfile(ActorMachine)).parents[1]
 """The source directory of `rayrdma.replication`."""
-NO_PART = -1
+NOT_PARTICIPATING = -1
 """The process id that is reported for a replica that is not participating in the log."""
-RECEIVERS = 10
+MAX_LISTED_RECEIVERS = 10
 """The maximum number of message receivers that a status lists."""
-ALL = "all"
+ALL_MEMBERS = "all"
 """Passed instead of one member's actor id to request the status of every member of a pool."""
-Trouble = Callable[[str, Receiver], str]
+DeliveryErrorLookup = Callable[[str, Receiver], str]
 """A function that returns why a sender's messages to a receiver are delayed, or an empty string if nothing failed."""
 
 
@@ -218,22 +218,22 @@ class Status(msgspec.Struct, frozen=True):
     @property
     def messages(self) -> MailStatus:
         """The status of the messages and timers that the actor has created."""
-        return self._newest.messages if self._newest else MailStatus()
+        return self._newest_replica.messages if self._newest_replica else MailStatus()
 
     @property
     def objects(self) -> PoolStatus | None:
         """The status of the pooled actors if this is the status of a pool, and None otherwise."""
-        return self._newest.objects if self._newest else None
+        return self._newest_replica.objects if self._newest_replica else None
 
     @property
-    def _newest(self) -> ReplicaStatus | None:
+    def _newest_replica(self) -> ReplicaStatus | None:
         """The most up-to-date replica status: the leader's, or else the one with the highest applied slot."""
         known = (replica for replica in self.replicas.values() if replica)
         return max(known, key=lambda replica: (replica.leads, replica.applied), default=None)
 
     def members(self) -> list[Status]:
         """Return a `Status` for each pooled actor that was requested. The list is empty unless this is a pool."""
-        return [self._of(member) for member in (self.objects.members if self.objects else ())]
+        return [self._member_status(member) for member in (self.objects.members if self.objects else ())]
 
     def without_members(self) -> Status:
         """Return a copy of this status without the details of individual pooled actors."""
@@ -245,7 +245,7 @@ class Status(msgspec.Struct, frozen=True):
         }
         return replace(self, replicas=replicas)
 
-    def _of(self, member: MemberStatus) -> Status:
+    def _member_status(self, member: MemberStatus) -> Status:
         """Return the status of one pooled actor, by combining this pool's status with the member's own figures."""
         replicas = {
             name: replica
@@ -269,7 +269,7 @@ class Status(msgspec.Struct, frozen=True):
         return next(count for count in range(1, 1 + len(shares)) if 2 * sum(shares[:count]) >= self.memories)
 
 
-def may_lose(responding: Sequence[int], memories: int) -> int:
+def tolerated_node_losses(responding: Sequence[int], memories: int) -> int:
     """Return how many nodes, whichever they are, an actor can lose and keep a majority of its memories.
 
     Args:
@@ -282,7 +282,7 @@ def may_lose(responding: Sequence[int], memories: int) -> int:
     return sum(sum(ascending[:kept]) >= majority(memories) for kept in range(1, len(ascending) + 1)) - 1
 
 
-def mail_status(outboxes: dict[str, Mail], delivery_error: Trouble) -> MailStatus:
+def outbox_status(outboxes: dict[str, Outbox], delivery_error: DeliveryErrorLookup) -> MailStatus:
     """Return the combined status of some outboxes.
 
     Args:
@@ -299,16 +299,16 @@ def mail_status(outboxes: dict[str, Mail], delivery_error: Trouble) -> MailStatu
             name = receiver.name or "self"
             due[name] += len(messages)
             errors[name] = errors.get(name) or delivery_error(sender, receiver)
-    waiting = [(name, count, errors[name]) for name, count in due.most_common(RECEIVERS)]
-    return MailStatus(due.total(), timers, waiting, failed, [*dict.fromkeys(failures)][-FAILURES:])
+    waiting = [(name, count, errors[name]) for name, count in due.most_common(MAX_LISTED_RECEIVERS)]
+    return MailStatus(due.total(), timers, waiting, failed, [*dict.fromkeys(failures)][-MAX_RECENT_FAILURES:])
 
 
-def pool_status(pool: Pool, members: str, delivery_error: Trouble) -> PoolStatus:
+def pool_status(pool: Pool, members: str, delivery_error: DeliveryErrorLookup) -> PoolStatus:
     """Return the status of a pool's members.
 
     Args:
         pool: the pool's state machine.
-        members: which members to describe in detail: one actor id, `ALL`, or an empty string for none.
+        members: which members to describe in detail: one actor id, `ALL_MEMBERS`, or an empty string for none.
         delivery_error: returns why a sender's messages to a receiver are delayed.
     """
     records = pool.records.copy()
@@ -316,15 +316,15 @@ def pool_status(pool: Pool, members: str, delivery_error: Trouble) -> PoolStatus
     for record in records.values():
         if record.leaves:
             moved[record.name] = f"{record.leaves}; {record.trouble or 'it is being moved'}"
-    selected = records.values() if members == ALL else [records[members]] if members in records else []
-    outboxes, no_messages = pool.mails.copy(), MailStatus()
+    selected = records.values() if members == ALL_MEMBERS else [records[members]] if members in records else []
+    outboxes, no_messages = pool.outboxes.copy(), MailStatus()
     statuses = [
         MemberStatus(
             member.name,
             member.kind,
             member.size,
             member.state_bytes,
-            mail_status({member.origin: outboxes[member.origin]}, delivery_error)
+            outbox_status({member.origin: outboxes[member.origin]}, delivery_error)
             if member.origin in outboxes
             else no_messages,
         )
@@ -333,7 +333,7 @@ def pool_status(pool: Pool, members: str, delivery_error: Trouble) -> PoolStatus
     return PoolStatus(dict(collections.Counter(record.kind for record in records.values())), moved, statuses)
 
 
-def running_method(thread: Thread) -> str:
+def describe_running_method(thread: Thread) -> str:
     """Return a message that names the actor's running method and its current line, or an empty string if none runs.
 
     The stack of ``thread`` is searched first, and then those of the other threads.
@@ -345,7 +345,7 @@ def running_method(thread: Thread) -> str:
         if any(frame.f_code is ReplicaState.install.__code__ for frame, _ in stack):
             continue
         for (frame, line), (caller, _) in pairwise(stack):
-            if caller.f_code is ObjectMachine.carry_out.__code__ and not _is_replication_code(frame):
+            if caller.f_code is ActorMachine.execute.__code__ and not _is_replication_code(frame):
                 return f"all calls wait for {frame.f_code.co_qualname}, at {frame.f_code.co_filename}:{line}"
     return ""
 
@@ -355,7 +355,7 @@ def _is_replication_code(frame: FrameType) -> bool:
     return Path(frame.f_code.co_filename).is_relative_to(REPLICATION_SOURCE)
 
 
-class Metrics:
+class StatusMetrics:
     """The Ray metrics that export an actor's status to Ray's dashboard and to Prometheus."""
 
     def __init__(self) -> None:
@@ -363,17 +363,17 @@ class Metrics:
         self._applied = Gauge("rayrdma_applied_slots", "The last log slot that a replica has applied.", tags)
         self._lag = Gauge("rayrdma_lag_slots", "Log slots by which a replica trails the most advanced one.", tags)
         self._ring = Gauge("rayrdma_ring_used", "Fraction of the log's ring buffer in use, from 0 to 1.", tags)
-        self._fail_overs = Counter("rayrdma_fail_overs", "Number of leader changes.", ("object",))
+        self._failovers = Counter("rayrdma_fail_overs", "Number of leader changes.", ("object",))
         self._unstored = Gauge("rayrdma_unstored_calls", "Calls executed but not yet stored.", ("object",))
         self._due = Gauge("rayrdma_due_messages", "Messages that are due but not yet delivered.", ("object",))
         self._may_lose = Gauge("rayrdma_may_lose_machines", "Nodes that an actor can afford to lose.", ("object",))
-        self._objects = Gauge("rayrdma_objects", "Actors of one class in a pool.", ("object", "kind"))
+        self._pooled_actors = Gauge("rayrdma_objects", "Actors of one class in a pool.", ("object", "kind"))
         self._moved = Gauge("rayrdma_moved_objects", "Actors that were moved out of a pool.", ("object",))
         self._failing = Gauge("rayrdma_failing_jobs", "Background jobs of an actor that are failing.", ("object",))
-        self._kinds: dict[str, int] = {}
-        self._seen = 0.0
+        self._counts_by_class: dict[str, int] = {}
+        self._last_leader_change_at = 0.0
 
-    def take(self, status: Status) -> None:
+    def update(self, status: Status) -> None:
         """Update the metrics from a status. Each leader change is counted only once."""
         for name, replica in status.replicas.items():
             if replica is not None:
@@ -385,13 +385,13 @@ class Metrics:
         self._failing.set(len(status.failures), {"object": status.name})
         self._due.set(status.messages.due, {"object": status.name})
         if (objects := status.objects) is not None:
-            for kind, count in (dict.fromkeys(self._kinds, 0) | objects.kinds).items():
-                self._objects.set(count, {"object": status.name, "kind": kind})
+            for kind, count in (dict.fromkeys(self._counts_by_class, 0) | objects.kinds).items():
+                self._pooled_actors.set(count, {"object": status.name, "kind": kind})
             self._moved.set(len(objects.moved), {"object": status.name})
-            self._kinds = objects.kinds
+            self._counts_by_class = objects.kinds
         if status.storage:
             self._unstored.set(status.unstored, {"object": status.name})
         for time, _ in status.leaders:
-            if time > self._seen:
-                self._fail_overs.inc(1, {"object": status.name})
-                self._seen = time
+            if time > self._last_leader_change_at:
+                self._failovers.inc(1, {"object": status.name})
+                self._last_leader_change_at = time

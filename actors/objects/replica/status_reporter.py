@@ -11,20 +11,20 @@ import time
 
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.replica.status import (
-    NO_PART,
+    NOT_PARTICIPATING,
+    DeliveryErrorLookup,
     Failure,
     ReplicaStatus,
-    Trouble,
+    describe_running_method,
     local_failures,
-    mail_status,
+    outbox_status,
     pool_status,
-    running_method,
 )
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
-from rayrdma.actors.objects.spec.limits import room
+from rayrdma.actors.objects.spec.limits import state_capacity_bytes
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 
 MAX_LEADER_MEASURED_BYTES = 1 << 20
 """A leader measures its state only if it is smaller than this, because callers wait while the state is pickled."""
@@ -42,7 +42,7 @@ class StatusReporter:
         delivery_error: returns why the messages from a sender to a receiver are delayed, or an empty string.
     """
 
-    def __init__(self, supervisor: ReplicaSupervisor, delivery_error: Trouble) -> None:
+    def __init__(self, supervisor: ReplicaSupervisor, delivery_error: DeliveryErrorLookup) -> None:
         self._supervisor, self._delivery_error = supervisor, delivery_error
         self._next_measurement = 0.0  # the monotonic time before which the state is not measured again
 
@@ -56,7 +56,7 @@ class StatusReporter:
         incarnation = supervisor.incarnation
         if incarnation.error is not None or not (incarnation.running or supervisor.stopped.is_set()):
             changes, cause = tuple(supervisor.leader_changes), supervisor.restart_cause()
-            return ReplicaStatus(NO_PART, os.getpid(), False, 0, 0.0, changes, cause, restarting=True)
+            return ReplicaStatus(NOT_PARTICIPATING, os.getpid(), False, 0, 0.0, changes, cause, restarting=True)
         state, machine = incarnation.replica.state, incarnation.machine
         slow_method, applied = "", state.applied
         if supervisor.lock.acquire(timeout=SLOW_METHOD_S):
@@ -65,7 +65,7 @@ class StatusReporter:
             finally:
                 supervisor.lock.release()
         elif state.applied == applied > 0:  # otherwise the lock is busy because the replica is catching up
-            slow_method = running_method(supervisor.thread)
+            slow_method = describe_running_method(supervisor.thread)
         # A replica that starts from a snapshot knows no memories until it has installed that snapshot.
         base, memories = state.sessions.memories.base, state.sessions.memories.memories
         # This replica may not have seen the latest snapshot yet. But a slot is overwritten only once a snapshot covers
@@ -78,12 +78,14 @@ class StatusReporter:
             state.applied,
             max(0, applied - covered) / state.shape.ring,
             tuple(supervisor.leader_changes),
-            slow_method or ("" if incarnation.stored is None else incarnation.stored.trouble) or supervisor.last_error,
+            slow_method
+            or ("" if incarnation.wal_writer is None else incarnation.wal_writer.last_error)
+            or supervisor.last_error,
             state.sessions.size,
-            min(state.shape.limit, room(state.sessions.size)),
-            0 if incarnation.stored is None else incarnation.stored.unstored,
+            min(state.shape.limit, state_capacity_bytes(state.sessions.size)),
+            0 if incarnation.wal_writer is None else incarnation.wal_writer.unstored,
             # Read without the lock, which a slow method may be holding.
-            mail_status(machine.mails, self._delivery_error),
+            outbox_status(machine.outboxes, self._delivery_error),
             pool_status(machine, members, self._delivery_error) if isinstance(machine, Pool) else None,
         )
 
@@ -96,12 +98,12 @@ class StatusReporter:
         cause = "its stored calls could not be replayed here, so it refuses calls; `rayrdma ls` shows why"
         return failures + [Failure("restore", cause, os.getpid(), name) for name in withheld]
 
-    def _measure(self, sessions: Sessions, machine: ObjectMachine | Pool, member: str) -> None:
+    def _measure(self, sessions: Sessions, machine: ActorMachine | Pool, member: str) -> None:
         """Update the recorded size of the state, or of one member of a pool. The caller must hold the lock."""
         supervisor, now = self._supervisor, time.monotonic()
         if isinstance(machine, Pool):  # a pool keeps track of its total size itself
-            if member in machine.awake:
-                machine.pack(machine.awake[member])
+            if member in machine.loaded:
+                machine.pack(machine.loaded[member])
         elif now > self._next_measurement and (sessions.size < MAX_LEADER_MEASURED_BYTES or not supervisor.is_leader):
             with background_failures.attempt(supervisor.spec.origin, "state measurement"):
                 sessions.measure()  # fails if the state cannot be pickled

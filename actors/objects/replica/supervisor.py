@@ -2,7 +2,7 @@
 
 A replica starts in three steps:
 1. The supervisor claims a process id in the actor's `LogDirectory` and creates an `Incarnation` with that id.
-2. The incarnation attaches the memories (the copies of the log), opens its socket, and runs `ObjectProtocol`, whose
+2. The incarnation attaches the memories (the copies of the log), opens its socket, and runs `ReplicaProtocol`, whose
    `Replica` reads the log.
 3. `LiveOmega` sends heartbeats from then on. The replica becomes the leader when that failure detector elects it.
 
@@ -23,20 +23,25 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from rayrdma.actors.objects.code.importer import USERS, Modules
+from rayrdma.actors.objects.code.importer import USER_PROCESS_MODULES, Modules
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.common.spin import BusyWait
 from rayrdma.actors.objects.node.errors import explain_full_shared_memory
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.membership import ReplicaId
-from rayrdma.actors.objects.persistence.ownership import stored_snapshot
-from rayrdma.actors.objects.replica.incarnation import LONGEST_NAP, NAP, Incarnation, Interrupted
-from rayrdma.actors.objects.replica.wal_writer import StoredLog
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Storage
+from rayrdma.actors.objects.persistence.ownership import encode_stored_snapshot
+from rayrdma.actors.objects.replica.incarnation import (
+    MAX_FOLLOWER_POLL_S,
+    MIN_FOLLOWER_POLL_S,
+    Incarnation,
+    Interrupted,
+)
+from rayrdma.actors.objects.replica.wal_writer import WalWriter
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.regions import Region
-from rayrdma.replication.consensus.interface import OtherCode
+from rayrdma.replication.consensus.interface import CodeUnavailable
 from rayrdma.transports.local_socket import LocalSocket
 
 MAX_SERVE_BURST_S = 0.02
@@ -80,14 +85,14 @@ class ReplicaSupervisor:
     def __init__(
         self,
         log_dir: LogDirectory,
-        spec: ObjectSpec,
+        spec: ActorSpec,
         claim_id: Callable[[], ReplicaId],
         extra_regions: Sequence[Region],
         on_leader_change: Callable[[int], None],
         modules: Modules,
         on_progress: Callable[[Incarnation], None],
     ) -> None:
-        self.folder, self.spec, self.on_progress = log_dir, spec, on_progress
+        self.log_dir, self.spec, self.on_progress = log_dir, spec, on_progress
         self._claim_id, self._on_leader_change = claim_id, on_leader_change
         self._extra_regions, self._modules = extra_regions, modules
         self._spin = BusyWait(REQUEST_SPIN_S)
@@ -101,7 +106,7 @@ class ReplicaSupervisor:
     def start(self) -> None:
         """Start the thread that drives the replica."""
         self.thread.start()
-        forks.tell(self)
+        forks.register(self)
 
     def stop(self) -> None:
         """Stop the replica permanently, and wait until its thread has exited."""
@@ -132,7 +137,7 @@ class ReplicaSupervisor:
             EnvironmentProblem: the actor was stopped, or this replica has left it.
         """
         if self.stopped.is_set():
-            self.folder.check_available()
+            self.log_dir.check_available()
             raise EnvironmentProblem("this process has left the actor; join it again to make more calls")
         return self.incarnation if self.incarnation.running else None
 
@@ -154,7 +159,7 @@ class ReplicaSupervisor:
                 incarnation.fail(error)
 
     def _create_incarnation(self) -> Incarnation:
-        self.folder = log_dir = self.folder.reload()
+        self.log_dir = log_dir = self.log_dir.reload()
         with explain_full_shared_memory():
             replica_id, storage = self._claim_id(), self.spec.storage
             create_wal_writer = (
@@ -172,8 +177,8 @@ class ReplicaSupervisor:
 
     def _create_wal_writer(
         self, log_dir: LogDirectory, process: int, storage: Storage, outbox: LocalSocket
-    ) -> StoredLog:
-        return StoredLog(
+    ) -> WalWriter:
+        return WalWriter(
             storage,
             outbox,
             self._snapshot_for_storage,
@@ -188,7 +193,7 @@ class ReplicaSupervisor:
             if not self.incarnation.running:  # its state may contain a partly applied call
                 return None
             state = self.incarnation.replica.state
-            return state.applied, stored_snapshot(self.spec, state.sessions.snapshot())
+            return state.applied, encode_stored_snapshot(self.spec, state.sessions.snapshot())
 
     def _record_leader_change(self, leader: int, had_leader: bool) -> None:
         if had_leader:  # the first leader that a new incarnation sees is not a change
@@ -206,7 +211,7 @@ class ReplicaSupervisor:
                 except Exception as error:
                     incarnation.fail(error)
                 with self.lock, background_failures.attempt(self.spec.origin, "replica shutdown"):
-                    incarnation.end()
+                    incarnation.close()
                 if incarnation.error is not None:
                     self._report(incarnation.error)
                 if not self._restart():
@@ -219,35 +224,39 @@ class ReplicaSupervisor:
 
     def _drive(self, incarnation: Incarnation) -> None:
         """Step an incarnation until it fails, its log moves to other memories, or this replica stops."""
-        next_check, sleep_s, stable_at = 0.0, NAP, time.monotonic() + STABLE_AFTER_S
+        next_check, sleep_s, stable_at = 0.0, MIN_FOLLOWER_POLL_S, time.monotonic() + STABLE_AFTER_S
         while not self.stopped.is_set() and incarnation.error is None:
-            was_idle = incarnation.omega.calm
+            was_idle = incarnation.omega.idle
             self.step()
             if (now := time.monotonic()) > next_check and incarnation.error is None:
                 if self._is_gone():
                     self.stopped.set()
-                elif self.folder.moved:
+                elif self.log_dir.moved:
                     return
                 else:
                     self._check_threads(incarnation)
                 if now > stable_at:
                     background_failures.resolve(self.spec.origin, RUN_JOB)
                 next_check = time.monotonic() + HEALTH_CHECK_INTERVAL_S
-            if incarnation.error is None and (idle_s := incarnation.process.rests):
-                sleep_s = NAP if incarnation.rest(min(idle_s, sleep_s)) else min(2 * sleep_s, LONGEST_NAP)
+            if incarnation.error is None and (idle_s := incarnation.process.idle_seconds):
+                sleep_s = (
+                    MIN_FOLLOWER_POLL_S
+                    if incarnation.wait_for_work(min(idle_s, sleep_s))
+                    else min(2 * sleep_s, MAX_FOLLOWER_POLL_S)
+                )
                 # The replica was idle, so its next polls are scheduled far in the future.
-                if was_idle and not incarnation.omega.calm:
-                    incarnation.process.look_now()
+                if was_idle and not incarnation.omega.idle:
+                    incarnation.process.poll_now()
                 # Poll only local memories after every sleep; a remote poll costs a message.
-                if self.folder.segments.single_node:
+                if self.log_dir.segments.single_node:
                     self._serve_burst(incarnation)
-                    incarnation.process.look_now()
+                    incarnation.process.poll_now()
 
     def _check_threads(self, incarnation: Incarnation) -> None:
         """Raise EnvironmentProblem if a thread that an incarnation needs has died."""
-        for thread in incarnation.omega, incarnation.stored:
+        for thread in incarnation.omega, incarnation.wal_writer:
             # The storage thread ends on purpose when another cluster takes the actor over.
-            if thread is not None and not thread.is_alive() and not self.folder.taken_over:
+            if thread is not None and not thread.is_alive() and not self.log_dir.taken_over:
                 raise EnvironmentProblem(f"thread {thread.name!r} has died; its traceback is in the process's log")
 
     def _report(self, error: Exception) -> None:
@@ -255,10 +264,10 @@ class ReplicaSupervisor:
         self.last_error = str(error)
         # Neither case is a background failure: an interrupted caller gets its own exception, and a missing directory
         # means that the actor was stopped.
-        if isinstance(error, Interrupted) or not self.folder.path.exists():
+        if isinstance(error, Interrupted) or not self.log_dir.path.exists():
             return
         background_failures.report(self.spec.origin, RUN_JOB, error)
-        if isinstance(error, OtherCode) and self._modules is USERS:
+        if isinstance(error, CodeUnavailable) and self._modules is USER_PROCESS_MODULES:
             self.outdated = True  # the program cannot import the new version, so other replicas serve its calls
             self.stopped.set()
         self.stopped.wait(RESTART_DELAY_S)
@@ -275,7 +284,7 @@ class ReplicaSupervisor:
 
     def _is_gone(self) -> bool:
         """Return whether the actor was stopped or has moved off this node."""
-        return self.folder.removed or self.folder.vacated
+        return self.log_dir.removed or self.log_dir.vacated
 
     def _serve_burst(self, incarnation: Incarnation) -> None:
         """If this replica is the leader, serve requests for as long as they arrive back to back, skipping all other
@@ -285,7 +294,7 @@ class ReplicaSupervisor:
         snapshots.
         """
         replica, deadline = incarnation.replica, time.monotonic() + MAX_SERVE_BURST_S
-        while (leader := replica.leader) is not None and not leader.looks:
+        while (leader := replica.leader) is not None and not leader.needs_snapshot:
             with self.lock:
                 try:
                     if not (incarnation.running and incarnation.serve()):

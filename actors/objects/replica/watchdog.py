@@ -1,7 +1,7 @@
 """Finds the pooled actor that crashes or hangs a process of its pool, so that it can be moved out (invariant N1).
 
 1. Before a process runs a member's code, it writes a *marker* to shared memory. It clears the marker afterwards.
-2. The `Watchdog` of another process kills the process if one marker stays set for too long.
+2. The `PoolWatchdog` of another process kills the process if one marker stays set for too long.
 3. The marker of a dead process becomes a *strike* against the member. A kill by the watchdog counts as two strikes. Any
    other death counts as one, because something unrelated may have killed the process. A single strike is withdrawn if
    the same call later completes.
@@ -9,8 +9,8 @@
 
 Markers (``note-PID``) and strikes (``strike-*``) are files in the pool's shared-memory directory.
 
-Threads and locks: a marker is written by the thread that holds the replica's lock, and each `Watchdog` is a thread of
-its own. Processes share no lock: a marker's flag is set last, and a strike file appears atomically.
+Threads and locks: a marker is written by the thread that holds the replica's lock, and each `PoolWatchdog` is a thread
+of its own. Processes share no lock: a marker's flag is set last, and a strike file appears atomically.
 """
 
 from __future__ import annotations
@@ -32,26 +32,26 @@ from zlib import crc32
 import msgspec
 
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.process.omega import goes_on, is_ending
+from rayrdma.actors.process.omega import is_process_dead, is_process_running
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.pools.members import Notes
-from rayrdma.replication.state_machine.outbox_records import MAIL
+from rayrdma.replication.pools.members import ExecutionMarkers
+from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 
-TICK = 0.1
+SINGLE_NODE_CHECK_INTERVAL_S = 0.1
 """The interval between two checks by the watchdog of a single-node pool."""
-FAR_TICK = 0.02
+MULTI_NODE_CHECK_INTERVAL_S = 0.02
 """The check interval for a multi-node pool. It is short, so that a strike reaches other nodes before they take over."""
-CALM_TICK = 0.25
+IDLE_CHECK_INTERVAL_S = 0.25
 """The check interval while the pool is idle."""
-CALM = 10.0
+POOL_IDLE_AFTER_S = 10.0
 """The watchdog considers the pool idle when no other process on this node has set a marker for this long."""
-REMEMBERED = 30.0
+STRIKE_LIFETIME_S = 30.0
 """How long a strike counts against a member before it expires."""
-_OUTER, _INNER = struct.Struct("=??QdI16s100s"), struct.Struct("=Q16s100s")
-_NOTE = struct.Struct(_OUTER.format + _INNER.format[1:])
+_OUTER_CALL_LAYOUT, _NESTED_CALL_LAYOUT = struct.Struct("=??QdI16s100s"), struct.Struct("=Q16s100s")
+_MARKER_LAYOUT = struct.Struct(_OUTER_CALL_LAYOUT.format + _NESTED_CALL_LAYOUT.format[1:])
 
 
-class Note(NamedTuple):
+class CallMarker(NamedTuple):
     """The marker that says which member's code a process is running, as it is laid out in shared memory.
 
     Attributes:
@@ -79,7 +79,7 @@ class Note(NamedTuple):
     inner_method: bytes
 
 
-Call = tuple[str, str, float, int]
+CallKey = tuple[str, str, float, int]
 """Identifies a call across retries: the member's actor id, the method, the time limit and the arguments' checksum."""
 
 
@@ -94,15 +94,15 @@ class Strike(Record, frozen=True):
     """
 
     origin: str
-    call: Call
+    call: CallKey
     count: int
     why: str
 
 
-_read_strike = msgspec.msgpack.Decoder(Strike).decode
+_decode_strike = msgspec.msgpack.Decoder(Strike).decode
 
 
-class SharedNotes(Notes):
+class SharedMarkers(ExecutionMarkers):
     """The writer of this process's marker, and the reader of the strikes that other processes have left.
 
     Args:
@@ -111,60 +111,77 @@ class SharedNotes(Notes):
 
     def __init__(self, directory: Path) -> None:
         super().__init__()
-        self._folder, self._number, self._inner = directory, 0, 0
-        self._struck: dict[Call, Path] = {}  # the strike file of each call that has exactly one strike
-        self._call: Call | None = None  # the running call; tracked only while some call has one strike
+        self._directory, self._marker_count, self._nested_count = directory, 0, 0
+        self._calls_with_one_strike: dict[
+            CallKey, Path
+        ] = {}  # the strike file of each call that has exactly one strike
+        self._running_call: CallKey | None = None  # the running call; tracked only while some call has one strike
         with open(directory / f"note-{os.getpid()}", "a+b") as file:
             # Allocate now, because touching a sparse page on a full /dev/shm raises SIGBUS.
-            os.posix_fallocate(file.fileno(), 0, _NOTE.size)
-            self._note = mmap.mmap(file.fileno(), _NOTE.size)
+            os.posix_fallocate(file.fileno(), 0, _MARKER_LAYOUT.size)
+            self._marker = mmap.mmap(file.fileno(), _MARKER_LAYOUT.size)
         gc.callbacks[:] = [
-            *(each for each in gc.callbacks if getattr(each, "__func__", None) is not SharedNotes._collects),
-            self._collects,
+            *(each for each in gc.callbacks if getattr(each, "__func__", None) is not SharedMarkers._on_gc),
+            self._on_gc,
         ]
-        self.look()
+        self.refresh_suspects()
 
-    def _collects(self, phase: str, info: dict[str, int]) -> None:
+    def _on_gc(self, phase: str, info: dict[str, int]) -> None:
         """Record in the marker whether the garbage collector is running. This is a `gc.callbacks` entry."""
-        self._note[1] = phase == "start"
+        self._marker[1] = phase == "start"
 
-    def note(self, origin: str, method: str, seconds: float, arguments: bytes = b"") -> None:
-        self._number += 1
+    def start_call(self, origin: str, method: str, seconds: float, arguments: bytes = b"") -> None:
+        self._marker_count += 1
         checksum = crc32(arguments[:256])
-        _NOTE.pack_into(
-            self._note, 0, False, False, self._number, seconds, checksum, origin.encode(), method.encode(), 0, b"", b""
+        _MARKER_LAYOUT.pack_into(
+            self._marker,
+            0,
+            False,
+            False,
+            self._marker_count,
+            seconds,
+            checksum,
+            origin.encode(),
+            method.encode(),
+            0,
+            b"",
+            b"",
         )
-        self._note[0] = True  # set the flag last, so that no other process trusts a half-written marker
-        self._call = (origin, method, seconds, checksum) if self._struck else None
+        self._marker[0] = True  # set the flag last, so that no other process trusts a half-written marker
+        self._running_call = (origin, method, seconds, checksum) if self._calls_with_one_strike else None
 
-    def nest(self, origin: str = "", method: str = "") -> None:
-        self._inner += 1
-        _INNER.pack_into(self._note, _OUTER.size, self._inner if origin else 0, origin.encode(), method.encode())
+    def set_nested_call(self, origin: str = "", method: str = "") -> None:
+        self._nested_count += 1
+        _NESTED_CALL_LAYOUT.pack_into(
+            self._marker, _OUTER_CALL_LAYOUT.size, self._nested_count if origin else 0, origin.encode(), method.encode()
+        )
 
-    def clear(self) -> None:
-        self._note[0] = False
-        if self._call in self._struck:
-            self._struck.pop(self._call).unlink(missing_ok=True)
+    def end_call(self) -> None:
+        self._marker[0] = False
+        if self._running_call in self._calls_with_one_strike:
+            self._calls_with_one_strike.pop(self._running_call).unlink(missing_ok=True)
 
-    def look(self) -> None:
+    def refresh_suspects(self) -> None:
         with contextlib.suppress(FileNotFoundError):  # the directory is gone if the pool was stopped
-            for pid, marker in _notes(self._folder):
-                _bury(self._folder, pid, marker)
-            counts = Counter[Call]()
-            for path, strike in _strikes(self._folder):
+            for pid, marker in _read_markers(self._directory):
+                _reap_if_dead(self._directory, pid, marker)
+            counts = Counter[CallKey]()
+            for path, strike in _read_strikes(self._directory):
                 call = strike.call
-                self._struck[call] = path
+                self._calls_with_one_strike[call] = path
                 counts[call] += strike.count
                 if counts[call] > 1:
                     self.suspects.setdefault(strike.origin, strike.why)
-            self._struck = {call: path for call, path in self._struck.items() if counts[call] == 1}
+            self._calls_with_one_strike = {
+                call: path for call, path in self._calls_with_one_strike.items() if counts[call] == 1
+            }
 
-    def accuse(self, origin: str, why: str) -> None:
-        super().accuse(origin, why)
-        add_strike(self._folder, f"strike-{origin}", ENCODE(Strike(origin, (origin, "", 0.0, 0), 2, why)))
+    def mark_suspect(self, origin: str, why: str) -> None:
+        super().mark_suspect(origin, why)
+        add_strike(self._directory, f"strike-{origin}", ENCODE(Strike(origin, (origin, "", 0.0, 0), 2, why)))
 
 
-class Watchdog(threading.Thread):
+class PoolWatchdog(threading.Thread):
     """A thread that kills any other process of the pool on this node whose call exceeds its time limit.
 
     The thread starts at once, and runs until the pool's directory is removed.
@@ -180,44 +197,50 @@ class Watchdog(threading.Thread):
         self, directory: Path, forward_strike: Callable[[str, bytes], None] | None = None, actor_id: str = ""
     ) -> None:
         super().__init__(name="watchdog", daemon=True)
-        self._folder, self._tell, self._actor_id = directory, forward_strike, actor_id
-        self._tick = TICK if forward_strike is None else FAR_TICK
-        # By pid: the last marker seen, the seconds charged to it so far, and the last result of `_waits`.
-        self._seen: dict[int, tuple[Note, float, dict[str, int]]] = {}
-        self._told: set[Path] = set()
+        self._directory, self._forward_strike, self._actor_id = directory, forward_strike, actor_id
+        self._interval_s = SINGLE_NODE_CHECK_INTERVAL_S if forward_strike is None else MULTI_NODE_CHECK_INTERVAL_S
+        # By pid: the last marker seen, the seconds charged to it so far, and the last result of `_run_queue_waits_ns`.
+        self._running_calls: dict[int, tuple[CallMarker, float, dict[str, int]]] = {}
+        self._forwarded: set[Path] = set()
         # The sum of all markers' counters, and the time of the last activity.
-        self._noted, self._since = 0, time.monotonic()
+        self._counter_sum, self._last_activity_at = 0, time.monotonic()
         self.start()
 
     def run(self) -> None:
         """Check the markers periodically, until the pool's directory is removed."""
-        while self._folder.exists():
+        while self._directory.exists():
             began = time.monotonic()
-            time.sleep(CALM_TICK if began > self._since + CALM else self._tick)
+            time.sleep(
+                IDLE_CHECK_INTERVAL_S if began > self._last_activity_at + POOL_IDLE_AFTER_S else self._interval_s
+            )
             # Files disappear when the pool stops or one of its processes exits, which is not a failure.
             with background_failures.attempt(self._actor_id, "pool watchdog"), contextlib.suppress(FileNotFoundError):
                 # Cap the elapsed time, because the whole host may have been paused.
-                self._look(min(time.monotonic() - began, 2 * self._tick))
+                self._check_markers(min(time.monotonic() - began, 2 * self._interval_s))
 
-    def _look(self, elapsed_s: float) -> None:
+    def _check_markers(self, elapsed_s: float) -> None:
         """Charge the elapsed time to each call that is still running, and kill the processes that exceed the limit."""
-        seen, self._seen = self._seen, {}
-        markers = dict(_notes(self._folder))
+        seen, self._running_calls = self._running_calls, {}
+        markers = dict(_read_markers(self._directory))
         counter_sum = sum(marker.number for marker in markers.values())
-        if counter_sum != self._noted or any(marker.stands for marker in markers.values()):
-            self._noted, self._since = counter_sum, time.monotonic()
-        elif time.monotonic() > self._since + CALM:
+        if counter_sum != self._counter_sum or any(marker.stands for marker in markers.values()):
+            self._counter_sum, self._last_activity_at = counter_sum, time.monotonic()
+        elif time.monotonic() > self._last_activity_at + POOL_IDLE_AFTER_S:
             return
         for pid, marker in markers.items():
-            if not (marker.stands and marker.seconds) or _bury(self._folder, pid, marker) or not goes_on(pid):
+            if (
+                not (marker.stands and marker.seconds)
+                or _reap_if_dead(self._directory, pid, marker)
+                or not is_process_running(pid)
+            ):
                 continue
             last, seconds, previous_waits = seen.get(pid, (None, 0.0, {}))
             # A new call; most finish before the next check, so skip reading /proc.
             if last is None or last.number != marker.number:
-                self._seen[pid] = marker, 0.0, {}
+                self._running_calls[pid] = marker, 0.0, {}
                 continue
             # Do not charge the call for the time that its process spent waiting for a CPU.
-            waits = _waits(pid)
+            waits = _run_queue_waits_ns(pid)
             waited = (
                 max(
                     (waits[thread] - previous_waits[thread] for thread in waits.keys() & previous_waits.keys()),
@@ -226,33 +249,35 @@ class Watchdog(threading.Thread):
                 / 1e9
             )
             seconds += 0.0 if marker.collects else max(0.0, elapsed_s - waited)
-            self._seen[pid] = marker, seconds, waits
+            self._running_calls[pid] = marker, seconds, waits
             if seconds >= marker.seconds:
                 # Blame a nested call's member only if that same nested call was running at the previous check. If the
                 # outer method calls it repeatedly in a loop, blame the outer member.
-                _strike(
-                    self._folder,
+                _record_strike(
+                    self._directory,
                     pid,
                     marker if marker.inner == last.inner else marker._replace(inner=0),
                     2,
                     f"did not return within {marker.seconds:g} s",
                 )
-                self._pass_on()
+                self._forward_new_strikes()
                 with contextlib.suppress(ProcessLookupError):
                     os.kill(pid, signal.SIGKILL)
-        self._pass_on()
+        self._forward_new_strikes()
 
-    def _pass_on(self) -> None:
+    def _forward_new_strikes(self) -> None:
         """Forward this node's new strikes to the pool's other nodes."""
-        if self._tell is not None:
-            strikes = dict(_strikes(self._folder))
-            for path in strikes.keys() - self._told:
-                if not path.name.endswith(FAR):
-                    self._tell(f"{path.name}-{self._folder.name}{FAR}", ENCODE(strikes[path]))
-            self._told = set(strikes)
+        if self._forward_strike is not None:
+            strikes = dict(_read_strikes(self._directory))
+            for path in strikes.keys() - self._forwarded:
+                if not path.name.endswith(REMOTE_STRIKE_SUFFIX):
+                    self._forward_strike(
+                        f"{path.name}-{self._directory.name}{REMOTE_STRIKE_SUFFIX}", ENCODE(strikes[path])
+                    )
+            self._forwarded = set(strikes)
 
 
-FAR = ".far"
+REMOTE_STRIKE_SUFFIX = ".far"
 """The file-name suffix of a strike that was received from another node. Such strikes are not forwarded again."""
 
 
@@ -267,28 +292,31 @@ def add_strike(directory: Path, name: str, strike: bytes) -> None:
             temporary.unlink()
 
 
-def _strike(directory: Path, pid: int, marker: Note, count: int, reason: str) -> None:
+def _record_strike(directory: Path, pid: int, marker: CallMarker, count: int, reason: str) -> None:
     """Publish a strike against the member that a marker names: that of the nested call, if one was running."""
     texts = marker.origin, marker.method, marker.inner_origin, marker.inner_method
     origin, method, *inner = (text.rstrip(b"\0").decode(errors="ignore") for text in texts)
     blamed, blamed_method = inner if marker.inner else (origin, method)
     strike = Strike(
-        blamed, (origin, method, marker.seconds, marker.checksum), count, f"{blamed_method.removeprefix(MAIL)} {reason}"
+        blamed,
+        (origin, method, marker.seconds, marker.checksum),
+        count,
+        f"{blamed_method.removeprefix(OUTBOX_PREFIX)} {reason}",
     )
     add_strike(directory, f"strike-{pid}", ENCODE(strike))
 
 
-def _bury(directory: Path, pid: int, marker: Note) -> bool:
+def _reap_if_dead(directory: Path, pid: int, marker: CallMarker) -> bool:
     """Return whether a process has died. If so, delete its marker, and record a strike if the marker was set."""
-    if not is_ending(pid):
+    if not is_process_dead(pid):
         return False
     if marker.stands:
-        _strike(directory, pid, marker, 1, "crashed its process twice")
+        _record_strike(directory, pid, marker, 1, "crashed its process twice")
     (directory / f"note-{pid}").unlink(missing_ok=True)
     return True
 
 
-def _notes(directory: Path) -> Iterator[tuple[int, Note]]:
+def _read_markers(directory: Path) -> Iterator[tuple[int, CallMarker]]:
     """Yield the pid and the marker of every other process of the pool on this node."""
     for name in os.listdir(directory):
         if name.startswith("note-") and (pid := int(name[5:])) != os.getpid():
@@ -296,21 +324,21 @@ def _notes(directory: Path) -> Iterator[tuple[int, Note]]:
                 contextlib.suppress(FileNotFoundError, struct.error),
                 open(directory / name, "rb", buffering=0) as file,
             ):
-                yield pid, Note(*_NOTE.unpack(file.read(_NOTE.size)))
+                yield pid, CallMarker(*_MARKER_LAYOUT.unpack(file.read(_MARKER_LAYOUT.size)))
 
 
-def _strikes(directory: Path) -> Iterator[tuple[Path, Strike]]:
+def _read_strikes(directory: Path) -> Iterator[tuple[Path, Strike]]:
     """Yield the path and the content of each unexpired strike, and delete the expired ones."""
     for path in (directory / name for name in os.listdir(directory) if name.startswith("strike-")):
         with contextlib.suppress(FileNotFoundError):
             # A strike from the future also expires, because the clock was set back.
-            if not -1 < time.time() - path.stat().st_mtime <= REMEMBERED:
+            if not -1 < time.time() - path.stat().st_mtime <= STRIKE_LIFETIME_S:
                 path.unlink()
             else:
-                yield path, _read_strike(path.read_bytes())
+                yield path, _decode_strike(path.read_bytes())
 
 
-def _waits(pid: int) -> dict[str, int]:
+def _run_queue_waits_ns(pid: int) -> dict[str, int]:
     """Return the nanoseconds that each thread of a process has spent waiting for a CPU, if the kernel reports that."""
     waits = {}
     for thread in Path(f"/proc/{pid}/task").iterdir():

@@ -23,79 +23,83 @@ import msgspec
 from ray.exceptions import GetTimeoutError
 
 from rayrdma.actors.objects.client.blocking import result
-from rayrdma.actors.objects.client.session_pool import Callers
-from rayrdma.actors.objects.code.reference_check import expect_lasting
+from rayrdma.actors.objects.client.session_pool import SessionPool
+from rayrdma.actors.objects.code.reference_check import check_no_transient_refs
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.node.dialing import LocalDialer
-from rayrdma.actors.objects.node.errors import ObjectStopped
+from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.actors.objects.refs.actor_ref import ObjectInfo
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import remote_calls_of
-from rayrdma.actors.objects.refs.ray_calls import answer_of
+from rayrdma.actors.objects.refs.ray_calls import get_result
 from rayrdma.actors.objects.replica.local_calls import LocalCalls
 from rayrdma.actors.objects.replica.outbox_view import OutboxView
-from rayrdma.actors.objects.services.ray_delivery import Undelivered, call_ray
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.actors.objects.services.ray_delivery import Undelivered, deliver_to_ray
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE, StateTooLarge
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.serde.calls import LACKING, may_import, pack, raised
+from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, may_import, pack, pack_exception
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.delivery_attempt import Outcome, carry
+from rayrdma.replication.state_machine.delivery_attempt import Outcome, attempt_commands
 from rayrdma.replication.state_machine.outbox_records import (
     ITSELF,
-    MAIL,
+    OUTBOX_PREFIX,
     Collect,
     FallDue,
     Forget,
-    MailCommand,
     Message,
+    OutboxCommand,
     Receipt,
     Receive,
     Receiver,
-    failure,
+    failure_receipt,
 )
 
-THREADS = 32
+MAX_DELIVERY_THREADS = 32
 """The maximum number of routes that are served concurrently, each by one worker thread."""
-TURN = 1.0
+ROUTE_TIME_SLICE_S = 1.0
 """How long a route with a continuous backlog keeps its worker thread before it yields to other routes."""
-PATIENCE = 5.0
+DELIVERY_CALL_TIMEOUT_S = 5.0
 """The timeout of each call to a sender or receiver. A route that waits longer also shows up in the actor's status."""
-PAUSE, LONGEST_PAUSE = 0.05, 5.0
+MIN_DELIVERY_BACKOFF_S, MAX_DELIVERY_BACKOFF_S = 0.05, 5.0
 """The first and the maximum delay before a retry. The delay doubles after each failure."""
-QUICK = 0.02
+BATCH_TARGET_S = 0.02
 """A batch that a receiver executes within this time doubles the next batch's size; a slower one halves it.
 
 The target is short because the receiver's other callers wait during a batch.
 """
-HELD = 60.0
+SUSPECT_MESSAGE_HOLD_S = 60.0
 """How long a restored actor's messages to itself are held if one of them may have crashed the previous cluster.
 
 The delay gives the user time to upgrade the actor's class.
 """
-PROBE_VALID_SECONDS = 0.1
+PROBE_VALID_S = 0.1
 """Time for which a receiver that has responded to a probe is assumed to be available."""
 TIMERS_JOB = "firing timers"
-LOOK = 1.0
+MAX_POLL_INTERVAL_S = 1.0
 """The longest time between polls, and so the longest time to notice a stopped replica or a change of the clock."""
-LOOKS, RINGS = 4, 200
-"""A pool's dispatcher sleeps `LOOKS` times the CPU time of each poll, and fires the timers of at most `RINGS` senders.
+POLL_THROTTLE_FACTOR, MAX_TIMER_SENDERS_PER_POLL = 4, 200
+"""A pool's dispatcher sleeps `POLL_THROTTLE_FACTOR` times the CPU time of each poll, and fires the timers of at most
+`MAX_TIMER_SENDERS_PER_POLL` senders.
 """
-FOUND = 100_000
+MAX_CACHED_RECEIVERS = 100_000
 """The maximum number of cached references to receivers. A full cache is cleared."""
 Route = tuple[str, Receiver]
 """A sender (a pooled actor's id, or an empty string for a stand-alone actor) and a receiver of its messages."""
 
-Ask = Callable[..., Any]
-"""A function that sends a `MailCommand` to one actor and returns the result. It also takes the target method's name."""
+SendCommand = Callable[..., Any]
+"""A function that sends a `OutboxCommand` to one actor and returns the result.
 
-_read_messages = msgspec.msgpack.Decoder(list[Message] | None).decode
-_read_receipts = msgspec.msgpack.Decoder(list[Receipt]).decode
+It also takes the target method's name.
+"""
+
+_decode_messages = msgspec.msgpack.Decoder(list[Message] | None).decode
+_decode_receipts = msgspec.msgpack.Decoder(list[Receipt]).decode
 
 
-class Trouble(NamedTuple):
+class RetryState(NamedTuple):
     """The retry state of a route.
 
     Attributes:
@@ -109,7 +113,7 @@ class Trouble(NamedTuple):
     again: float = 0.0
 
 
-class Courier(threading.Thread):
+class OutboxDispatcher(threading.Thread):
     """The outbox dispatcher thread of one replica. It starts itself, and is idle unless the replica is the leader.
 
     Args:
@@ -122,78 +126,80 @@ class Courier(threading.Thread):
 
     def __init__(
         self,
-        find_receiver: Callable[[Receiver, ObjectSpec], ObjectInfo | None],
+        find_receiver: Callable[[Receiver, ActorSpec], ActorRef | None],
         outboxes: OutboxView,
         calls: LocalCalls,
         log_directory: LogDirectory,
-        spec: ObjectSpec,
+        spec: ActorSpec,
     ) -> None:
         super().__init__(name="outbox dispatcher", daemon=True)
-        self._find, self._outboxes, self._spec = find_receiver, outboxes, spec
-        self._home = Callers(spec.kind, LocalDialer(log_directory), calls)
+        self._find_receiver, self._outboxes, self._spec = find_receiver, outboxes, spec
+        self._local_sessions = SessionPool(spec.kind, LocalDialer(log_directory), calls)
         # By receiver and sender's namespace: the receiver's reference, and the monotonic time of its last probe.
-        self._found: dict[tuple[Receiver, str | None], tuple[ObjectInfo, float]] = {}
-        self._failing: dict[Route, str] = {}  # by route: the job name under which its failure has been reported
+        self._receiver_cache: dict[tuple[Receiver, str | None], tuple[ActorRef, float]] = {}
+        self._reported_jobs: dict[Route, str] = {}  # by route: the job name under which its failure has been reported
         # By sender: when to retry firing its timers, and the last backoff.
         self._timer_retries: dict[str, tuple[float, float]] = {}
-        self._troubles: dict[Route, Trouble] = {}
+        self._retry_states: dict[Route, RetryState] = {}
         # The routes that have a worker, each with the start time of its current request.
-        self._served: dict[Route, float] = {}
+        self._active_routes: dict[Route, float] = {}
         self._queue: deque[Route] = deque()  # the routes that are waiting for a worker
-        self._taking = threading.Lock()
+        self._claim_lock = threading.Lock()
         if spec.storage is not None and spec.storage.stuck:
-            cause = (
-                f"the previous cluster never got past this message, so it is held for {HELD:g} s to allow an upgrade"
-            )
-            self._troubles["", ITSELF] = Trouble(cause, 1, time.monotonic() + HELD)
-        self._woken = threading.Event()
+            cause = f"the previous cluster never got past this message, so it is held for {SUSPECT_MESSAGE_HOLD_S:g} s to allow an upgrade"
+            self._retry_states["", ITSELF] = RetryState(cause, 1, time.monotonic() + SUSPECT_MESSAGE_HOLD_S)
+        self._wake_event = threading.Event()
         self.start()
 
     def wake(self) -> None:
         """Make the dispatcher poll the outboxes now."""
-        self._woken.set()
+        self._wake_event.set()
 
-    def trouble(self, route: Route) -> str:
+    def last_error(self, route: Route) -> str:
         """Return why a route's messages are delayed, or an empty string if nothing has failed."""
-        cause, tries, _ = self._troubles.get(route, Trouble())
-        waited = time.monotonic() - self._served.get(route, math.inf)
+        cause, tries, _ = self._retry_states.get(route, RetryState())
+        waited = time.monotonic() - self._active_routes.get(route, math.inf)
         return (
-            f"try {tries} failed: {cause}" if cause else f"no response for {waited:.0f} s" if waited > PATIENCE else ""
+            f"try {tries} failed: {cause}"
+            if cause
+            else f"no response for {waited:.0f} s"
+            if waited > DELIVERY_CALL_TIMEOUT_S
+            else ""
         )
 
     def run(self) -> None:
         """Poll the outboxes and dispatch due messages until the replica has stopped."""
         while not self._outboxes.is_stopped:
-            self._woken.clear()
+            self._wake_event.clear()
             start = time.thread_time()
-            seconds = LOOK
+            seconds = MAX_POLL_INTERVAL_S
             with background_failures.attempt(self._spec.origin, "message dispatch"):
                 if self._outboxes.is_leader:
-                    seconds = self._look()
+                    seconds = self._poll()
                 else:
                     self._clear_failures()
             if self._spec.is_pool:  # throttle, because a poll scans all senders and blocks the pool's callers meanwhile
-                time.sleep(rest := min(LOOKS * (time.thread_time() - start), LOOK / 4))
+                time.sleep(rest := min(POLL_THROTTLE_FACTOR * (time.thread_time() - start), MAX_POLL_INTERVAL_S / 4))
                 seconds -= rest
-            self._woken.wait(seconds)
+            self._wake_event.wait(seconds)
         self._clear_failures()
-        self._home.close()
+        self._local_sessions.close()
 
     def _clear_failures(self) -> None:
         """Withdraw the failures that this dispatcher has reported, because its replica is no longer the leader."""
         background_failures.resolve(self._spec.origin, TIMERS_JOB)
-        for route in self._failing.copy():
-            self._resolve(route)
+        for route in self._reported_jobs.copy():
+            self._clear_failure(route)
 
-    def _resolve(self, route: Route) -> None:
-        if (job := self._failing.pop(route, None)) is not None:
+    def _clear_failure(self, route: Route) -> None:
+        if (job := self._reported_jobs.pop(route, None)) is not None:
             background_failures.resolve(route[0] or self._spec.origin, job)
 
     def _is_serving(self, sender: str) -> bool:
         """Return whether this dispatcher is still responsible for a sender. If not, failures are expected."""
         return self._outboxes.is_leader and not self._outboxes.is_stopped and self._outboxes.outbox(sender) is not None
 
-    def _look(self) -> float:
+    def _poll(self) -> float:
         """Fire due timers and start workers for due routes. Return the seconds until the next poll."""
         routes, timers_due, seconds = self._outboxes.due()
         start = time.monotonic()
@@ -204,26 +210,31 @@ class Courier(threading.Thread):
         }
         for sender in [
             timer_sender for timer_sender in timers_due if retries.get(timer_sender, (0.0, 0.0))[0] <= start
-        ][:RINGS]:
+        ][:MAX_TIMER_SENDERS_PER_POLL]:
             try:
-                self._ask_home(sender, FallDue())
+                self._send_locally(sender, FallDue())
                 retries.pop(sender, None)
                 seconds = 0.0
             except Exception as error:
-                backoff = min(2 * retries[sender][1], LONGEST_PAUSE) if sender in retries else PAUSE
+                backoff = (
+                    min(2 * retries[sender][1], MAX_DELIVERY_BACKOFF_S) if sender in retries else MIN_DELIVERY_BACKOFF_S
+                )
                 retries[sender] = time.monotonic() + backoff, backoff
-                if self._is_serving(sender) and not isinstance(error, ObjectStopped):
+                if self._is_serving(sender) and not isinstance(error, ActorStopped):
                     background_failures.report(self._spec.origin, TIMERS_JOB, error)
         if retries:
-            seconds = min(seconds, max(PAUSE, min(retry_at for retry_at, _ in retries.values()) - time.monotonic()))
+            seconds = min(
+                seconds,
+                max(MIN_DELIVERY_BACKOFF_S, min(retry_at for retry_at, _ in retries.values()) - time.monotonic()),
+            )
         else:
             background_failures.resolve(self._spec.origin, TIMERS_JOB)
-        now, retry_states = time.monotonic(), self._troubles.copy()
+        now, retry_states = time.monotonic(), self._retry_states.copy()
         # Forget the failures of routes that no longer have pending messages.
-        for route in (retry_states.keys() | self._failing.copy()) - {*routes}:
-            self._troubles.pop(route, None)
-            self._resolve(route)
-        retry_times = {route: retry_states.get(route, Trouble()).again for route in routes}
+        for route in (retry_states.keys() | self._reported_jobs.copy()) - {*routes}:
+            self._retry_states.pop(route, None)
+            self._clear_failure(route)
+        retry_times = {route: retry_states.get(route, RetryState()).again for route in routes}
         next_retry = min((retry_at for retry_at in retry_times.values() if retry_at > now), default=math.inf)
         self._queue = deque(
             route for route in sorted(retry_times, key=retry_times.__getitem__) if retry_times[route] <= now
@@ -231,34 +242,37 @@ class Courier(threading.Thread):
         # An actor's messages to itself go first and get an extra worker, because slow receivers may occupy all others.
         if ("", ITSELF) in self._queue:
             self._queue.appendleft(("", ITSELF))
-        while len(self._served) < THREADS + (("", ITSELF) in retry_times) and (claimed := self._take()) is not None:
+        while (
+            len(self._active_routes) < MAX_DELIVERY_THREADS + (("", ITSELF) in retry_times)
+            and (claimed := self._claim_route()) is not None
+        ):
             try:
-                threading.Thread(target=self._work, args=(claimed,), name="outbox worker", daemon=True).start()
+                threading.Thread(target=self._worker_loop, args=(claimed,), name="outbox worker", daemon=True).start()
             except RuntimeError:  # the process cannot start another thread; the next poll tries again
-                del self._served[claimed]
+                del self._active_routes[claimed]
                 raise
-        return min(seconds, next_retry - now, LOOK)
+        return min(seconds, next_retry - now, MAX_POLL_INTERVAL_S)
 
-    def _take(self) -> Route | None:
+    def _claim_route(self) -> Route | None:
         """Claim and return the next queued route that has no worker and is not backing off, if there is one."""
-        with self._taking:
+        with self._claim_lock:
             queue, now = self._queue, time.monotonic()
             while queue:
                 route = queue.popleft()
-                if route not in self._served and self._troubles.get(route, Trouble()).again <= now:
-                    self._served[route] = now
+                if route not in self._active_routes and self._retry_states.get(route, RetryState()).again <= now:
+                    self._active_routes[route] = now
                     return route
         return None
 
-    def _work(self, route: Route | None) -> None:
+    def _worker_loop(self, route: Route | None) -> None:
         """Run a worker thread: serve this route, then others until the queue is empty or leadership is lost."""
         while route is not None:
             try:
                 self._serve(route)
             finally:
-                del self._served[route]
+                del self._active_routes[route]
                 self.wake()
-            route = self._take() if self._outboxes.is_leader else None
+            route = self._claim_route() if self._outboxes.is_leader else None
 
     def _serve(self, route: Route) -> None:
         """Make one attempt to deliver a sender's messages for one receiver, and schedule a retry if it fails."""
@@ -266,20 +280,23 @@ class Courier(threading.Thread):
         try:
             spec = self._outboxes.sender_spec(sender)
             self._attempt(route, spec, self._connect(route, spec))
-            self._resolve(route)
+            self._clear_failure(route)
         except Exception as error:  # after any error the messages stay in the sender's outbox, so a retry is safe
-            tries = self._troubles.get(route, Trouble()).tries
-            retry_at = time.monotonic() + min(PAUSE * 2 ** min(tries, 10), LONGEST_PAUSE)
-            self._troubles[route] = Trouble(str(error).partition("\n")[0] or type(error).__name__, tries + 1, retry_at)
+            tries = self._retry_states.get(route, RetryState()).tries
+            retry_at = time.monotonic() + min(MIN_DELIVERY_BACKOFF_S * 2 ** min(tries, 10), MAX_DELIVERY_BACKOFF_S)
+            self._retry_states[route] = RetryState(
+                str(error).partition("\n")[0] or type(error).__name__, tries + 1, retry_at
+            )
             # Do not report a first failure if the receiver was stopped or has left its pool: the retry looks it up
             # again.
-            is_expected = not tries and isinstance(error.__cause__ or error, ObjectStopped | NotHere)
+            is_expected = not tries and isinstance(error.__cause__ or error, ActorStopped | NotHere)
             if self._is_serving(sender) and not is_expected:
-                job = self._failing[route] = f"message delivery to {receiver.name or 'self'}"
+                job = self._reported_jobs[route] = f"message delivery to {receiver.name or 'self'}"
                 background_failures.report(sender or self._spec.origin, job, error)
 
-    def _attempt(self, route: Route, spec: ObjectSpec, send: Ask | Exception) -> None:
-        """Run the delivery protocol (`carry`) until the route is empty, its time slice is over, or a delivery fails.
+    def _attempt(self, route: Route, spec: ActorSpec, send: SendCommand | Exception) -> None:
+        """Run the delivery protocol (`attempt_commands`) until the route is empty, its time slice is over, or a
+        delivery fails.
 
         Args:
             spec: the sender's spec.
@@ -290,8 +307,8 @@ class Courier(threading.Thread):
         # Include the storage name: a backup restored under another name has the same actor id but is a different
         # sender.
         name = f"{spec.origin} {spec.storage.name if spec.storage else ''}"
-        steps = carry(name, receiver, 1 + secrets.randbits(62), limits, spec.storage is not None)
-        slice_end, fixed_cost = time.monotonic() + TURN, math.inf
+        steps = attempt_commands(name, receiver, 1 + secrets.randbits(62), limits, spec.storage is not None)
+        slice_end, fixed_cost = time.monotonic() + ROUTE_TIME_SLICE_S, math.inf
         response: Any = None
         undelivered = None
         while True:
@@ -299,9 +316,9 @@ class Courier(threading.Thread):
                 command = steps.send(response)
             except StopIteration:
                 break
-            start = self._served[route] = time.monotonic()
+            start = self._active_routes[route] = time.monotonic()
             if isinstance(command, Collect):
-                response = _read_messages(self._ask_home(sender, command))
+                response = _decode_messages(self._send_locally(sender, command))
                 # Collect runs no user code, so it measures a command's fixed cost, which may include a write to a
                 # bucket.
                 fixed_cost = min(fixed_cost, time.monotonic() - start)
@@ -316,28 +333,28 @@ class Courier(threading.Thread):
                     response, undelivered = Outcome((), last=True), error
                     continue
                 now = time.monotonic()
-                quick = now < start + max(QUICK, 2 * fixed_cost)
+                quick = now < start + max(BATCH_TARGET_S, 2 * fixed_cost)
                 limits[messages[0].method] = 2 * len(messages) if quick else max(1, len(messages) // 2)
                 response = Outcome(
-                    [*map(self._readable, messages, receipts)], now > slice_end or not self._outboxes.is_leader
+                    [*map(self._storable_receipt, messages, receipts)], now > slice_end or not self._outboxes.is_leader
                 )
-                self._troubles[route] = Trouble(again=now)
+                self._retry_states[route] = RetryState(again=now)
         if undelivered is not None:
             raise undelivered
 
-    def _connect(self, route: Route, spec: ObjectSpec) -> Ask | Exception:
+    def _connect(self, route: Route, spec: ActorSpec) -> SendCommand | Exception:
         """Return a function that sends commands to the receiver, or the error that is the result of all its messages.
 
         This runs before any message is collected, so messages for a receiver that is missing or down can be cancelled.
         """
         sender, receiver = route
         if receiver == ITSELF or receiver.plain:
-            return partial(self._ask_home, sender)
+            return partial(self._send_locally, sender)
         if receiver.origin and self._outboxes.has_member(receiver.origin):
-            return partial(self._ask_home, receiver.origin)
+            return partial(self._send_locally, receiver.origin)
         cache_key = receiver, None if receiver.origin else spec.namespace
-        ref, probed = self._found.pop(cache_key, (None, 0.0))
-        if ref is not None and time.monotonic() > probed + PROBE_VALID_SECONDS:
+        ref, probed = self._receiver_cache.pop(cache_key, (None, 0.0))
+        if ref is not None and time.monotonic() > probed + PROBE_VALID_S:
             try:
                 probed = _probe(ref)
             except GetTimeoutError:
@@ -346,31 +363,31 @@ class Courier(threading.Thread):
                 ref = None
         if ref is None:
             try:
-                ref = self._find(receiver, spec)
+                ref = self._find_receiver(receiver, spec)
             except ValueError as missing:
                 raise EnvironmentProblem(str(missing)) from None
             if ref is None:
-                return ObjectStopped()
+                return ActorStopped()
             # A primitive's state class lacks the methods that users call on the primitive.
             if not receiver.origin and ref.spec.is_primitive:
                 return UsageError(f"a {ref.spec.kind} cannot receive messages by name; pass the sender its handle")
             probed = _probe(ref)
-        if len(self._found) > FOUND:
-            self._found = {}
-        self._found[cache_key] = ref, probed
-        return partial(self._ask_found, cache_key, ref)
+        if len(self._receiver_cache) > MAX_CACHED_RECEIVERS:
+            self._receiver_cache = {}
+        self._receiver_cache[cache_key] = ref, probed
+        return partial(self._send_to_receiver, cache_key, ref)
 
-    def _ask_found(
-        self, cache_key: tuple[Receiver, str | None], ref: ObjectInfo, command: MailCommand, method: str = ""
+    def _send_to_receiver(
+        self, cache_key: tuple[Receiver, str | None], ref: ActorRef, command: OutboxCommand, method: str = ""
     ) -> Any:
         """Send a command to a cached receiver and return the result. On failure, evict the receiver from the cache."""
         try:
-            return _call(ref, MAIL + method, ENCODE(command))
+            return _call_receiver(ref, OUTBOX_PREFIX + method, ENCODE(command))
         except Exception:
-            self._found.pop(cache_key, None)
+            self._receiver_cache.pop(cache_key, None)
             raise
 
-    def _deliver(self, route: Route, send: Ask | Exception, command: Receive) -> Sequence[Receipt]:
+    def _deliver(self, route: Route, send: SendCommand | Exception, command: Receive) -> Sequence[Receipt]:
         """Deliver a batch of messages, and return their receipts.
 
         Raises:
@@ -378,26 +395,28 @@ class Courier(threading.Thread):
         """
         _, receiver = route
         if isinstance(send, Exception):
-            return [failure(message, send) for message in command.messages]
+            return [failure_receipt(message, send) for message in command.messages]
         if receiver.plain:
             (message,) = command.messages
-            return [call_ray(message, partial(self._is_cancelled, route, message.number))]
-        return _receipts(send, receiver, command)
+            return [deliver_to_ray(message, partial(self._is_cancelled, route, message.number))]
+        return _deliver_to_actor(send, receiver, command)
 
     def _is_cancelled(self, route: Route, number: int) -> bool:
         outbox = self._outboxes.outbox(route[0])
         return outbox is not None and outbox.is_cancelled(route[1], number)
 
-    def _readable(self, message: Message, receipt: Receipt) -> Receipt:
+    def _storable_receipt(self, message: Message, receipt: Receipt) -> Receipt:
         """Return the receipt, or a failure receipt if its result cannot be stored in the sender's state."""
         try:
             if may_import(receipt.answer):
-                expect_lasting(load(receipt.answer), receipt.answer, "it", self._spec.storage is not None)
+                check_no_transient_refs(load(receipt.answer), receipt.answer, "it", self._spec.storage is not None)
         except Exception as error:
-            return failure(message, UsageError(f"the message was executed, but its result cannot be stored: {error}"))
+            return failure_receipt(
+                message, UsageError(f"the message was executed, but its result cannot be stored: {error}")
+            )
         return receipt
 
-    def _ask_home(self, sender: str, command: MailCommand, method: str = "") -> Any:
+    def _send_locally(self, sender: str, command: OutboxCommand, method: str = "") -> Any:
         """Send a command to an actor in this replica's own log, and return the result.
 
         Args:
@@ -405,27 +424,31 @@ class Courier(threading.Thread):
             method: the actor's method that the command calls; empty if it calls none.
         """
         address = sender and f"@{sender}"
-        return result(self._home.call(MAIL + method + address, pack((ENCODE(command),)), False, PATIENCE))
+        return result(
+            self._local_sessions.call(
+                OUTBOX_PREFIX + method + address, pack((ENCODE(command),)), False, DELIVERY_CALL_TIMEOUT_S
+            )
+        )
 
 
-def _call(receiver: ObjectInfo, method: str, command: bytes | None = None) -> Any:
+def _call_receiver(receiver: ActorRef, method: str, command: bytes | None = None) -> Any:
     """Call a method of a receiver and return the result. Without a ``command``, the call is a read."""
     args = () if command is None else (command,)
     if (callers := receiver.callers) is None:
-        return answer_of(remote_calls_of(receiver).call(method, args, {}), PATIENCE)
-    return result(callers.call(method + receiver.address, pack(args), command is None, PATIENCE))
+        return get_result(remote_calls_of(receiver).call(method, args, {}), DELIVERY_CALL_TIMEOUT_S)
+    return result(callers.call(method + receiver.method_suffix, pack(args), command is None, DELIVERY_CALL_TIMEOUT_S))
 
 
-def _probe(receiver: ObjectInfo) -> float:
+def _probe(receiver: ActorRef) -> float:
     """Check with a read that an actor responds, and return the monotonic time of the response.
 
     Probing comes first because, if a delivery failed instead, we could not know whether it had been executed.
     """
-    _call(receiver, CLASS_VERSION)
+    _call_receiver(receiver, CLASS_VERSION)
     return time.monotonic()
 
 
-def _receipts(send: Ask, receiver: Receiver, command: Receive) -> Sequence[Receipt]:
+def _deliver_to_actor(send: SendCommand, receiver: Receiver, command: Receive) -> Sequence[Receipt]:
     """Deliver a batch of messages to a replicated actor, and return their receipts.
 
     Raises:
@@ -433,16 +456,16 @@ def _receipts(send: Ask, receiver: Receiver, command: Receive) -> Sequence[Recei
     """
     first, *others = command.messages
     try:
-        return _read_receipts(send(command, first.method))
+        return _decode_receipts(send(command, first.method))
     except NotHere as moved:
         raise Undelivered(str(moved)) from moved
-    except (UsageError, *LACKING) as refusal:
+    except (UsageError, *MISSING_CODE_ERRORS) as refusal:
         if others or (isinstance(refusal, StateTooLarge) and receiver != ITSELF):
             # Retry later: the next attempt starts with a single message, and a full receiver may have space by then.
             raise Undelivered(str(refusal)) from refusal
         # Record the refusal under the message's number at the receiver, so that no other dispatcher can still execute
         # it.
         replacement = Message(
-            REFUSE, pack((raised(refusal),)), first.then, number=first.number, in_doubt=first.in_doubt
+            REFUSE, pack((pack_exception(refusal),)), first.then, number=first.number, in_doubt=first.in_doubt
         )
-    return _read_receipts(send(Receive(command.sender, [replacement])))
+    return _decode_receipts(send(Receive(command.sender, [replacement])))

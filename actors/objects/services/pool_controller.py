@@ -1,11 +1,12 @@
 """The pool controller: removes a pool's expired members, moves members out, and stops the pool once it is empty.
 
 A member becomes a stand-alone actor in these steps (rule N2 in ``pool_machine.py``):
-1. The leader commits `MOVE` in place of one of the member's calls. From then on, its callers poll the pool for its new
-   location.
+1. The leader commits `START_MOVE` in place of one of the member's calls. From then on, its callers poll the pool for
+   its new location.
 2. The controller waits until that command is stored, and converts the member's record into an initial state in a
    subprocess.
-3. It creates a stand-alone actor with the member's name and actor id, and commits `MOVED`, which deletes the record.
+3. It creates a stand-alone actor with the member's name and actor id, and commits `FINISH_MOVE`, which deletes the
+   record.
 
 Every step is idempotent, so a restarted controller or the next cluster can repeat it.
 
@@ -28,59 +29,59 @@ import msgspec
 from ray.exceptions import RayError
 
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.common.subprocess_call import elsewhere
-from rayrdma.actors.objects.node.errors import MajorityLost, ObjectStopped
-from rayrdma.actors.objects.persistence.pool_replay import exported, is_stored, read_export
+from rayrdma.actors.objects.common.subprocess_call import call_in_subprocess
+from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
+from rayrdma.actors.objects.persistence.pool_replay import export_as_stand_alone, is_stored, read_export
 from rayrdma.actors.objects.persistence.records import Description, Snapshot
-from rayrdma.actors.objects.refs.actor_ref import ObjectInfo, make
-from rayrdma.actors.objects.refs.pooled_ref import PoolInfo, pool_of
+from rayrdma.actors.objects.refs.actor_ref import ActorRef, create_actor
+from rayrdma.actors.objects.refs.pooled_ref import PoolRef, pool_of
 from rayrdma.actors.objects.replica.directory_protocol import Directory
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
-from rayrdma.actors.objects.spec.limits import free_memory
-from rayrdma.actors.objects.spec.names import SEPARATOR
-from rayrdma.actors.ray_support.nodes import named
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
+from rayrdma.actors.objects.spec.limits import free_memory_bytes
+from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR
+from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import (
-    AT_ONCE,
-    CHORES,
-    CLOSE,
-    EXPORT,
-    MOVE,
-    MOVED,
-    STUCK,
-    TIDY,
-    WHERE,
+    CLOSE_POOL,
+    EXPORT_MEMBER,
+    FINISH_MOVE,
+    GET_MAINTENANCE,
+    LOCATE_MEMBER,
+    MAX_EXPIRED_PER_COMMAND,
+    REMOVE_EXPIRED,
+    REPORT_MOVE_ERROR,
+    START_MOVE,
     Chores,
 )
 from rayrdma.storage.journal import Moved
 
-TICK = 0.25
+MAINTENANCE_INTERVAL_S = 0.25
 """The interval between the controller's maintenance rounds."""
-LINGERS, WAITS = 1.0, 5.0
+EMPTY_POOL_LINGER_S, NEW_POOL_LINGER_S = 1.0, 5.0
 """How long an empty pool keeps running: after its last member has gone, and if it has never had a member."""
-NEEDED = 1 << 29
+MIN_FREE_RAM_BYTES = 1 << 29
 """The free RAM that a node must have before a member is moved out into processes of its own."""
-AGAIN, LONGEST = 1.0, 60.0
+MIN_MOVE_BACKOFF_S, MAX_MOVE_BACKOFF_S = 1.0, 60.0
 """The first and the maximum delay before a failed move is retried. The delay doubles after each failure."""
-LOADS = 30.0
+MEMBER_LOAD_TIMEOUT_S = 30.0
 """How long the subprocess has to load an exported member."""
-LACKS = "its pool's processes lack a module that another job has"
+MISSING_MODULE_REASON = "its pool's processes lack a module that another job has"
 """The reason recorded when a caller moves a member out itself. Pools store this text, so it must not change."""
 CALLER_MOVE_GRACE_S = 5.0
-"""How long the controller leaves a move with the reason `LACKS` to the caller that began it."""
+"""How long the controller leaves a move with the reason `MISSING_MODULE_REASON` to the caller that began it."""
 MOVED_CHECK_INTERVAL_S = 1.0
 """The interval between checks of whether the actors that have moved out are still running."""
 MOVE_JOB = "move out of the pool"
-POOL_ENDED = ObjectStopped, MajorityLost, Moved
+POOL_ENDED_ERRORS = ActorStopped, MajorityLost, Moved
 """The errors raised by a pool that is being stopped or was lost. The controller ignores them; the manager handles them.
 """
 
 logger = logging.getLogger(__name__)
-_read_chores = msgspec.msgpack.Decoder(Chores).decode
+_decode_maintenance = msgspec.msgpack.Decoder(Chores).decode
 
 
-class PoolKeeper(threading.Thread):
+class PoolController(threading.Thread):
     """The controller thread of one pool. It starts itself.
 
     Args:
@@ -96,18 +97,22 @@ class PoolKeeper(threading.Thread):
         self,
         directory: Directory,
         name: str,
-        spec: ObjectSpec,
+        spec: ActorSpec,
         directory_name: str,
         stop_pool: Callable[[], None],
         is_active: Callable[[], bool],
     ) -> None:
         super().__init__(name="pool controller", daemon=True)
-        self._directory, self._pool, self._end = directory, pool_of(ObjectInfo(name, spec, directory_name)), stop_pool
-        self._is_active, self._ends = is_active, time.monotonic() + WAITS
+        self._directory, self._pool, self._stop_pool = (
+            directory,
+            pool_of(ActorRef(name, spec, directory_name)),
+            stop_pool,
+        )
+        self._is_active, self._close_at = is_active, time.monotonic() + NEW_POOL_LINGER_S
         # By actor id: the time of the next attempt to move it, and the backoff after that.
-        self._tries: dict[str, tuple[float, float]] = {}
-        self._mover: threading.Thread | None = None
-        self._looked = 0.0  # the monotonic time of the last check that moved actors are still running
+        self._move_retries: dict[str, tuple[float, float]] = {}
+        self._move_thread: threading.Thread | None = None
+        self._moved_checked_at = 0.0  # the monotonic time of the last check that moved actors are still running
         self.start()
 
     def run(self) -> None:
@@ -115,52 +120,54 @@ class PoolKeeper(threading.Thread):
         maintenance, due = None, 0.0
         while True:
             with (
-                background_failures.attempt(self._pool.info.spec.origin, "pool maintenance"),
-                contextlib.suppress(*POOL_ENDED),
+                background_failures.attempt(self._pool.ref.spec.origin, "pool maintenance"),
+                contextlib.suppress(*POOL_ENDED_ERRORS),
             ):
                 if self._is_active() or maintenance is None or maintenance.asked or time.monotonic() >= due:
                     maintenance = None  # if the read below fails, None makes the next round repeat it
-                    maintenance = _read_chores(self._pool.ask(CHORES))
+                    maintenance = _decode_maintenance(self._pool.call(GET_MAINTENANCE))
                     due = time.monotonic() + maintenance.seconds
-                if self._work(maintenance):
+                if self._maintain(maintenance):
                     continue
-            time.sleep(TICK)
+            time.sleep(MAINTENANCE_INTERVAL_S)
 
-    def _work(self, maintenance: Chores) -> bool:
+    def _maintain(self, maintenance: Chores) -> bool:
         """Do the maintenance that the pool has listed. Return True if the next round should start immediately."""
         pool, now, ended = self._pool, time.monotonic(), []
-        if maintenance.moved and now > self._looked + MOVED_CHECK_INTERVAL_S:
-            self._looked, running = now, named()
+        if maintenance.moved and now > self._moved_checked_at + MOVED_CHECK_INTERVAL_S:
+            self._moved_checked_at, running = now, actor_names()
             ended = [actor_id for actor_id, name in maintenance.moved.items() if name not in running]
-        removed = pool.ask(TIDY, maintenance.expired, ended) if maintenance.expired or ended else 0
+        removed = pool.call(REMOVE_EXPIRED, maintenance.expired, ended) if maintenance.expired or ended else 0
         for actor_id in maintenance.asked:
             with contextlib.suppress(NotHere):
-                pool.ask(WHERE, actor_id)
-        for actor_id in self._tries.keys() - set(maintenance.leaving):
+                pool.call(LOCATE_MEMBER, actor_id)
+        for actor_id in self._move_retries.keys() - set(maintenance.leaving):
             background_failures.resolve(actor_id, MOVE_JOB)
-        self._tries = {actor_id: self._tries.get(actor_id, (now, AGAIN)) for actor_id in maintenance.leaving}
-        due = [actor_id for actor_id, (retry_at, _) in self._tries.items() if retry_at <= now]
+        self._move_retries = {
+            actor_id: self._move_retries.get(actor_id, (now, MIN_MOVE_BACKOFF_S)) for actor_id in maintenance.leaving
+        }
+        due = [actor_id for actor_id, (retry_at, _) in self._move_retries.items() if retry_at <= now]
         # Move one member at a time, so that each move sees how much RAM the previous one has left.
-        if due and not (self._mover and self._mover.is_alive()):
-            self._mover = threading.Thread(target=self._move, args=(due[0],), name="mover", daemon=True)
-            self._mover.start()
+        if due and not (self._move_thread and self._move_thread.is_alive()):
+            self._move_thread = threading.Thread(target=self._move, args=(due[0],), name="mover", daemon=True)
+            self._move_thread.start()
         if maintenance.members or maintenance.moved:
-            self._ends = now + LINGERS
-        elif now > self._ends and pool.ask(CLOSE):
-            self._end()
+            self._close_at = now + EMPTY_POOL_LINGER_S
+        elif now > self._close_at and pool.call(CLOSE_POOL):
+            self._stop_pool()
         # Each round scans all members, so only a full batch of expiries justifies another one now.
-        return removed == AT_ONCE
+        return removed == MAX_EXPIRED_PER_COMMAND
 
     def _move(self, actor_id: str) -> None:
-        _, backoff = self._tries.get(actor_id, (0.0, AGAIN))
+        _, backoff = self._move_retries.get(actor_id, (0.0, MIN_MOVE_BACKOFF_S))
         try:
-            export = self._pool.ask(EXPORT, actor_id)
+            export = self._pool.call(EXPORT_MEMBER, actor_id)
             if export is None:
                 return
-            if read_export(export)[0].leaves == LACKS and backoff == AGAIN:
+            if read_export(export)[0].leaves == MISSING_MODULE_REASON and backoff == MIN_MOVE_BACKOFF_S:
                 backoff = CALLER_MOVE_GRACE_S
-            elif free_memory(shared=False) < NEEDED:
-                raise EnvironmentProblem(f"its node has less than {NEEDED >> 20} MB of free memory")
+            elif free_memory_bytes(shared=False) < MIN_FREE_RAM_BYTES:
+                raise EnvironmentProblem(f"its node has less than {MIN_FREE_RAM_BYTES >> 20} MB of free memory")
             else:
                 move_out(self._directory, self._pool, actor_id, "")
         except Exception as error:  # after any error the member's record stays in the pool, and the move is retried
@@ -168,27 +175,31 @@ class PoolKeeper(threading.Thread):
             reason = str(error).strip().rpartition("\n")[2] or type(error).__name__
             # If this report to the member's callers fails, the next attempt repeats it.
             with contextlib.suppress(RayError, RayrdmaError):
-                self._pool.ask(STUCK, actor_id, f"it must leave its pool, but the move has failed so far: {reason}")
-        self._tries[actor_id] = time.monotonic() + backoff, min(2 * backoff, LONGEST)
+                self._pool.call(
+                    REPORT_MOVE_ERROR, actor_id, f"it must leave its pool, but the move has failed so far: {reason}"
+                )
+        self._move_retries[actor_id] = time.monotonic() + backoff, min(2 * backoff, MAX_MOVE_BACKOFF_S)
 
 
-def as_alone(pool: PoolInfo, export: bytes) -> tuple[Description, Snapshot]:
+def convert_to_stand_alone(pool: PoolRef, export: bytes) -> tuple[Description, Snapshot]:
     """Convert an exported member into the description and initial snapshot of a stand-alone actor, in a subprocess.
 
     Raises:
         EnvironmentProblem: a subprocess of this process cannot load the member's state, or takes too long.
     """
-    storage = pool.info.spec.storage
+    storage = pool.ref.spec.storage
     try:
-        outcome = elsewhere(partial(exported, export, None if storage is None else storage.settings), LOADS)
+        outcome = call_in_subprocess(
+            partial(export_as_stand_alone, export, None if storage is None else storage.settings), MEMBER_LOAD_TIMEOUT_S
+        )
     except TimeoutError:
-        outcome = f"loading it timed out after {LOADS:g} s"
+        outcome = f"loading it timed out after {MEMBER_LOAD_TIMEOUT_S:g} s"
     if not isinstance(outcome, tuple):
         raise EnvironmentProblem(f"its state cannot be copied: {outcome}")
     return outcome
 
 
-def move_out(directory: Directory, pool: PoolInfo, actor_id: str, reason: str) -> None:
+def move_out(directory: Directory, pool: PoolRef, actor_id: str, reason: str) -> None:
     """Move a member out of its pool into a stand-alone actor, whose processes belong to the current Ray job.
 
     Args:
@@ -196,23 +207,25 @@ def move_out(directory: Directory, pool: PoolInfo, actor_id: str, reason: str) -
         reason: why the member is moved. It is ignored if the pool has already recorded a reason.
     """
     with contextlib.suppress(NotHere):
-        pool.ask(MOVE, actor_id, reason)  # this returns only once the move is stored, regardless of flush_seconds
-    if (export := pool.ask(EXPORT, actor_id)) is None:
+        pool.call(
+            START_MOVE, actor_id, reason
+        )  # this returns only once the move is stored, regardless of flush_seconds
+    if (export := pool.call(EXPORT_MEMBER, actor_id)) is None:
         return
     record, _ = read_export(export)
-    description, snapshot = as_alone(pool, export)
+    description, snapshot = convert_to_stand_alone(pool, export)
     assert description.settings is not None  # only a Group has no settings, and it is never pooled
-    storage = pool.info.spec.storage
-    storage = None if storage is None else storage.of(record.name, description.settings)
+    storage = pool.ref.spec.storage
+    storage = None if storage is None else storage.for_sibling(record.name, description.settings)
     spec = directory.build_spec(
         record.kind, snapshot.first, snapshot.code, description.settings, storage, record.namespace
     )
-    name = record.name.removeprefix(f"{record.namespace}{SEPARATOR}") if record.namespace else record.name
+    name = record.name.removeprefix(f"{record.namespace}{NAMESPACE_SEPARATOR}") if record.namespace else record.name
     moved_before = storage is not None and is_stored(storage.place)
-    ref = make(name, replace(spec, origin=actor_id, moved=record.leaves), directory, True, meant_to_end=True)
+    ref = create_actor(name, replace(spec, origin=actor_id, moved=record.leaves), directory, True, meant_to_end=True)
     if ref.spec.origin != actor_id:
         raise EnvironmentProblem("another actor has the same name; stop one of the two")
-    if pool.ask(MOVED, actor_id, cloudpickle.dumps(ref)):
+    if pool.call(FINISH_MOVE, actor_id, cloudpickle.dumps(ref)):
         logger.warning("%r has left its pool and is now a stand-alone actor: %s", record.name, record.leaves)
     elif not moved_before and ref.spec.birth == spec.birth:
         # The member was stopped during the move, so stop the actor that this call has created. An actor from another

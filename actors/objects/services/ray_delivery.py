@@ -29,12 +29,12 @@ from ray.exceptions import (
 from rayrdma.actors.ray_support.ray_private import actor_entry
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.serde.values import dump, load
-from rayrdma.replication.state_machine.outbox_records import Message, Receipt, failure
+from rayrdma.replication.state_machine.outbox_records import Message, Receipt, failure_receipt
 
-CANCEL_POLL_SECONDS = 0.5
-CANCEL_GRACE_SECONDS = 5.0
+CANCEL_POLL_INTERVAL_S = 0.5
+CANCEL_GRACE_S = 5.0
 """How long a running call gets to finish after its message was cancelled."""
-DEATH_NOTICE_SECONDS, DEATH_POLL_SECONDS = 2.0, 0.05
+DEATH_NOTICE_TIMEOUT_S, DEATH_POLL_INTERVAL_S = 2.0, 0.05
 """After a call has lost its connection: how long, and at what interval, to poll Ray for the Ray actor's death."""
 
 # cached, because Ray would treat each unpickled copy as a new function.
@@ -45,7 +45,7 @@ class Undelivered(EnvironmentProblem):
     """A delivery has failed, and the message has definitely not been completed by it and never will be."""
 
 
-def call_ray(message: Message, is_cancelled: Callable[[], bool]) -> Receipt:
+def deliver_to_ray(message: Message, is_cancelled: Callable[[], bool]) -> Receipt:
     """Call a message's Ray task or Ray actor, and return the receipt. An exception from the callee becomes the result.
 
     Raises:
@@ -53,7 +53,7 @@ def call_ray(message: Message, is_cancelled: Callable[[], bool]) -> Receipt:
         RayError: the caller should retry, but this call may still be running.
     """
     if message.cancelled:
-        return failure(message, TaskCancelledError())
+        return failure_receipt(message, TaskCancelledError())
     callee = _load_callee(message.callee)
     before = actor_entry(callee) if message.method else {}
     if before.get("State") == "RESTARTING":
@@ -64,11 +64,11 @@ def call_ray(message: Message, is_cancelled: Callable[[], bool]) -> Receipt:
         result_ref = target.remote(*args, **kwargs, number=message.number)
     # The arguments cannot be loaded, or do not match the callee.
     except (TypeError, AttributeError, ImportError) as error:
-        return failure(message, error)
+        return failure_receipt(message, error)
     if not _wait(
         result_ref[0] if isinstance(result_ref, list) else result_ref, is_cancelled, is_task=not message.method
     ):
-        return failure(message, TaskCancelledError())
+        return failure_receipt(message, TaskCancelledError())
     try:
         value = ray.get(result_ref)
         return Receipt(message.number, dump(value, "the answer") if message.then else b"")
@@ -77,20 +77,20 @@ def call_ray(message: Message, is_cancelled: Callable[[], bool]) -> Receipt:
             # The call never started, so it is safe to retry until the workers have the missing modules.
             cause = str(error.cause).strip().splitlines()[-1]
             raise Undelivered(f"Ray's workers cannot load the call: {cause}") from error
-        return failure(message, error.cause)
+        return failure_receipt(message, error.cause)
     except (RayActorError, WorkerCrashedError, NodeDiedError, OutOfMemoryError) as error:
         after = _entry_after_death(callee, before) if message.method else None
         if after is not None and after["State"] == "DEAD":
-            return failure(message, ActorDiedError())
+            return failure_receipt(message, ActorDiedError())
         if is_limited:
-            return failure(message, error)
+            return failure_receipt(message, error)
         if after is not None or isinstance(error, WorkerCrashedError | OutOfMemoryError):
             raise Undelivered(str(error)) from error
         raise
     except (LocalRayletDiedError, ObjectLostError):
         raise
     except (RayError, UsageError) as error:  # such as an exception that Ray cannot deserialize here
-        return failure(message, error)
+        return failure_receipt(message, error)
 
 
 def _entry_after_death(actor: Any, before: dict[str, Any]) -> dict[str, Any] | None:
@@ -98,12 +98,12 @@ def _entry_after_death(actor: Any, before: dict[str, Any]) -> dict[str, Any] | N
 
     Return None if that does not happen in time, because the process may then still be running.
     """
-    deadline = time.monotonic() + DEATH_NOTICE_SECONDS
+    deadline = time.monotonic() + DEATH_NOTICE_TIMEOUT_S
     while time.monotonic() < deadline:
         entry = actor_entry(actor)
         if entry.get("State") == "DEAD" or entry.get("NumRestarts", 0) > before.get("NumRestarts", 0):
             return entry
-        time.sleep(DEATH_POLL_SECONDS)
+        time.sleep(DEATH_POLL_INTERVAL_S)
     return None
 
 
@@ -128,8 +128,8 @@ def _wait(call: Any, is_cancelled: Callable[[], bool], is_task: bool) -> bool:
 
     In that case the call is cancelled in Ray as well.
     """
-    while not ray.wait([call], timeout=CANCEL_POLL_SECONDS)[0]:
-        if is_cancelled() and not ray.wait([call], timeout=CANCEL_GRACE_SECONDS)[0]:
+    while not ray.wait([call], timeout=CANCEL_POLL_INTERVAL_S)[0]:
+        if is_cancelled() and not ray.wait([call], timeout=CANCEL_GRACE_S)[0]:
             ray.cancel(call, force=is_task)
             return False
     return True

@@ -11,16 +11,16 @@ from typing import Any
 import msgspec
 
 from rayrdma.actors.objects.code.bundle import NO_CODE, ClassCode, read_code
-from rayrdma.actors.objects.spec.arguments import packed
-from rayrdma.actors.objects.spec.settings import POOL, Settings
+from rayrdma.actors.objects.spec.arguments import pack_checked_arguments
+from rayrdma.actors.objects.spec.settings import POOL_KIND, Settings
 from rayrdma.clusters.needs import ANY, Needs
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import Region
 from rayrdma.replication.consensus.entries import LogShape
 from rayrdma.replication.consensus.interface import CLASS_VERSION, UPGRADE
-from rayrdma.replication.pools.pool_machine import OWN_READS, MemberFacts
-from rayrdma.replication.state_machine.outbox_records import MAIL
-from rayrdma.storage.paths import beside, without_keys
+from rayrdma.replication.pools.pool_machine import POOL_READS, MemberFacts
+from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
+from rayrdma.storage.paths import display_path, sibling_actor_path
 from rayrdma.version import FORMAT, VERSION
 
 
@@ -28,7 +28,7 @@ class NotRestored(EnvironmentProblem):
     """The actor was not created: its stored state cannot be restored, or there is not enough shared memory for it."""
 
 
-class Unavailable(EnvironmentProblem):
+class ManagerUnavailable(EnvironmentProblem):
     """The actor's manager cannot restart or finish stopping yet, and is retrying. The name stays reserved meanwhile."""
 
 
@@ -60,17 +60,17 @@ class Storage:
     stuck: bool = False
 
     @property
-    def where(self) -> str:
+    def display_path(self) -> str:
         """The path of the actor's directory for display, without credentials and URI options."""
-        return without_keys(self.place)
+        return display_path(self.place)
 
-    def of(self, name: str, settings: Settings | None) -> Storage:
+    def for_sibling(self, name: str, settings: Settings | None) -> Storage:
         """Return the storage of another actor in this storage path, with the same ``flush_seconds`` and ``keep``."""
-        return Storage(name, beside(self.place, name), settings, self.flush_seconds, self.keep)
+        return Storage(name, sibling_actor_path(self.place, name), settings, self.flush_seconds, self.keep)
 
 
 @dataclass(frozen=True)
-class ObjectSpec:
+class ActorSpec:
     """Everything that is needed to create a replicated actor and to connect to it.
 
     Attributes:
@@ -123,7 +123,7 @@ class ObjectSpec:
     @property
     def is_pool(self) -> bool:
         """Whether the actor is a pool, whose state holds many pooled actors."""
-        return self.kind == POOL
+        return self.kind == POOL_KIND
 
     @property
     def is_primitive(self) -> bool:
@@ -134,9 +134,9 @@ class ObjectSpec:
         """
         return self.kind.endswith(")")
 
-    def of_member(self, facts: MemberFacts) -> ObjectSpec:
+    def for_pooled_actor(self, facts: MemberFacts) -> ActorSpec:
         """Return the spec of an actor in this pool, with the fields that its callers and its outbox dispatcher need."""
-        storage = None if self.storage is None else self.storage.of(facts.name, self.storage.settings)
+        storage = None if self.storage is None else self.storage.for_sibling(facts.name, self.storage.settings)
         return replace(
             self,
             kind=facts.kind,
@@ -149,11 +149,11 @@ class ObjectSpec:
             ttl=facts.ttl,
         )
 
-    def folder(self, name: str, machine: str) -> str:
+    def shared_memory_name(self, name: str, machine: str) -> str:
         """Return the name of the shared-memory directory of the actor ``name`` on the node with the id ``machine``."""
         return f"rayrdma-{hashlib.blake2b(f'{machine}/{name}/{self.birth}'.encode(), digest_size=8).hexdigest()}"
 
-    def upgraded(self, version: bytes) -> ObjectSpec:
+    def upgraded(self, version: bytes) -> ActorSpec:
         """Return the spec after an upgrade. ``code`` is unchanged, so replicas still start with the original version.
 
         Args:
@@ -172,7 +172,7 @@ class ObjectSpec:
         Raises:
             UsageError: the arguments cannot be serialized, or exceed the actor's size limit.
         """
-        arguments, limit = packed(args, kwargs, self.storage is not None), self.shape.limit
+        arguments, limit = pack_checked_arguments(args, kwargs, self.storage is not None), self.shape.limit
         if len(arguments) > limit:
             raise UsageError(
                 f"arguments of {len(arguments)} bytes are too large for this actor, whose limit is {limit} bytes; "
@@ -180,14 +180,14 @@ class ObjectSpec:
             )
         return arguments
 
-    def only_reads(self, method: str) -> bool:
+    def is_read_only(self, method: str) -> bool:
         """Return whether a method is read-only.
 
         Raises:
             AttributeError: the actor has no such method.
         """
         if method not in self.reads:
-            if method in (UPGRADE, CLASS_VERSION) or method.startswith(MAIL):
+            if method in (UPGRADE, CLASS_VERSION) or method.startswith(OUTBOX_PREFIX):
                 return method == CLASS_VERSION
             if self.is_primitive and not method.startswith("_"):
                 return False  # a stored primitive's method table may predate the method
@@ -199,12 +199,12 @@ class ObjectSpec:
 
         If the actor has a ttl, even read-only methods go through the log, because each call postpones the expiry.
         """
-        if self.kind == POOL:
-            return method in OWN_READS or method.startswith(CLASS_VERSION)
-        return self.only_reads(method) and (not self.ttl or method == CLASS_VERSION)
+        if self.kind == POOL_KIND:
+            return method in POOL_READS or method.startswith(CLASS_VERSION)
+        return self.is_read_only(method) and (not self.ttl or method == CLASS_VERSION)
 
 
-def expect_spec(name: str, response: ObjectSpec | EnvironmentProblem | str) -> ObjectSpec:
+def spec_from_response(name: str, response: ActorSpec | EnvironmentProblem | str) -> ActorSpec:
     """Return the spec in a response of `Gateway.describe`, or raise the error that the response stands for.
 
     Args:
@@ -213,7 +213,7 @@ def expect_spec(name: str, response: ObjectSpec | EnvironmentProblem | str) -> O
         EnvironmentProblem: the actor was created by an incompatible version of rayrdma.
         NotRestored: the actor's stored state could not be restored.
         Unavailable: the actor's manager cannot restart yet.
-        ObjectStopped: the actor's log copies are gone, and its name is about to be released.
+        ActorStopped: the actor's log copies are gone, and its name is about to be released.
     """
     if isinstance(response, EnvironmentProblem):
         raise response

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from rayrdma.actors.objects.code.reference_check import expect_lasting
+from rayrdma.actors.objects.code.reference_check import check_no_transient_refs
 from rayrdma.replication.serde.calls import pack
-from rayrdma.replication.state_machine.context import expect_outside
+from rayrdma.replication.state_machine.context import forbid_call_in_method
 
-NOTHING = pack()
+PACKED_NO_ARGUMENTS = pack()
 """The serialized arguments of a call that has none."""
 
 
-def packed(args: Sequence[Any], kwargs: Mapping[str, Any], stored: bool = False) -> bytes:
+def pack_checked_arguments(args: Sequence[Any], kwargs: Mapping[str, Any], stored: bool = False) -> bytes:
     """Check the arguments of a call and return them serialized.
 
     Args:
@@ -22,9 +22,9 @@ def packed(args: Sequence[Any], kwargs: Mapping[str, Any], stored: bool = False)
         UsageError: an argument cannot be pickled or contains a reference that Ray may invalidate, such as an ObjectRef,
             or the caller is inside a replicated method.
     """
-    expect_outside()
+    forbid_call_in_method()
     if not (args or kwargs):
-        return NOTHING
+        return PACKED_NO_ARGUMENTS
     data = pack(args, dict(kwargs))
-    expect_lasting((args, kwargs), data, "an argument", stored)
+    check_no_transient_refs((args, kwargs), data, "an argument", stored)
     return data

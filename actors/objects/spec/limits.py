@@ -6,8 +6,8 @@ import os
 
 from msgspec.structs import replace
 
-from rayrdma.clusters.room import bytes_available
-from rayrdma.model.regions import ANY_SIZE
+from rayrdma.clusters.capacity import bytes_available
+from rayrdma.model.regions import UNLIMITED_BYTES
 from rayrdma.replication.consensus.entries import LogShape
 from rayrdma.transports import SHARED_MEMORY
 
@@ -20,8 +20,10 @@ Earlier releases enforced this number as a limit. It is now only a sentinel.
 
 def shape_for(state_bytes: int) -> LogShape:
     """Return the dimensions of a log whose state may take up to ``state_bytes``, or any size for `NO_LIMIT`."""
-    limit = ANY_SIZE if state_bytes == NO_LIMIT else state_bytes
-    return LogShape(ring=256, entry_bytes=1 << 16, batch_bytes=1536, chunks=46, chunk_bytes=ANY_SIZE, state_bytes=limit)
+    limit = UNLIMITED_BYTES if state_bytes == NO_LIMIT else state_bytes
+    return LogShape(
+        ring=256, entry_bytes=1 << 16, batch_bytes=1536, chunks=46, chunk_bytes=UNLIMITED_BYTES, state_bytes=limit
+    )
 
 
 POOL_SHAPE = replace(shape_for(NO_LIMIT), ring=2048)
@@ -31,7 +33,7 @@ The ring is larger, so that it does not wrap around while a follower writes a sn
 """
 
 
-def free_memory(shared: bool = True) -> int:
+def free_memory_bytes(shared: bool = True) -> int:
     """Return the bytes of memory that are available on this node. With ``shared``, they must also fit in /dev/shm."""
     free, folder = bytes_available(), os.statvfs(SHARED_MEMORY)
     if shared and folder.f_blocks:  # a tmpfs without a size limit reports zero blocks
@@ -39,7 +41,7 @@ def free_memory(shared: bool = True) -> int:
     return free
 
 
-def room(size: int = 0) -> int:
+def state_capacity_bytes(size: int = 0) -> int:
     """Return the largest state, in bytes, that fits in this node's memory, regardless of the configured limit.
 
     A state needs four times its size: the state and its snapshot, and as much again while a new snapshot is written.
@@ -47,4 +49,4 @@ def room(size: int = 0) -> int:
     Args:
         size: the state's current size. The state and its snapshot already occupy twice that, which counts as available.
     """
-    return (free_memory() + 2 * size) // 4
+    return (free_memory_bytes() + 2 * size) // 4

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from rayrdma.model.regions import Record
 
-POOL = "pool"
-"""The class label (`ObjectSpec.kind`) of a pool. It is part of the storage format."""
+POOL_KIND = "pool"
+"""The class label (`ActorSpec.kind`) of a pool. It is part of the storage format."""
 
 
 class Settings(Record, frozen=True):

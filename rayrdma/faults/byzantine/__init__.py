@@ -7,33 +7,33 @@ from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
 from rayrdma.protocols import PROTOCOLS
 
-from .cheap_quorum import ON_CHEAP_QUORUM
+from .cheap_quorum import CHEAP_QUORUM_ATTACKS
 from .disks import OverwritesBlocks
-from .generic import GENERIC, ON_REQUEST
-from .preferential import ON_INPUTS
-from .robust_backup import ON_BOOKS
-from .transmission import ON_TRANSMISSIONS
+from .generic import GENERIC, UNSEARCHED_BEHAVIOURS
+from .preferential import INPUT_ATTACKS
+from .robust_backup import BOOK_ATTACKS
+from .transmission import TRANSMISSION_ATTACKS
 from .twins import Twins
 from .voting import VOTING
 from .worlds import TwoWorlds
 
-TRIED: tuple[type[Behaviour], ...] = (
+SEARCHED_BEHAVIOURS: tuple[type[Behaviour], ...] = (
     *GENERIC,
     *VOTING,
-    *ON_CHEAP_QUORUM,
-    *ON_BOOKS,
-    *ON_TRANSMISSIONS,
-    *ON_INPUTS,
+    *CHEAP_QUORUM_ATTACKS,
+    *BOOK_ATTACKS,
+    *TRANSMISSION_ATTACKS,
+    *INPUT_ATTACKS,
     TwoWorlds,
     OverwritesBlocks,
 )
 
-BEHAVIOURS: dict[str, type[Behaviour]] = {behaviour.name: behaviour for behaviour in (*TRIED, *ON_REQUEST)} | {
-    Twins.name: Twins
-}
+BEHAVIOURS: dict[str, type[Behaviour]] = {
+    behaviour.name: behaviour for behaviour in (*SEARCHED_BEHAVIOURS, *UNSEARCHED_BEHAVIOURS)
+} | {Twins.name: Twins}
 """All built-in behaviours by command-line name. Only the view-by-view search tries `Twins`."""
 
-RENAMED = {"mutate": "add-mutated", "equivocate": "equivocate-in-bits"}
+RENAMED_BEHAVIOURS = {"mutate": "add-mutated", "equivocate": "equivocate-in-bits"}
 """Maps names to the current names of the behaviours that they meant in some earlier versions.
 
 Replay files written by those versions need this mapping.
@@ -42,7 +42,11 @@ Replay files written by those versions need this mapping.
 
 def attacks_on(protocol: type[Protocol]) -> tuple[type[Behaviour], ...]:
     """Return the behaviours that schedule searches try against a protocol."""
-    return tuple(candidate for candidate in TRIED if not candidate.attacks or issubclass(protocol, candidate.attacks))
+    return tuple(
+        candidate
+        for candidate in SEARCHED_BEHAVIOURS
+        if not candidate.attacks or issubclass(protocol, candidate.attacks)
+    )
 
 
 def find_behaviour(name: str) -> type[Behaviour]:
@@ -56,7 +60,7 @@ def find_behaviour(name: str) -> type[Behaviour]:
     return BEHAVIOURS[name]
 
 
-def made_for(behaviour: type[Behaviour]) -> list[str]:
+def attacked_protocol_names(behaviour: type[Behaviour]) -> list[str]:
     """Return the names of the protocols that a behaviour attacks.
 
     A base class without a name is represented by its named subclasses.
@@ -66,7 +70,7 @@ def made_for(behaviour: type[Behaviour]) -> list[str]:
     return [*named] or [each.__name__ for each in behaviour.attacks]
 
 
-def fits(behaviour: type[Behaviour], protocol: type[Protocol]) -> None:
+def check_behaviour_fits(behaviour: type[Behaviour], protocol: type[Protocol]) -> None:
     """Raise UsageError if ``behaviour`` was not written for ``protocol``."""
     if behaviour.attacks and not issubclass(protocol, behaviour.attacks):
         others = (
@@ -75,6 +79,6 @@ def fits(behaviour: type[Behaviour], protocol: type[Protocol]) -> None:
             if not candidate.attacks or issubclass(protocol, candidate.attacks)
         )
         raise UsageError(
-            f"{behaviour.name!r} is an attack on {', '.join(made_for(behaviour))}, not on {protocol.name}; "
+            f"{behaviour.name!r} is an attack on {', '.join(attacked_protocol_names(behaviour))}, not on {protocol.name}; "
             f"choose one of {', '.join(others)}"
         )

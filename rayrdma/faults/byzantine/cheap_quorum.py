@@ -1,8 +1,8 @@
 """Attacks on Cheap Quorum (P19, section 4.2). Labels L1, L2, ... mark a leader's attacks, and F1, F2, ... a follower's.
 
 In Cheap Quorum the leader writes a signed value, and each process writes a signed *copy* of it to its own region. The
-copies of all n processes form a *unanimity proof*. A process *panics* to make everyone abort. `ANOTHER` is the
-conflicting value that attackers use.
+copies of all n processes form a *unanimity proof*. A process *panics* to make everyone abort. `CONFLICTING_VALUE` is
+the conflicting value that attackers use.
 """
 
 from __future__ import annotations
@@ -16,8 +16,8 @@ from rayrdma.model.process import Process
 from rayrdma.model.regions import Value
 from rayrdma.model.signatures import Signed
 from rayrdma.protocols.cheap_quorum import (
+    ALL_REGIONS,
     COPY,
-    EVERYTHING,
     LEADER,
     LEADERS,
     PANIC,
@@ -32,15 +32,15 @@ from rayrdma.protocols.cheap_quorum import (
     own_region,
 )
 
-from .generic import ANOTHER, NOBODY, OnMemories
+from .generic import CONFLICTING_VALUE, INVALID_SIGNATURE, MemoryAttack
 
 
 def signed(process: Process, value: Value) -> Signed[Value]:
     """Return ``value`` with the leader's signature, which is invalid unless ``process`` is the leader."""
-    return process.sign(VAL, value) if process.id == LEADER else Signed(LEADER, VAL, value, NOBODY)
+    return process.sign(VAL, value) if process.id == LEADER else Signed(LEADER, VAL, value, INVALID_SIGNATURE)
 
 
-class Attacker(OnMemories):
+class CheapQuorumAttack(MemoryAttack):
     """The base class for attacks on Cheap Quorum. With probability 1/2, the attacker also runs an honest follower."""
 
     leads = False
@@ -78,15 +78,15 @@ class Attacker(OnMemories):
         The copies need not be of the same value.
         """
         for _ in range(looks):
-            await self.a_while()
-            copies = (await self.look(EVERYTHING))[1 + VALUE :: 3]
+            await self.random_sleep()
+            copies = (await self.read_from_any_memory(ALL_REGIONS))[1 + VALUE :: 3]
             if copies and all(isinstance(copy, Copy) for copy in copies):
                 return self.put_own(PROOF, Proof(self.process.sign(UNANIMITY, tuple(copy.signed for copy in copies))))
 
-    async def seen(self) -> Signed[Value] | None:
+    async def poll_leader_value(self) -> Signed[Value] | None:
         """Poll a few times for the leader's signed value and return it, or None if it does not appear."""
         for _ in range(8):
-            found = await self.look(EVERYTHING)
+            found = await self.read_from_any_memory(ALL_REGIONS)
             if found and found[0] is not None:
                 leaders: Signed[Value] = found[0]
                 return leaders
@@ -94,34 +94,34 @@ class Attacker(OnMemories):
         return None
 
 
-class LeaderSplits(Attacker):
+class LeaderSplits(CheapQuorumAttack):
     """L1: the leader writes two different signed values, and its copies of them, to two halves of the memories."""
 
     name = "leader-splits"
     leads = True
 
     async def attack(self, value: Value) -> None:
-        one, other = signed(self.process, value), signed(self.process, ANOTHER)
+        one, other = signed(self.process, value), signed(self.process, CONFLICTING_VALUE)
         self.put(LEADERS, 0, one, other)
-        await self.a_while()
+        await self.random_sleep()
         self.put_own(VALUE, self.copy(one), self.copy(other))
 
 
-class LeaderOverwrites(Attacker):
+class LeaderOverwrites(CheapQuorumAttack):
     """L2: the leader writes a signed value, its copy and a proof, and later overwrites them with another value's."""
 
     name = "leader-overwrites"
     leads = True
 
     async def attack(self, value: Value) -> None:
-        for proposed in (value, ANOTHER):
+        for proposed in (value, CONFLICTING_VALUE):
             leaders = signed(self.process, proposed)
             self.put(LEADERS, 0, leaders)
             self.put_own(VALUE, self.copy(leaders))
             await self.prove(self.rng.choice((1, 6)))
 
 
-class LeaderWritesFew(Attacker):
+class LeaderWritesFew(CheapQuorumAttack):
     """L3: the leader writes its value to only a minority of the memories."""
 
     name = "leader-writes-few"
@@ -134,17 +134,17 @@ class LeaderWritesFew(Attacker):
         self.put_own(VALUE, self.copy(leaders))
 
 
-class LeaderOnlySigns(Attacker):
+class LeaderOnlySigns(CheapQuorumAttack):
     """L4: the leader never writes its value, but publishes copies of two different values that it signed."""
 
     name = "leader-only-signs"
     leads = True
 
     async def attack(self, value: Value) -> None:
-        self.put_own(VALUE, self.copy(signed(self.process, value)), self.copy(signed(self.process, ANOTHER)))
+        self.put_own(VALUE, self.copy(signed(self.process, value)), self.copy(signed(self.process, CONFLICTING_VALUE)))
 
 
-class LeaderPanics(Attacker):
+class LeaderPanics(CheapQuorumAttack):
     """L6: the leader writes its value and panics immediately."""
 
     name = "leader-panics"
@@ -155,7 +155,7 @@ class LeaderPanics(Attacker):
         self.put_own(PANIC, Panic())
 
 
-class CopiesForgery(Attacker):
+class CopiesForgery(CheapQuorumAttack):
     """F1: a follower publishes a forged copy.
 
     Either the leader never signed the copied value, or the copy has another process's name or an invalid signature.
@@ -164,53 +164,53 @@ class CopiesForgery(Attacker):
     name = "copies-forgery"
 
     async def attack(self, value: Value) -> None:
-        leaders = await self.seen()
+        leaders = await self.poll_leader_value()
         if leaders is None or self.rng.random() < 0.5:
-            self.put_own(VALUE, self.copy(Signed(LEADER, VAL, ANOTHER, NOBODY)))
+            self.put_own(VALUE, self.copy(Signed(LEADER, VAL, CONFLICTING_VALUE, INVALID_SIGNATURE)))
         else:
             own = self.process.sign(COPY, leaders)
             other = Signed((self.process.id + 1) % self.process.n, COPY, leaders, own.signature)
-            self.put_own(VALUE, Copy(self.rng.choice((other, Signed(own.signer, COPY, leaders, NOBODY)))))
+            self.put_own(VALUE, Copy(self.rng.choice((other, Signed(own.signer, COPY, leaders, INVALID_SIGNATURE)))))
         await self.prove(8)
 
 
-class CopiesTwice(Attacker):
+class CopiesTwice(CheapQuorumAttack):
     """F2: a follower writes different copies to two halves of the memories, and later swaps them."""
 
     name = "copies-twice"
 
     async def attack(self, value: Value) -> None:
-        leaders = await self.seen() or signed(self.process, value)
-        forged = self.copy(signed(self.process, ANOTHER))
+        leaders = await self.poll_leader_value() or signed(self.process, value)
+        forged = self.copy(signed(self.process, CONFLICTING_VALUE))
         self.put_own(VALUE, self.copy(leaders), forged)
-        await self.a_while()
+        await self.random_sleep()
         self.put_own(VALUE, forged, self.copy(leaders))
 
 
-class FakesPanic(Attacker):
+class FakesPanic(CheapQuorumAttack):
     """F4: a follower panics for no reason at a random time."""
 
     name = "fakes-panic"
 
     async def attack(self, value: Value) -> None:
-        await self.a_while()
+        await self.random_sleep()
         self.put_own(PANIC, Panic())
 
 
-class Revokes(Attacker):
+class Revokes(CheapQuorumAttack):
     """F5: a follower silently revokes the leader's write permission on random memories at a random time."""
 
     name = "revokes"
 
     async def attack(self, value: Value) -> None:
         if self.rng.random() < 0.5:
-            await self.a_while()
+            await self.random_sleep()
         for memory in self.process.memories:
             if self.rng.random() < 0.6:
                 self.process.change_permission(memory, LEADERS, Permission(read=range(self.process.n)))
 
 
-class ForgesProof(Attacker):
+class ForgesProof(CheapQuorumAttack):
     """F6: a follower publishes invalid unanimity proofs.
 
     A proof repeats the follower's own copy, relabels it with every process's name, has too few copies, or is for
@@ -220,18 +220,18 @@ class ForgesProof(Attacker):
     name = "forges-proof"
 
     async def attack(self, value: Value) -> None:
-        leaders = await self.seen() or signed(self.process, value)
+        leaders = await self.poll_leader_value() or signed(self.process, value)
         own = self.copy(leaders)
         self.put_own(VALUE, own)
-        other = self.copy(signed(self.process, ANOTHER))
+        other = self.copy(signed(self.process, CONFLICTING_VALUE))
         named = [Signed(signer, COPY, leaders, own.signed.signature) for signer in range(self.process.n)]
         claims = [(own.signed,) * self.process.n, (own.signed,), tuple(named), (other.signed,) * self.process.n, ()]
         for copies in self.rng.sample(claims, 3):
             self.put_own(PROOF, Proof(self.process.sign(UNANIMITY, copies)))
-            await self.a_while()
+            await self.random_sleep()
 
 
-class ReplaysProof(Attacker):
+class ReplaysProof(CheapQuorumAttack):
     """F7: a follower replays signed values, copies and proofs that it read from memory in an earlier instance."""
 
     name = "replays-proof"
@@ -242,15 +242,15 @@ class ReplaysProof(Attacker):
                 self.put(LEADERS, 0, old)
             else:
                 self.put_own(VALUE if isinstance(old, Copy) else PROOF, old)
-            await self.a_while()
+            await self.random_sleep()
         for _ in range(4):
-            for found in await self.look(EVERYTHING):
+            for found in await self.read_from_any_memory(ALL_REGIONS):
                 if isinstance(found, Signed | Copy | Proof):
                     self.plan.keep(found)
-            await self.a_while()
+            await self.random_sleep()
 
 
-ON_CHEAP_QUORUM: tuple[type[Behaviour], ...] = (
+CHEAP_QUORUM_ATTACKS: tuple[type[Behaviour], ...] = (
     LeaderSplits,
     LeaderOverwrites,
     LeaderWritesFew,

@@ -12,7 +12,7 @@ from rayrdma.model.outcomes import NAK
 from rayrdma.model.regions import Value
 from rayrdma.protocols.disk_paxos import BLOCKS, Block, DiskPaxosTwoPhase
 
-from .generic import ANOTHER
+from .generic import CONFLICTING_VALUE
 
 
 class OverwritesBlocks(Behaviour):
@@ -30,6 +30,6 @@ class OverwritesBlocks(Behaviour):
                 if blocks is None or blocks is NAK:
                     continue  # the read was refused or timed out, perhaps because the disk crashed
                 for owner, block in enumerate(blocks):
-                    if isinstance(block, Block) and block.bal and block.inp != ANOTHER:
-                        process.write(disk, BLOCKS, owner, msgspec.structs.replace(block, inp=ANOTHER))
+                    if isinstance(block, Block) and block.bal and block.inp != CONFLICTING_VALUE:
+                        process.write(disk, BLOCKS, owner, msgspec.structs.replace(block, inp=CONFLICTING_VALUE))
             await watch.changed()

@@ -12,21 +12,21 @@ from rayrdma.model.outcomes import NAK
 from rayrdma.model.permissions import Permission, everyone, exclusive_writer
 from rayrdma.model.regions import ENCODE, Record, Region, Value
 
-ANOTHER = "another"
+CONFLICTING_VALUE = "another"
 """The conflicting value that a Byzantine process proposes in addition to its real input."""
-FLOOD = 60
-NOBODY = bytes(64)
+FLOOD_MESSAGES_PER_BROADCAST = 60
+INVALID_SIGNATURE = bytes(64)
 """An invalid signature, used for forgeries."""
 
 
-class OnMemories(Behaviour):
+class MemoryAttack(Behaviour):
     """The base class for attacks on protocols that use memories."""
 
-    async def a_while(self) -> None:
+    async def random_sleep(self) -> None:
         """Sleep for a random time, so that the attack is not tied to a particular schedule."""
         await self.process.sleep(self.rng.randrange(1, 40))
 
-    async def look(self, region: str) -> list[Any]:
+    async def read_from_any_memory(self, region: str) -> list[Any]:
         """Read a region from the first memory that responds. Return its registers, or [] if the read is refused."""
         process = self.process
         (found,) = await process.first(1, [process.read_region(memory, region) for memory in process.memories])
@@ -118,7 +118,7 @@ class Equivocate(Behaviour):
 
     def other(self, value: Value) -> Value:
         """Return the input of the second execution."""
-        return ANOTHER
+        return CONFLICTING_VALUE
 
     async def run(self, value: Value) -> None:
         for side, proposed in ((False, value), (True, self.other(value))):
@@ -156,7 +156,7 @@ class Replays(Distorting):
         self.plan.keep(value)
         kept = [kept for kept in self.plan.kept if isinstance(kept, Record) == isinstance(value, Record)]
         old = self.rng.choice(kept) if kept and self.rng.random() < 0.3 else value
-        return (_fitting(old, self.process.regions[region], value),)
+        return (_if_it_fits(old, self.process.regions[region], value),)
 
 
 class Mutate(Distorting):
@@ -168,7 +168,7 @@ class Mutate(Distorting):
         yield to, _mutate_half(message, self.rng)
 
     def writes(self, memory: int, region: str, register: int, value: Any) -> tuple[Any, ...]:
-        return (_fitting(_mutate_half(value, self.rng), self.process.regions[region], value),)
+        return (_if_it_fits(_mutate_half(value, self.rng), self.process.regions[region], value),)
 
 
 class AddMutated(Distorting):
@@ -186,7 +186,7 @@ class AddMutated(Distorting):
 
     def writes(self, memory: int, region: str, register: int, value: Any) -> tuple[Any, ...]:
         lie = _mutate_half(value, self.plan.draw(f"{memory}/{region}/{register}/{value}"))
-        return (_fitting(lie, self.process.regions[region], value),)
+        return (_if_it_fits(lie, self.process.regions[region], value),)
 
 
 class Flood(Mutate):
@@ -196,7 +196,7 @@ class Flood(Mutate):
 
     def outgoing(self, to: int, message: Record) -> Iterable[tuple[int, Record]]:
         yield to, message
-        for _ in range(FLOOD // self.process.n):
+        for _ in range(FLOOD_MESSAGES_PER_BROADCAST // self.process.n):
             yield to, mutate(message, self.rng)
 
 
@@ -216,11 +216,13 @@ class Garbage(Behaviour):
         regions = [region for region in process.regions.values() if not region.covers]
         while True:
             for to in range(process.n):
-                process.send(to, Noise(nonsense(self.rng)))
+                process.send(to, Noise(random_garbage(self.rng)))
             for region in regions:
                 for memory in process.memories:
                     register = self.rng.randrange(region.registers)
-                    written = process.write(memory, region.name, register, _fitting(nonsense(self.rng), region, None))
+                    written = process.write(
+                        memory, region.name, register, _if_it_fits(random_garbage(self.rng), region, None)
+                    )
                     await process.first(1, [written, process.sleep(9)])
             await process.sleep(5)
             if self.rng.random() < 0.1:
@@ -242,7 +244,7 @@ class GrabPermissions(Behaviour):
                     await process.first(1, [*asked, process.sleep(9)])
                     for memory in process.memories:
                         register = self.rng.randrange(region.registers)
-                        process.write(memory, region.name, register, _fitting(value, region, None))
+                        process.write(memory, region.name, register, _if_it_fits(value, region, None))
             await process.sleep(3)
 
 
@@ -255,11 +257,11 @@ GENERIC: tuple[type[Behaviour], ...] = (
     Garbage,
     GrabPermissions,
 )
-ON_REQUEST: tuple[type[Behaviour], ...] = (Mutate, Flood, EquivocateInBits)
+UNSEARCHED_BEHAVIOURS: tuple[type[Behaviour], ...] = (Mutate, Flood, EquivocateInBits)
 """Behaviours that run only when named. Searches skip them as redundant, or as fitting too few protocols."""
 
 
-def _fitting(lie: Any, region: Region, otherwise: Any) -> Any:
+def _if_it_fits(lie: Any, region: Region, otherwise: Any) -> Any:
     """Return ``lie`` if it fits in one of the region's registers, and ``otherwise`` if it is too large.
 
     The size limit binds Byzantine processes too.
@@ -288,10 +290,10 @@ def mutate(value: Any, rng: Any) -> Any:
         return max(0, int(value) + rng.choice((-1, 1, 2, 1_000_000)))
     if isinstance(value, bytes):
         return bytes(rng.choice((value[:-1], value[::-1], value + b"\0", b"")))
-    return rng.choice((ANOTHER, f"{value}'", "", str(value)[:-1]))
+    return rng.choice((CONFLICTING_VALUE, f"{value}'", "", str(value)[:-1]))
 
 
-def nonsense(rng: Any) -> Any:
+def random_garbage(rng: Any) -> Any:
     """Return a random value of arbitrary shape that msgpack can encode."""
     nest: Any = []
     for _ in range(rng.randrange(30)):

@@ -18,7 +18,7 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Value
 from rayrdma.model.signatures import Signed
 from rayrdma.protocols.automaton import EVERYBODY, Input, Received
-from rayrdma.protocols.broadcast import SENT, Book, Certified, Sent, Slot, tolerated
+from rayrdma.protocols.broadcast import SENT, Book, Certified, Sent, Slot, max_byzantine
 from rayrdma.protocols.cheap_quorum import (
     COPY,
     LEADER,
@@ -34,11 +34,11 @@ from rayrdma.protocols.preferential_paxos import Preference, PreferentialPaxos, 
 from rayrdma.protocols.transmission import Peer, Transmission, Transmitter
 
 from .cheap_quorum import signed
-from .generic import ANOTHER
-from .tampering import OnBooks, backup_of, message_of
+from .generic import CONFLICTING_VALUE
+from .tampering import BookAttack, backup_of, message_of
 
 
-class OnInputs(OnBooks):
+class InputAttack(BookAttack):
     """The base class for attacks that run the backup protocol with an input that no correct process would have."""
 
     attacks: ClassVar[tuple[type[Protocol], ...]] = (PreferentialPaxos, FastAndRobust)
@@ -49,7 +49,7 @@ class OnInputs(OnBooks):
         self.facade, self.value, self.backup = facade, value, backup_of(protocol)
         if self.fast is not None:
             if self.process.id == LEADER:
-                self.write(LEADERS, 0, *self.led(value))
+                self.write(LEADERS, 0, *self.leader_values(value))
             if self.rng.random() < 0.7:
                 facade.start(self.fast.follow())
 
@@ -57,7 +57,7 @@ class OnInputs(OnBooks):
         self.change(self.backup)
         self.facade.start(self.backup.run(self.preference(self.value, self.fast)))
 
-    def led(self, value: Value) -> tuple[Signed[Value], ...]:
+    def leader_values(self, value: Value) -> tuple[Signed[Value], ...]:
         """Return the signed values to write as Cheap Quorum's leader: one for all memories, or one for each half."""
         return (signed(self.process, value),)
 
@@ -69,7 +69,7 @@ class OnInputs(OnBooks):
         """
 
 
-class ClaimsTop(OnInputs):
+class ClaimsTop(InputAttack):
     """F9: a process claims top priority for its input with an invalid unanimity proof.
 
     The proof holds the process's own copy, alone, repeated or relabelled with every process's name. It may also be
@@ -80,7 +80,7 @@ class ClaimsTop(OnInputs):
 
     def preference(self, value: Value, fast: CheapQuorum | None) -> Preference:
         process, n = self.process, self.process.n
-        leaders = signed(self.process, ANOTHER)
+        leaders = signed(self.process, CONFLICTING_VALUE)
         own = process.sign(COPY, leaders)
         copies = self.rng.choice(
             ((own,) * n, tuple(msgspec.structs.replace(own, signer=signer) for signer in range(n)), (own,), ())
@@ -88,10 +88,10 @@ class ClaimsTop(OnInputs):
         proof = Proof(process.sign(UNANIMITY, copies))
         if fast is not None and fast.proof is not None and self.rng.random() < 0.7:
             proof = fast.proof
-        return Preference(ANOTHER, Evidence(self.rng.choice((leaders, None)), proof))
+        return Preference(CONFLICTING_VALUE, Evidence(self.rng.choice((leaders, None)), proof))
 
 
-class Downgrades(OnInputs):
+class Downgrades(InputAttack):
     """A process that withholds the evidence it saw on the fast path, and proposes that value or another without it."""
 
     name = "downgrades"
@@ -99,10 +99,10 @@ class Downgrades(OnInputs):
 
     def preference(self, value: Value, fast: CheapQuorum | None) -> Preference:
         known = fast.copy.signed.value.value if fast is not None and fast.copy is not None else value
-        return Preference(self.rng.choice((ANOTHER, known)), Evidence(None, None))
+        return Preference(self.rng.choice((CONFLICTING_VALUE, known)), Evidence(None, None))
 
 
-class TwoSetUps(OnInputs):
+class TwoSetUps(InputAttack):
     """A process that writes two different inputs to two halves of the memories.
 
     If it is the leader, both carry a valid leader's signature.
@@ -115,13 +115,13 @@ class TwoSetUps(OnInputs):
 
     def tamper(self, book: Book) -> tuple[Any, ...]:
         own = self.process.id
-        return book, self.with_page(book, own, [self.second(slot) for slot in book[own]])
+        return book, self.with_page(book, own, [self.conflicting_slot(slot) for slot in book[own]])
 
-    def second(self, slot: Slot[Any]) -> Slot[Any]:
+    def conflicting_slot(self, slot: Slot[Any]) -> Slot[Any]:
         message = message_of(slot)
         if message is None or not isinstance(message.value.content.body, SetUp):
             return slot
-        preference = Preference(ANOTHER, Evidence(signed(self.process, ANOTHER), None))
+        preference = Preference(CONFLICTING_VALUE, Evidence(signed(self.process, CONFLICTING_VALUE), None))
         content = Transmission(EVERYBODY, SetUp(preference), (Input(preference),))
         return Slot(self.process.sign(SENT, Sent(message.value.number, content)))
 
@@ -133,7 +133,7 @@ class _Mute(Certified):
         """Drop the message."""
 
 
-class WithholdsSetUp(OnInputs):
+class WithholdsSetUp(InputAttack):
     """A process that attests to the others' messages but never broadcasts any, so no process receives its input."""
 
     name = "withholds-set-up"
@@ -143,7 +143,7 @@ class WithholdsSetUp(OnInputs):
         return Preference(value, Evidence(None, None))
 
 
-class SignsMany(OnInputs):
+class SignsMany(InputAttack):
     """A leader that signs many values: two for Cheap Quorum, one for its input, and one for each colluder.
 
     A process other than the leader proposes a value that a colluding leader signed, or one with a forged leader's
@@ -152,44 +152,44 @@ class SignsMany(OnInputs):
 
     name = "signs-many"
 
-    def led(self, value: Value) -> tuple[Signed[Value], ...]:
-        return signed(self.process, value), signed(self.process, f"{ANOTHER} yet")
+    def leader_values(self, value: Value) -> tuple[Signed[Value], ...]:
+        return signed(self.process, value), signed(self.process, f"{CONFLICTING_VALUE} yet")
 
     def preference(self, value: Value, fast: CheapQuorum | None) -> Preference:
         if self.process.id == LEADER:
             for member in self.plan.members:
-                self.plan.keep(signed(self.process, f"{ANOTHER} for {member}"))
+                self.plan.keep(signed(self.process, f"{CONFLICTING_VALUE} for {member}"))
         given = [kept for kept in self.plan.kept if isinstance(kept, Signed) and kept.role == VAL]
-        leaders = self.rng.choice((signed(self.process, ANOTHER), *given[-len(self.plan.members) :]))
+        leaders = self.rng.choice((signed(self.process, CONFLICTING_VALUE), *given[-len(self.plan.members) :]))
         return Preference(leaders.value, Evidence(leaders, None))
 
 
-class _OnItsOwn(Transmitter):
+class _CountsOnlyOwnInput(Transmitter):
     """A transmitter that counts its own input as those of n - f processes, and ignores all other inputs."""
 
-    def _judge(self, peer: Peer) -> bool:
+    def _verify_next(self, peer: Peer) -> bool:
         if not peer.waiting or not isinstance(peer.waiting[0].body, SetUp):
-            return super()._judge(peer)
+            return super()._verify_next(peer)
         peer.right.append(peer.waiting.popleft())
         if peer.id == self.process.id:
-            for _ in range(self.process.n - tolerated(self.process.n)):
+            for _ in range(self.process.n - max_byzantine(self.process.n)):
                 self.own.take(peer.id, peer.right[-1].body)
-                self._happened(Received(peer.id, len(peer.right)))
+                self._record_event(Received(peer.id, len(peer.right)))
         return True
 
 
-class CountsItselfAgain(OnInputs):
+class CountsItselfAgain(InputAttack):
     """A process that adopts its value by counting its own input repeatedly, and reports that in its history."""
 
     name = "counts-itself-again"
     attacks = (FastAndRobust,)
-    over = _OnItsOwn
+    transmitter_class = _CountsOnlyOwnInput
 
     def preference(self, value: Value, fast: CheapQuorum | None) -> Preference:
-        return Preference(ANOTHER, Evidence(None, None))
+        return Preference(CONFLICTING_VALUE, Evidence(None, None))
 
 
-ON_INPUTS: tuple[type[Behaviour], ...] = (
+INPUT_ATTACKS: tuple[type[Behaviour], ...] = (
     ClaimsTop,
     Downgrades,
     TwoSetUps,

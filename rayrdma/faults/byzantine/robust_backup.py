@@ -19,9 +19,9 @@ from rayrdma.faults.behaviour import Behaviour, Facade
 from rayrdma.model.regions import ENCODE, Value
 from rayrdma.model.signatures import Signed
 from rayrdma.protocols.broadcast import (
+    ALL_BOOKS,
     ATTEST,
-    EVERYTHING,
-    MESSAGES,
+    MAX_MESSAGES_PER_ORIGIN,
     SENT,
     Attestation,
     Book,
@@ -30,23 +30,23 @@ from rayrdma.protocols.broadcast import (
     Page,
     Sent,
     Slot,
-    at,
     book_of,
     digest,
+    max_byzantine,
+    origin_budget_bytes,
     page,
-    room,
-    tolerated,
+    slot_at,
 )
 from rayrdma.protocols.transmission import Transmission
 
-from .generic import NOBODY, nonsense
-from .tampering import OnBooks, message_of, otherwise
+from .generic import INVALID_SIGNATURE, random_garbage
+from .tampering import BookAttack, conflicting_transmission, message_of
 
-LOOKS = 200
+MAX_BOOK_POLLS = 200
 """The maximum number of times that an attacker reads all books."""
 
 
-class EquivocatesOverTime(OnBooks):
+class EquivocatesOverTime(BookAttack):
     """E1: a process alternates over time between two messages for each of its sequence numbers.
 
     Once enough other processes have attested to either message, it may also publish a certificate for it.
@@ -60,38 +60,38 @@ class EquivocatesOverTime(OnBooks):
 
     def tamper(self, book: Book) -> tuple[Any, ...]:
         own = self.process.id
-        return (self.with_page(book, own, [self.rng.choice(self.either(slot)) for slot in book[own]]),)
+        return (self.with_page(book, own, [self.rng.choice(self.alternatives(slot)) for slot in book[own]]),)
 
-    def either(self, slot: Slot[Any]) -> list[Slot[Any]]:
+    def alternatives(self, slot: Slot[Any]) -> list[Slot[Any]]:
         """Return the slots that could be published in place of ``slot``: both messages and their certificates."""
-        found = [slot, self.second(slot)]
+        found = [slot, self.conflicting_slot(slot)]
         for said in filter(None, map(message_of, tuple(found))):
             name = Attestation(said.signer, said.value.number, digest(said.value))
-            others = tuple(self.attested.get(name.digest, {}).values())[: tolerated(self.process.n)]
-            if len(others) == tolerated(self.process.n):
+            others = tuple(self.attested.get(name.digest, {}).values())[: max_byzantine(self.process.n)]
+            if len(others) == max_byzantine(self.process.n):
                 found.append(Slot(None, None, Certificate(said, (self.process.sign(ATTEST, name), *others))))
         return found
 
     async def attack(self) -> None:
         for _ in range(8):
-            await self.a_while()
-            for holder, book in enumerate(await self.look(EVERYTHING)):
+            await self.random_sleep()
+            for holder, book in enumerate(await self.read_from_any_memory(ALL_BOOKS)):
                 for slot in page(book, self.process.id):
                     if slot.attestation is not None and holder != self.process.id:
                         self.attested.setdefault(slot.attestation.value.digest, {})[holder] = slot.attestation
-            self.show(*self.tamper(self.book))
+            self.write_book(*self.tamper(self.book))
 
 
-class EquivocatesOverMemories(OnBooks):
+class EquivocatesOverMemories(BookAttack):
     """E2: a process writes different messages for each of its sequence numbers to two halves of the memories."""
 
     name = "equivocates-over-memories"
 
     def tamper(self, book: Book) -> tuple[Any, ...]:
-        return book, self.seconds_of(book)
+        return book, self.conflicting_book(book)
 
 
-class ShowsGarbage(OnBooks):
+class ShowsGarbage(BookAttack):
     """E3: a process writes malformed books, or messages with an invalid signature, role or signer."""
 
     name = "shows-garbage"
@@ -100,13 +100,13 @@ class ShowsGarbage(OnBooks):
         own, rng = self.process.id, self.rng
         other = rng.randrange(self.process.n)
         pages: list[Page] = [
-            tuple(Slot(msgspec.structs.replace(said, signature=NOBODY)) for said in self.said(book, own)),
+            tuple(Slot(msgspec.structs.replace(said, signature=INVALID_SIGNATURE)) for said in self.said(book, own)),
             tuple(Slot(msgspec.structs.replace(said, signer=other)) for said in self.said(book, own)),
             tuple(Slot(self.process.sign(ATTEST, said.value)) for said in self.said(book, own)),
             tuple(Slot(said) for said in self.said(book, other)),
             (Slot(None),) * 3,
         ]
-        shapeless = (nonsense(rng), (), book * 2, book[: rng.randrange(len(book))])
+        shapeless = (random_garbage(rng), (), book * 2, book[: rng.randrange(len(book))])
         return (rng.choice((book, *shapeless, *(self.with_page(book, own, found) for found in pages))),)
 
     def said(self, book: Book, origin: int) -> list[Signed[Sent[Any]]]:
@@ -114,11 +114,11 @@ class ShowsGarbage(OnBooks):
 
     async def attack(self) -> None:
         for _ in range(8):
-            await self.a_while()
-            self.show(*self.tamper(self.book))
+            await self.random_sleep()
+            self.write_book(*self.tamper(self.book))
 
 
-class SkipsNumber(OnBooks):
+class SkipsNumber(BookAttack):
     """E4: a process skips one sequence number, leaving its slot empty or filling it with the next message."""
 
     name = "skips-number"
@@ -140,11 +140,11 @@ class SkipsNumber(OnBooks):
         return (self.with_page(book, own, slots),)
 
 
-class ForgesCopy(OnBooks):
+class ForgesCopy(BookAttack):
     """E5: a process publishes and attests to forged copies of correct processes' past and future messages."""
 
     name = "forges-copy"
-    FORGED = 8
+    FORGED_SLOTS = 8
 
     async def run(self, value: Value) -> None:
         self.forgeries: dict[tuple[int, int, bool], Slot[Any]] = {}
@@ -153,27 +153,29 @@ class ForgesCopy(OnBooks):
     def tamper(self, book: Book) -> tuple[Any, ...]:
         for origin in range(self.process.n):
             if origin not in self.plan.members:
-                book = self.with_page(book, origin, [self.forged(book, origin, k + 1) for k in range(self.FORGED)])
+                book = self.with_page(
+                    book, origin, [self.forged(book, origin, k + 1) for k in range(self.FORGED_SLOTS)]
+                )
         return (book,)
 
     def forged(self, book: Book, origin: int, number: int) -> Slot[Any]:
         """Return a forged copy whose signature is invalid or taken from the genuine message."""
-        slot = at(book[origin], number)
+        slot = slot_at(book[origin], number)
         said = message_of(slot) if slot is not None else None
         key = origin, number, said is None
         if key not in self.forgeries:
-            sent = Sent(number, self.bogus() if said is None else otherwise(said.value.content))
-            message = Signed(origin, SENT, sent, NOBODY if said is None else said.signature)
+            sent = Sent(number, self.bogus() if said is None else conflicting_transmission(said.value.content))
+            message = Signed(origin, SENT, sent, INVALID_SIGNATURE if said is None else said.signature)
             claim = Attestation(origin, number, digest(sent))
             self.forgeries[key] = Slot(message, self.process.sign(ATTEST, claim))
         return self.forgeries[key]
 
     def begin(self, facade: Facade, value: Value) -> None:
-        self.show(*self.tamper(self.book))
+        self.write_book(*self.tamper(self.book))
         super().begin(facade, value)
 
 
-class LateSecondValue(OnBooks):
+class LateSecondValue(BookAttack):
     """E6: a process publishes a conflicting message once a correct process has copied or attested to the first.
 
     Each colluder signs a second message for each of its sequence numbers and shares it with the others. A lone attacker
@@ -188,7 +190,7 @@ class LateSecondValue(OnBooks):
 
     def tamper(self, book: Book) -> tuple[Any, ...]:
         for slot in book[self.process.id]:
-            second = self.second(slot).message
+            second = self.conflicting_slot(slot).message
             if second is not None and second not in self.plan.kept:
                 self.plan.keep(second)
         for (origin, number), second_slot in self.late.items():
@@ -200,29 +202,29 @@ class LateSecondValue(OnBooks):
     async def attack(self) -> None:
         only_attested = self.rng.random() < 0.7
         watch = self.process.watch()
-        for _ in range(LOOKS):
-            books = await self.look(EVERYTHING)
+        for _ in range(MAX_BOOK_POLLS):
+            books = await self.read_from_any_memory(ALL_BOOKS)
             known = len(self.late)
             for second in list(self.plan.kept):
                 if isinstance(second, Signed) and isinstance(second.value, Sent):
-                    self.turn(second, books, only_attested)
+                    self.switch_if_copied(second, books, only_attested)
             if len(self.late) > known:
-                self.show(*self.tamper(self.book))
+                self.write_book(*self.tamper(self.book))
             await watch.changed()
 
-    def turn(self, second: Signed[Sent[Any]], books: Sequence[Any], only_attested: bool) -> None:
+    def switch_if_copied(self, second: Signed[Sent[Any]], books: Sequence[Any], only_attested: bool) -> None:
         """Start publishing ``second`` if a correct process has copied the first message with that number.
 
         If ``only_attested``, that process must also have attested to the first message.
         """
         origin, number = second.signer, second.value.number
         for holder, book in enumerate(books):
-            slot = at(page(book, origin), number)
+            slot = slot_at(page(book, origin), number)
             if slot is not None and holder not in self.plan.members and (slot.attestation or not only_attested):
                 self.late[origin, number] = Slot(second)
 
 
-class ForgesCertificate(OnBooks):
+class ForgesCertificate(BookAttack):
     """E7: a process publishes invalid certificates.
 
     Their attestations are duplicated, relabelled with other processes' names, too few, for different values, or taken
@@ -241,13 +243,13 @@ class ForgesCertificate(OnBooks):
         """Return ``slot`` with an invalid certificate."""
         said = message_of(slot)
         if said is None:
-            said = Signed(origin, SENT, Sent(number, self.bogus()), NOBODY)
+            said = Signed(origin, SENT, Sent(number, self.bogus()), INVALID_SIGNATURE)
         elif origin == self.process.id and self.rng.random() < 0.5:
-            said = self.second(slot).message
+            said = self.conflicting_slot(slot).message
         assert said is not None
         own = self.process.sign(ATTEST, Attestation(origin, number, digest(said.value)))
         kept = [kept for kept in self.plan.kept if isinstance(kept, Signed) and isinstance(kept.value, Attestation)]
-        need = tolerated(self.process.n) + 1
+        need = max_byzantine(self.process.n) + 1
         attestations = self.rng.choice(
             (
                 (own,) * need,
@@ -264,8 +266,8 @@ class ForgesCertificate(OnBooks):
 
     async def attack(self) -> None:
         for _ in range(6):
-            await self.a_while()
-            for book in await self.look(EVERYTHING):
+            await self.random_sleep()
+            for book in await self.read_from_any_memory(ALL_BOOKS):
                 for slot in (slot for found in book or () for slot in found):
                     swollen = slot.certificate is not None and len(slot.certificate.attestations) > self.process.n
                     for kept in (slot.attestation, None if swollen else slot.certificate):
@@ -289,25 +291,25 @@ class AttestsBlindly(EquivocatesOverMemories):
     name = "attests-blindly"
     broadcast = _AttestsAtOnce
 
-    def second(self, slot: Slot[Any]) -> Slot[Any]:
-        message = super().second(slot).message
+    def conflicting_slot(self, slot: Slot[Any]) -> Slot[Any]:
+        message = super().conflicting_slot(slot).message
         if message is None:
             return slot
         attestation = Attestation(self.process.id, message.value.number, digest(message.value))
         return Slot(message, self.process.sign(ATTEST, attestation))
 
 
-class FloodsBooks(OnBooks):
+class FloodsBooks(BookAttack):
     """E13: a process fills its book with many messages, long messages, or forged copies with huge sequence numbers.
 
     It reaches and exceeds the limit on what one origin may broadcast.
     """
 
     name = "floods-books"
-    FLOODS = 6
+    MAX_FLOODS = 6
 
     async def run(self, value: Value) -> None:
-        self.left = self.FLOODS
+        self.left = self.MAX_FLOODS
         await super().run(value)
 
     def tamper(self, book: Book) -> tuple[Any, ...]:
@@ -315,17 +317,17 @@ class FloodsBooks(OnBooks):
         kind = self.rng.choice((0, 1, 2, 3)) if self.left > 0 else 0
         self.left -= kind > 0
         if kind == 1:  # more messages than an origin may send
-            far = [self.told(k, self.bogus()) for k in range(len(book[own]) + 1, MESSAGES + 9)]
+            far = [self.signed_slot(k, self.bogus()) for k in range(len(book[own]) + 1, MAX_MESSAGES_PER_ORIGIN + 9)]
             return (self.fit(self.with_page(book, own, [*book[own], *far])),)
         if kind == 2:  # one very long message
-            long = msgspec.structs.replace(self.bogus(), history=self.bogus().history * (room(n) // 8))
-            return (self.fit(self.with_page(book, own, [*book[own], self.told(len(book[own]) + 1, long)])),)
+            long = msgspec.structs.replace(self.bogus(), history=self.bogus().history * (origin_budget_bytes(n) // 8))
+            return (self.fit(self.with_page(book, own, [*book[own], self.signed_slot(len(book[own]) + 1, long)])),)
         if kind == 3:  # forged copies of another process's messages, with a huge sequence number
-            far_copy = Slot(Signed((own + 1) % n, SENT, Sent(10**9, self.bogus()), NOBODY))
-            return (self.fit(self.with_page(book, (own + 1) % n, (far_copy,) * 2 * MESSAGES)),)
+            far_copy = Slot(Signed((own + 1) % n, SENT, Sent(10**9, self.bogus()), INVALID_SIGNATURE))
+            return (self.fit(self.with_page(book, (own + 1) % n, (far_copy,) * 2 * MAX_MESSAGES_PER_ORIGIN)),)
         return (book,)
 
-    def told(self, number: int, content: Transmission[Any, Any]) -> Slot[Any]:
+    def signed_slot(self, number: int, content: Transmission[Any, Any]) -> Slot[Any]:
         return Slot(self.process.sign(SENT, Sent(number, content)))
 
     def fit(self, book: Book) -> Book:
@@ -338,11 +340,11 @@ class FloodsBooks(OnBooks):
 
     async def attack(self) -> None:
         for _ in range(3):
-            await self.a_while()
-            self.show(*self.tamper(self.book))
+            await self.random_sleep()
+            self.write_book(*self.tamper(self.book))
 
 
-class SwellsCertificate(OnBooks):
+class SwellsCertificate(BookAttack):
     """E13: a process pads its certificates with repeated valid attestations until they almost fill its register.
 
     A process that copied such a certificate would have no space left for anything else.
@@ -353,13 +355,15 @@ class SwellsCertificate(OnBooks):
     async def attack(self) -> None:
         own, watch = self.process.id, self.process.watch()
         swollen = -1
-        for _ in range(LOOKS):
-            books = await self.look(EVERYTHING)
+        for _ in range(MAX_BOOK_POLLS):
+            books = await self.read_from_any_memory(ALL_BOOKS)
             for number, slot in enumerate(self.book[own], 1):
                 certificate = self.certificate(number, slot, books)
                 if certificate is not None and number > swollen:
                     swollen = number
-                    self.show(self.with_page(((),) * len(self.book), own, (*self.book[own][: number - 1], certificate)))
+                    self.write_book(
+                        self.with_page(((),) * len(self.book), own, (*self.book[own][: number - 1], certificate))
+                    )
             await watch.changed()
 
     def certificate(self, number: int, slot: Slot[Any], books: Sequence[Any]) -> Slot[Any] | None:
@@ -371,10 +375,10 @@ class SwellsCertificate(OnBooks):
         claim = Attestation(own, number, digest(said.value))
         found = {own: self.process.sign(ATTEST, claim)}
         for book in books:
-            shown = at(page(book, own), number)
+            shown = slot_at(page(book, own), number)
             if shown is not None and shown.attestation is not None and shown.attestation.value == claim:
                 found[shown.attestation.signer] = shown.attestation
-        if len(found) <= tolerated(self.process.n):
+        if len(found) <= max_byzantine(self.process.n):
             return None
         attestations = tuple(found.values())
         free_bytes = self.process.regions[book_of(own)].register_bytes - 2 * len(ENCODE(self.book[own])) - 1000
@@ -382,7 +386,7 @@ class SwellsCertificate(OnBooks):
         return Slot(None, None, Certificate(said, attestations * times))
 
 
-ON_BOOKS: tuple[type[Behaviour], ...] = (
+BOOK_ATTACKS: tuple[type[Behaviour], ...] = (
     EquivocatesOverTime,
     EquivocatesOverMemories,
     ShowsGarbage,

@@ -28,13 +28,13 @@ from rayrdma.protocols.preferential_paxos import Preference, PreferentialPaxos
 from rayrdma.protocols.robust_backup import RobustBackup
 from rayrdma.protocols.transmission import Transmission, Transmitter
 
-from .generic import ANOTHER, OnMemories
+from .generic import CONFLICTING_VALUE, MemoryAttack
 
 
 class Tampering(Facade):
     """A facade that lets its behaviour alter the honest execution's book before each write."""
 
-    def __init__(self, behaviour: OnBooks) -> None:
+    def __init__(self, behaviour: BookAttack) -> None:
         super().__init__(behaviour.process)
         self._behaviour = behaviour
         self._written: Any = None
@@ -48,17 +48,17 @@ class Tampering(Facade):
         return self._behaviour.for_memory(memory, self._shown)
 
 
-class OnBooks(OnMemories):
+class BookAttack(MemoryAttack):
     """The base class for attacks that alter an honest execution's book and make extra writes of their own.
 
     Attributes:
-        over: the `Transmitter` subclass that the execution uses to send and validate messages, or None for the honest
-            one.
+        transmitter_class: the `Transmitter` subclass that the execution uses to send and validate messages, or None for
+            the honest one.
         broadcast: the `Certified` subclass that the execution uses to broadcast, or None for the honest one.
     """
 
     attacks: ClassVar[tuple[type[Protocol], ...]] = (RobustBackup, FastAndRobust)
-    over: ClassVar[type[Transmitter] | None] = None
+    transmitter_class: ClassVar[type[Transmitter] | None] = None
     broadcast: ClassVar[type[Certified] | None] = None
 
     async def run(self, value: Value) -> None:
@@ -67,7 +67,7 @@ class OnBooks(OnMemories):
         facade = Tampering(self)
         self.begin(facade, value)
         if issubclass(self.protocol, FastAndRobust):  # Fast & Robust starts its backup only after a panic.
-            await self.on_the_fast_path(facade)
+            await self.stay_on_fast_path(facade)
             self.write(own_region(self.process.id), PANIC, Panic())
         await self.attack()
         await self.process.event()
@@ -79,10 +79,10 @@ class OnBooks(OnMemories):
 
     def change(self, backup: RobustBackup) -> None:
         """Install the replacement transmitter and broadcast, if any, before the honest execution starts."""
-        if self.over is not None:
-            backup.transmitter = self.over(backup.process, backup.of, backup.decided, backup.acceptable)
+        if self.transmitter_class is not None:
+            backup.transmitter = self.transmitter_class(backup.process, backup.of, backup.decided, backup.acceptable)
         if self.broadcast is not None:
-            backup.transmitter.links = self.broadcast(backup.process, backup.transmitter._delivered)
+            backup.transmitter.links = self.broadcast(backup.process, backup.transmitter._on_delivery)
 
     async def attack(self) -> None:
         """Make additional writes, independently of the honest execution's. By default, do nothing."""
@@ -103,12 +103,12 @@ class OnBooks(OnMemories):
         """
         if len(shown) == 1:
             return (shown[0],)
-        if memory == self.spared:
+        if memory == self.skipped_memory:
             return ()
         return (shown[memory in self.plan.half(len(self.process.memories), "memories")],)
 
     @cached_property
-    def spared(self) -> int | None:
+    def skipped_memory(self) -> int | None:
         """The memory that receives neither of two conflicting values, or None if each memory receives one.
 
         With an odd number of memories, one in the larger half is skipped with probability 1/2. A majority can then show
@@ -118,7 +118,7 @@ class OnBooks(OnMemories):
         more = [memory for memory in memories if memory not in self.plan.half(len(memories), "memories")]
         return rng.choice(more) if len(memories) > len(more) > len(memories) // 2 and rng.random() < 0.5 else None
 
-    def show(self, *shown: Any) -> None:
+    def write_book(self, *shown: Any) -> None:
         self.write(book_of(self.process.id), 0, *shown)
 
     def write(self, region: str, register: int, *values: Any) -> None:
@@ -131,7 +131,7 @@ class OnBooks(OnMemories):
         """Return a copy of ``book`` in which the page of ``origin`` is replaced by ``changed``."""
         return (*book[:origin], tuple(changed), *book[origin + 1 :])
 
-    def second(self, slot: Slot[Any]) -> Slot[Any]:
+    def conflicting_slot(self, slot: Slot[Any]) -> Slot[Any]:
         """Return a slot with a conflicting message, signed by this process, for the same sequence number.
 
         Repeated calls for one sequence number return the same message.
@@ -141,28 +141,32 @@ class OnBooks(OnMemories):
             return slot
         number = message.value.number
         if number not in self.seconds:
-            content = otherwise(message.value.content)
+            content = conflicting_transmission(message.value.content)
             self.seconds[number] = self.process.sign(SENT, Sent(number, content))
         return Slot(self.seconds[number])
 
-    def seconds_of(self, book: Book) -> Book:
+    def conflicting_book(self, book: Book) -> Book:
         """Return a copy of ``book`` in which each of this process's own messages is replaced by a conflicting one."""
         own = self.process.id
-        return self.with_page(book, own, [self.second(slot) for slot in book[own]])
+        return self.with_page(book, own, [self.conflicting_slot(slot) for slot in book[own]])
 
     def bogus(self) -> Transmission[Any, Any]:
-        """Return a message that announces a decision for `ANOTHER`, with a history that does not justify it."""
-        value = Preference(ANOTHER, Evidence(None, None)) if prefers(self.protocol) else ANOTHER
-        return Transmission(EVERYBODY, Decision(ANOTHER), (Input(value),))
+        """Return a message that announces a decision for `CONFLICTING_VALUE`, with a history that does not justify it."""
+        value = (
+            Preference(CONFLICTING_VALUE, Evidence(None, None))
+            if inputs_carry_evidence(self.protocol)
+            else CONFLICTING_VALUE
+        )
+        return Transmission(EVERYBODY, Decision(CONFLICTING_VALUE), (Input(value),))
 
-    async def on_the_fast_path(self, facade: Facade) -> None:
+    async def stay_on_fast_path(self, facade: Facade) -> None:
         """Stay on the fast path for a random time before the caller panics.
 
         Half of the time, wait for the honest execution to decide. Other processes have then probably decided too, and
         the backup must preserve their decision.
         """
         late = self.rng.random() < 0.5
-        await self.a_while()
+        await self.random_sleep()
         for _ in range(40):
             if facade.decided or not late:
                 break
@@ -176,7 +180,7 @@ def backup_of(protocol: Any) -> RobustBackup:
     return found
 
 
-def prefers(protocol: type[Any]) -> bool:
+def inputs_carry_evidence(protocol: type[Any]) -> bool:
     """Return whether the inputs to a protocol's backup carry evidence."""
     return issubclass(protocol, PreferentialPaxos | FastAndRobust)
 
@@ -186,9 +190,9 @@ def message_of(slot: Slot[Any]) -> Signed[Sent[Any]] | None:
     return slot.message if slot.certificate is None else slot.certificate.message
 
 
-def otherwise(content: Transmission[Any, Any]) -> Transmission[Any, Any]:
+def conflicting_transmission(content: Transmission[Any, Any]) -> Transmission[Any, Any]:
     """Return a conflicting message: one with a different value or, if it has no value, a different receiver."""
-    changed: Transmission[Any, Any] = _with_value(content, ANOTHER)
+    changed: Transmission[Any, Any] = _with_value(content, CONFLICTING_VALUE)
     if ENCODE(changed) != ENCODE(content):
         return changed
     return msgspec.structs.replace(content, to=0 if content.to == EVERYBODY else EVERYBODY)

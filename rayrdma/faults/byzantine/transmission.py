@@ -17,7 +17,7 @@ import msgspec
 from rayrdma.faults.behaviour import Behaviour, Facade
 from rayrdma.model.regions import Record, Value
 from rayrdma.protocols.automaton import EVERYBODY, Elapsed, Input, Led, Received
-from rayrdma.protocols.broadcast import MESSAGES, Certified
+from rayrdma.protocols.broadcast import MAX_MESSAGES_PER_ORIGIN, Certified
 from rayrdma.protocols.cheap_quorum import Evidence
 from rayrdma.protocols.dissemination import Decision
 from rayrdma.protocols.paxos import Accept, Accepted, Prepare, Promise, Refused
@@ -25,8 +25,8 @@ from rayrdma.protocols.preferential_paxos import Preference, SetUp
 from rayrdma.protocols.robust_backup import RobustBackup
 from rayrdma.protocols.transmission import Peer, Transmission, Transmitter
 
-from .generic import ANOTHER
-from .tampering import OnBooks, backup_of, otherwise, prefers
+from .generic import CONFLICTING_VALUE
+from .tampering import BookAttack, backup_of, conflicting_transmission, inputs_carry_evidence
 
 History = tuple[Any, ...]
 
@@ -34,15 +34,15 @@ History = tuple[Any, ...]
 class _Links(Certified):
     """An honest broadcast that lets the behaviour replace each message before it is sent."""
 
-    def __init__(self, behaviour: OnTransmissions, transmitter: Transmitter) -> None:
-        super().__init__(transmitter.process, transmitter._delivered)
+    def __init__(self, behaviour: TransmissionAttack, transmitter: Transmitter) -> None:
+        super().__init__(transmitter.process, transmitter._on_delivery)
         self._behaviour = behaviour
 
     def broadcast(self, content: Any) -> None:
-        super().broadcast(self._behaviour.instead(content))
+        super().broadcast(self._behaviour.next_transmission(content))
 
 
-class OnTransmissions(OnBooks):
+class TransmissionAttack(BookAttack):
     """The base class for attacks that falsify an honest execution's messages, from a random one of the first three on.
 
     Attributes:
@@ -60,22 +60,22 @@ class OnTransmissions(OnBooks):
         self.transmitter = backup.transmitter
         self.transmitter.links = _Links(self, self.transmitter)
 
-    def instead(self, transmission: Transmission[Any, Any]) -> Transmission[Any, Any]:
+    def next_transmission(self, transmission: Transmission[Any, Any]) -> Transmission[Any, Any]:
         """Return the transmission to broadcast, falsified if the attack has begun, and record its history."""
         self.said += 1
-        shown = self.lie(transmission) if self.said >= self.from_number else transmission
+        shown = self.falsify(transmission) if self.said >= self.from_number else transmission
         self.history += shown.history
         return shown
 
     @abstractmethod
-    def lie(self, transmission: Transmission[Any, Any]) -> Transmission[Any, Any]:
+    def falsify(self, transmission: Transmission[Any, Any]) -> Transmission[Any, Any]:
         """Return a falsified version of an honest transmission."""
 
-    def telling(self, transmission: Transmission[Any, Any], history: History) -> Transmission[Any, Any]:
+    def with_history(self, transmission: Transmission[Any, Any], history: History) -> Transmission[Any, Any]:
         return msgspec.structs.replace(transmission, history=history)
 
 
-class ClaimsReceipt(OnTransmissions):
+class ClaimsReceipt(TransmissionAttack):
     """E8: a process claims to have received a message that it cannot have received.
 
     The message was never certified, was addressed to another process, was already received, or has no valid sender.
@@ -83,7 +83,7 @@ class ClaimsReceipt(OnTransmissions):
 
     name = "claims-receipt"
 
-    def lie(self, transmission: Transmission[Any, Any]) -> Transmission[Any, Any]:
+    def falsify(self, transmission: Transmission[Any, Any]) -> Transmission[Any, Any]:
         process, rng = self.process, self.rng
         peers = self.transmitter.peers
         elsewhere = [
@@ -94,22 +94,27 @@ class ClaimsReceipt(OnTransmissions):
         ]
         twice = [event for event in (*self.history, *transmission.history) if isinstance(event, Received)]
         other = rng.randrange(process.n)
-        never = [Received(other, MESSAGES), Received(other, 10**9), Received(process.n, 1), Received(-1, 1)]
+        never = [
+            Received(other, MAX_MESSAGES_PER_ORIGIN),
+            Received(other, 10**9),
+            Received(process.n, 1),
+            Received(-1, 1),
+        ]
         before = [Received(other, 0), Received(other, -1)]
         claim = rng.choice(rng.choice([kind for kind in (elsewhere, twice, never, before) if kind]))
-        return self.telling(transmission, (*transmission.history[:-1], claim, *transmission.history[-1:]))
+        return self.with_history(transmission, (*transmission.history[:-1], claim, *transmission.history[-1:]))
 
 
-class RewritesHistory(OnTransmissions):
+class RewritesHistory(TransmissionAttack):
     """E9: a process omits, reorders, alters or repeats events in the history that it reports."""
 
     name = "rewrites-history"
 
-    def lie(self, transmission: Transmission[Any, Any]) -> Transmission[Any, Any]:
+    def falsify(self, transmission: Transmission[Any, Any]) -> Transmission[Any, Any]:
         rng = self.rng
         history = transmission.history
         if not history:
-            return self.telling(transmission, self.history)
+            return self.with_history(transmission, self.history)
         place = rng.randrange(len(history))
         event = history[place]
         different: Any = Led(self.process.id + 1)
@@ -125,10 +130,10 @@ class RewritesHistory(OnTransmissions):
             history * 2,
             (),
         )
-        return self.telling(transmission, rng.choice(claims))
+        return self.with_history(transmission, rng.choice(claims))
 
 
-class ContradictsHistory(OnTransmissions):
+class ContradictsHistory(TransmissionAttack):
     """E10: a process sends messages that contradict its history.
 
     It hides accepted values in its promises, proposes or decides the wrong value, or replies to requests that were
@@ -141,7 +146,7 @@ class ContradictsHistory(OnTransmissions):
         self.only = self.rng.choice(((Record,), (Accept, Decision)))
         await super().run(value)
 
-    def lie(self, transmission: Transmission[Any, Any]) -> Transmission[Any, Any]:
+    def falsify(self, transmission: Transmission[Any, Any]) -> Transmission[Any, Any]:
         if not isinstance(transmission.body, self.only):
             return transmission
         return msgspec.structs.replace(transmission, body=self.contrary(transmission.body))
@@ -149,31 +154,35 @@ class ContradictsHistory(OnTransmissions):
     def contrary(self, body: Record) -> Record:
         if isinstance(body, Promise):
             hidden = Promise(body.ballot, 0, None)
-            return hidden if body.accepted_ballot else Promise(body.ballot, body.ballot, ANOTHER)
+            return hidden if body.accepted_ballot else Promise(body.ballot, body.ballot, CONFLICTING_VALUE)
         if isinstance(body, Accept | Decision):
-            return msgspec.structs.replace(body, value=ANOTHER)
+            return msgspec.structs.replace(body, value=CONFLICTING_VALUE)
         if isinstance(body, Prepare | Accepted):
             return msgspec.structs.replace(body, ballot=body.ballot + self.process.n)
         if isinstance(body, Refused):
             return Accepted(body.ballot)
         if isinstance(body, SetUp):
-            return SetUp(Preference(ANOTHER, body.preference.evidence))
-        return Decision(ANOTHER)
+            return SetUp(Preference(CONFLICTING_VALUE, body.preference.evidence))
+        return Decision(CONFLICTING_VALUE)
 
 
-class TwoInputs(OnTransmissions):
+class TwoInputs(TransmissionAttack):
     """E11: a process proposes two inputs, either together or one after the other."""
 
     name = "two-inputs"
 
-    def lie(self, transmission: Transmission[Any, Any]) -> Transmission[Any, Any]:
-        value: Any = Preference(ANOTHER, Evidence(None, None)) if prefers(self.protocol) else ANOTHER
+    def falsify(self, transmission: Transmission[Any, Any]) -> Transmission[Any, Any]:
+        value: Any = (
+            Preference(CONFLICTING_VALUE, Evidence(None, None))
+            if inputs_carry_evidence(self.protocol)
+            else CONFLICTING_VALUE
+        )
         if isinstance(transmission.body, SetUp) and self.rng.random() < 0.5:
             Certified.broadcast(self.transmitter.links, Transmission(EVERYBODY, SetUp(value), (Input(value),)))
             return transmission
         if self.rng.random() < 0.5:
-            return self.telling(transmission, (*transmission.history, Input(value)))
-        return self.telling(otherwise(transmission), (Input(value), *transmission.history))
+            return self.with_history(transmission, (*transmission.history, Input(value)))
+        return self.with_history(conflicting_transmission(transmission), (Input(value), *transmission.history))
 
 
 class _Insisting(Transmitter):
@@ -182,31 +191,31 @@ class _Insisting(Transmitter):
     async def run(self, value: Any) -> None:
         with self.process.nursery() as self._timers:
             self.own.propose(value)
-            self._happened(Input(value))
+            self._record_event(Input(value))
             self.lead(self.process.id)
             await self.links.serve()
 
     def lead(self, leader: int) -> None:
         super().lead(self.process.id)
 
-    def _judge(self, peer: Peer) -> bool:
+    def _verify_next(self, peer: Peer) -> bool:
         if peer.waiting and isinstance(peer.waiting[0].body, Accepted | Decision) and peer.id != self.process.id:
             peer.right.append(peer.waiting.popleft())
             return True
-        return super()._judge(peer)
+        return super()._verify_next(peer)
 
 
-class InsistsOnLeading(OnBooks):
+class InsistsOnLeading(BookAttack):
     """A proposer that always considers itself the leader and keeps raising its ballot, but never succeeds.
 
     Validation cannot reject its messages, because a process's claims about Omega's output cannot be verified.
     """
 
     name = "insists-on-leading"
-    over = _Insisting
+    transmitter_class = _Insisting
 
 
-class BringsMuch(OnBooks):
+class BringsMuch(BookAttack):
     """E13: a process proposes a large value, which uses up register space in every process that must repeat it."""
 
     name = "brings-much"
@@ -214,10 +223,12 @@ class BringsMuch(OnBooks):
     def begin(self, facade: Facade, value: Value) -> None:
         backup = backup_of(self.protocol(facade))
         long = "x" * self.rng.choice((200, 1000, 3000, 5000))
-        facade.start(backup.run(Preference(long, Evidence(None, None)) if prefers(self.protocol) else long))
+        facade.start(
+            backup.run(Preference(long, Evidence(None, None)) if inputs_carry_evidence(self.protocol) else long)
+        )
 
 
-ON_TRANSMISSIONS: tuple[type[Behaviour], ...] = (
+TRANSMISSION_ATTACKS: tuple[type[Behaviour], ...] = (
     ClaimsReceipt,
     RewritesHistory,
     ContradictsHistory,

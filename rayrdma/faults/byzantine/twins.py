@@ -6,7 +6,7 @@ from rayrdma.faults.behaviour import Behaviour, Facade
 from rayrdma.model.regions import ENCODE, Record, Value
 from rayrdma.model.waits import Sleep
 
-from .generic import ANOTHER
+from .generic import CONFLICTING_VALUE
 
 
 class _Twin(Facade):
@@ -53,6 +53,6 @@ class Twins(Behaviour):
     name = "twins"
 
     async def run(self, value: Value) -> None:
-        for number, proposed in enumerate((value, ANOTHER)):
+        for number, proposed in enumerate((value, CONFLICTING_VALUE)):
             self.act(_Twin(self, number), proposed)
         await self.go_on()

@@ -13,27 +13,29 @@ from rayrdma.protocols.fab import FaB, Offer, Report, ViewReport
 from rayrdma.protocols.pbft import PBFT, Change, Proposal, ViewChange
 from rayrdma.protocols.views import PROPOSE, VIEW_CHANGE, Ballot, Certificate, Decided, ViewProtocol, Vote
 
-from .generic import ANOTHER, Distorting
+from .generic import CONFLICTING_VALUE, Distorting
 
 
-class _InViews(Distorting):
+class _ViewAttack(Distorting):
     attacks = (PBFT, FaB)
     leads = False  # leadership rotates, so the first leader has no advantage
 
-    def another(self, proposal: Proposal | Offer, **changed: Any) -> Record:
-        """Return a validly signed copy of a leader's proposal with the value `ANOTHER` and the ``changed`` fields."""
-        ballot = Ballot(proposal.proposal.value.view, ANOTHER)
+    def conflicting_proposal(self, proposal: Proposal | Offer, **changed: Any) -> Record:
+        """Return a validly signed copy of a leader's proposal with the value `CONFLICTING_VALUE` and the ``changed``
+        fields.
+        """
+        ballot = Ballot(proposal.proposal.value.view, CONFLICTING_VALUE)
         return msgspec.structs.replace(proposal, proposal=self.process.sign(PROPOSE, ballot), **changed)
 
 
-class TwoProposals(_InViews):
+class TwoProposals(_ViewAttack):
     """A leader that proposes different values to two halves of the processes, and echoes each one's votes back."""
 
     name = "two-proposals"
 
     def outgoing(self, to: int, message: Record) -> Iterable[tuple[int, Record]]:
         if isinstance(message, Proposal | Offer) and to not in self.plan.half(self.process.n):
-            yield to, self.another(message)
+            yield to, self.conflicting_proposal(message)
         elif not isinstance(message, Vote):
             yield to, message
 
@@ -43,7 +45,7 @@ class TwoProposals(_InViews):
             self.process.send(sender, Vote(self.process.sign(message.vote.role, message.vote.value)))
 
 
-class VoteTwice(_InViews):
+class VoteTwice(_ViewAttack):
     """A process that votes for two values in every view and phase, and then repeats its first vote.
 
     As leader, it proposes both values to every process.
@@ -54,13 +56,13 @@ class VoteTwice(_InViews):
     def outgoing(self, to: int, message: Record) -> Iterable[tuple[int, Record]]:
         yield to, message
         if isinstance(message, Vote):
-            for value in (ANOTHER, message.vote.value.value):
+            for value in (CONFLICTING_VALUE, message.vote.value.value):
                 yield to, Vote(self.process.sign(message.vote.role, Ballot(message.vote.value.view, value)))
         elif isinstance(message, Proposal | Offer):
-            yield to, self.another(message)
+            yield to, self.conflicting_proposal(message)
 
 
-class OmitLocks(_InViews):
+class OmitLocks(_ViewAttack):
     """A process that omits its earlier votes from view changes and, as leader, overrides other processes' locks."""
 
     name = "omit-locks"
@@ -73,7 +75,7 @@ class OmitLocks(_InViews):
         elif isinstance(message, Proposal | Offer) and message.proposal.value.view > 0:
             silent = tuple(change for change in message.changes if _claims_nothing(change.value))
             changes = self.rng.choice((message.changes, silent, silent * self.process.n))
-            yield to, self.another(message, changes=changes)
+            yield to, self.conflicting_proposal(message, changes=changes)
         else:
             yield to, message
 
@@ -82,7 +84,7 @@ def _claims_nothing(change: Any) -> bool:
     return (change.lock if isinstance(change, Change) else change.accepted) is None
 
 
-class StaleLock(_InViews):
+class StaleLock(_ViewAttack):
     """A process whose view changes cite votes that were cast in an earlier instance or for another ballot."""
 
     name = "stale-lock"
@@ -96,7 +98,7 @@ class StaleLock(_InViews):
         yield to, message
         if isinstance(message, ViewChange):
             view = message.change.value.view
-            of_votes = Certificate(Ballot(view - 1, ANOTHER), tuple(votes[: self.process.n]))
+            of_votes = Certificate(Ballot(view - 1, CONFLICTING_VALUE), tuple(votes[: self.process.n]))
             for lock in (*certificates[:2], of_votes):
                 yield to, ViewChange(self.process.sign(VIEW_CHANGE, Change(view + 1, lock)))
         elif isinstance(message, ViewReport) and votes:
@@ -104,7 +106,7 @@ class StaleLock(_InViews):
             yield to, ViewReport(self.process.sign(VIEW_CHANGE, report))
 
 
-class ForgedQuorum(_InViews):
+class ForgedQuorum(_ViewAttack):
     """A process that announces decisions with invalid certificates.
 
     A certificate holds the process's own vote, alone, repeated, or relabelled with every process's name.
@@ -115,7 +117,7 @@ class ForgedQuorum(_InViews):
     async def run(self, value: Value) -> None:
         process, protocol = self.process, self.protocol
         assert issubclass(protocol, ViewProtocol)
-        ballot = Ballot(0, ANOTHER)
+        ballot = Ballot(0, CONFLICTING_VALUE)
         own = process.sign(protocol.phases[-1], ballot)
         named = tuple(msgspec.structs.replace(own, signer=signer) for signer in range(process.n))
         for votes in ((own,) * process.n, named, (own,)):

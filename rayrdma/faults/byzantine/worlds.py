@@ -12,12 +12,12 @@ from rayrdma.faults.behaviour import Behaviour, Facade
 from rayrdma.model.process import Process
 from rayrdma.model.regions import Value
 from rayrdma.model.tasks import Completion
-from rayrdma.protocols.broadcast import EVERYTHING, book_of
+from rayrdma.protocols.broadcast import ALL_BOOKS, book_of
 from rayrdma.protocols.robust_backup import RobustBackup
 
-from .generic import ANOTHER
+from .generic import CONFLICTING_VALUE
 
-FIRST_WORLD = 300
+FIRST_WORLD_DELAYS = 300
 """How long the first execution lasts: in delays in the simulator, and in milliseconds on Ray."""
 
 
@@ -46,7 +46,7 @@ class _SeesMembersOnly(Facade):
 
     def read_region(self, memory: int, region: str) -> Completion[Any]:
         read = super().read_region(memory, region)
-        return _Changed(self, read, self._books) if region == EVERYTHING else read
+        return _Changed(self, read, self._books) if region == ALL_BOOKS else read
 
     def _books(self, answer: Any) -> Any:
         if not isinstance(answer, tuple):
@@ -68,10 +68,10 @@ class TwoWorlds(Behaviour):
         process = self.process
         first = Facade(process)
         honest = first.start(self.protocol(first).propose(value))
-        await process.sleep(FIRST_WORLD)
+        await process.sleep(FIRST_WORLD_DELAYS)
         honest.fence()
         for memory in process.memories:
             process.write(memory, book_of(process.id), 0, ())
-        await process.sleep(FIRST_WORLD / 10)  # wait for the colluders to erase their books too
-        self.act(_SeesMembersOnly(self), ANOTHER)
+        await process.sleep(FIRST_WORLD_DELAYS / 10)  # wait for the colluders to erase their books too
+        self.act(_SeesMembersOnly(self), CONFLICTING_VALUE)
         await process.event()

@@ -18,12 +18,12 @@ import msgspec
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.permissions import everyone, exclusive_write_to_caller, exclusive_writer
-from rayrdma.model.regions import ANY_SIZE, Record, Region, Value
+from rayrdma.model.regions import UNLIMITED_BYTES, Record, Region, Value
 
 LOG, NOTES = "log", "notes"
-NAME_BYTES = 128
+CHUNK_FILE_NAME_BYTES = 128
 """The inline size of a chunk's register if chunks may be large: enough for the name of the file that holds one."""
-PUBLISHED, FIRST_HALF, NOTES_EACH = 0, 1, 3
+PUBLISHED_COMMIT_OFFSET, SNAPSHOT_HEADERS_OFFSET, NOTES_PER_PROCESS = 0, 1, 3
 """The layout of a process's registers in `NOTES`: the offset of its published commit index, the offset of the first of
 its two snapshot headers, and the number of registers per process.
 """
@@ -66,7 +66,7 @@ class CommandPart(Record, frozen=True, tag="Part"):
         data: this part's slice of the encoded method name and arguments.
     """
 
-    OVERHEAD: ClassVar[int] = 64  # bytes reserved for the fields other than `data`
+    OVERHEAD_BYTES: ClassVar[int] = 64  # bytes reserved for the fields other than `data`
 
     session: int
     number: int
@@ -152,7 +152,7 @@ class Entry(Record, frozen=True, gc=True, weakref=True):
             the batches.
     """
 
-    OVERHEAD: ClassVar[int] = 96  # bytes of a register reserved for everything except the requests
+    OVERHEAD_BYTES: ClassVar[int] = 96  # bytes of a register reserved for everything except the requests
 
     index: int
     number: int
@@ -175,7 +175,7 @@ class Chunk(Record, frozen=True, gc=True, weakref=True):
     than the header's.
     """
 
-    OVERHEAD: ClassVar[int] = 24  # bytes of a register reserved for everything except `part`
+    OVERHEAD_BYTES: ClassVar[int] = 24  # bytes of a register reserved for everything except `part`
 
     slot: int
     part: bytes
@@ -203,13 +203,13 @@ class LogShape(Record, frozen=True):
     chunk_bytes: int = 4096
     digest_every: int = 1024
     sessions: int = 1024
-    state_bytes: int = ANY_SIZE
+    state_bytes: int = UNLIMITED_BYTES
     batch_bytes: int = 0
     large_bytes: int = 1 << 20
 
     def __post_init__(self) -> None:
         minimums = {
-            "ring": 1, "entry_bytes": 2 * Entry.OVERHEAD, "chunks": 1, "chunk_bytes": 2 * Chunk.OVERHEAD,
+            "ring": 1, "entry_bytes": 2 * Entry.OVERHEAD_BYTES, "chunks": 1, "chunk_bytes": 2 * Chunk.OVERHEAD_BYTES,
             "digest_every": 1, "sessions": 1, "state_bytes": 1,
         }  # fmt: skip
         for name, minimum in minimums.items():
@@ -219,7 +219,7 @@ class LogShape(Record, frozen=True):
     @property
     def snapshot_bytes(self) -> int:
         """The maximum size of a snapshot."""
-        return self.chunks * (self.chunk_bytes - Chunk.OVERHEAD)
+        return self.chunks * (self.chunk_bytes - Chunk.OVERHEAD_BYTES)
 
     @property
     def limit(self) -> int:
@@ -249,15 +249,15 @@ class LogShape(Record, frozen=True):
         notes: Any = int | SnapshotHeader
         return [
             log,
-            Region(NOTES, registers=NOTES_EACH * n, of=notes, permission=everyone(n), register_bytes=32),
+            Region(NOTES, registers=NOTES_PER_PROCESS * n, of=notes, permission=everyone(n), register_bytes=32),
             *(
                 Region(
-                    snapshot_of(process),
+                    snapshot_region(process),
                     registers=2 * self.chunks,
                     of=Chunk,
                     permission=exclusive_writer(process, n),
                     register_bytes=self.chunk_bytes,
-                    short_bytes=NAME_BYTES if self.batch_bytes else 0,
+                    short_bytes=CHUNK_FILE_NAME_BYTES if self.batch_bytes else 0,
                 )
                 for process in range(n)
             ),
@@ -267,6 +267,6 @@ class LogShape(Record, frozen=True):
 read_batch: Callable[[bytes], Batch] = msgspec.msgpack.Decoder(Batch).decode
 
 
-def snapshot_of(process: int) -> str:
+def snapshot_region(process: int) -> str:
     """Return the name of the region that holds a process's snapshots."""
     return f"snapshot {process}"

@@ -16,7 +16,7 @@ from rayrdma.replication.consensus.state import ReplicaState
 
 CHECK_TTL = "check the ttl"
 """A read whose argument is the ttl. It returns 0 if the actor has expired, or else the seconds until the next check."""
-RETRY_SECONDS = 0.1
+TTL_RECHECK_INTERVAL_S = 0.1
 
 
 async def check_ttl(replica: Replica, ttl: float) -> float:
@@ -29,9 +29,9 @@ async def check_ttl(replica: Replica, ttl: float) -> float:
         if (seconds := seconds_to_live(state, ttl)) > 0:
             return seconds
         decided: Event[Any] = replica.process.event()
-        replica.ask(Expire(state.applied), decided.set)
+        replica.submit(Expire(state.applied), decided.set)
         await decided
-    return 0.0 if state.sessions.expired else RETRY_SECONDS
+    return 0.0 if state.sessions.expired else TTL_RECHECK_INTERVAL_S
 
 
 def seconds_to_live(state: ReplicaState, ttl: float) -> float:

@@ -22,7 +22,7 @@ CLASS_VERSION = "version of the class"
 """The built-in read that returns the argument of the last `UPGRADE`, or empty bytes if there has been none."""
 NO_STATE = b"none"
 """The class version of a state machine that has no state yet, and must first restore a snapshot."""
-HUGE = 1 << 24
+HUGE_SNAPSHOT_BYTES = 1 << 24
 """A snapshot above this size in bytes is restored without copying it, and only after the old state has been freed."""
 
 
@@ -55,7 +55,7 @@ class Moment(Record, frozen=True):
         return left + downtime_ns(self.outages, int((until - seconds) * 1e9)) / 1e9
 
 
-NEVER = Moment(0, 0)
+READ_MOMENT = Moment(0, 0)
 """The `Moment` that marks a call as a read, which is not logged and so has no timestamp. Test for it with ``is``."""
 
 Call: TypeAlias = tuple[str, bytes, Moment]
@@ -72,7 +72,7 @@ class StateTooLarge(UsageError):
         )
 
 
-class OtherCode(EnvironmentProblem):
+class CodeUnavailable(EnvironmentProblem):
     """This process cannot load or run the code that the actor needs, so it cannot host a replica."""
 
 

@@ -18,13 +18,22 @@ from rayrdma.model.permissions import exclusive_writer
 from rayrdma.model.quorums import majority
 from rayrdma.model.regions import ENCODE
 from rayrdma.model.tasks import Completion, Event, Signal
-from rayrdma.replication.consensus.entries import LOG, NOTES, NOTES_EACH, PUBLISHED, Batch, Entry, Request, read_batch
-from rayrdma.replication.consensus.reads import Reads
-from rayrdma.replication.consensus.requests import Answer, Requests
+from rayrdma.replication.consensus.entries import (
+    LOG,
+    NOTES,
+    NOTES_PER_PROCESS,
+    PUBLISHED_COMMIT_OFFSET,
+    Batch,
+    Entry,
+    Request,
+    read_batch,
+)
+from rayrdma.replication.consensus.reads import PendingReads
+from rayrdma.replication.consensus.requests import RequestQueue, ResultCallback
 from rayrdma.replication.consensus.sessions import RequestRefused
 from rayrdma.replication.consensus.state import ReplicaState
 
-FIRST_NUMBER = 1
+FIRST_TERM_NUMBER = 1
 """The number of process 0's first term, which is the only term that starts without a takeover."""
 BACKOFF_AFTER_REJECTION_MS = 3.0
 """How long a leader waits before it rejoins a memory that has rejected a write."""
@@ -35,9 +44,9 @@ TERM_POLL_DELAY_MS = 15.0
 FOLLOWER_SNAPSHOT_WAIT_MS = 15.0
 """How long a leader whose ring is filling up waits for a follower's snapshot before it acts itself."""
 
-SMALL = 1 << 17
+CHEAP_SNAPSHOT_BYTES = 1 << 17
 """The state size up to which a leader does not wait for a follower's snapshot, because taking its own is cheap."""
-COPIED = 50_000
+COPY_BYTES_PER_MS = 50_000
 """A lower bound on the speed of copying a state, in bytes per millisecond.
 
 A replica uses it to estimate how long to wait for another replica's snapshot before taking its own. The leader waits
@@ -63,25 +72,26 @@ class MemoryProgress:
 
     Attributes:
         next: the first slot that the memory may lack. It is not updated while the memory is `CURRENT`.
-        right: the slot up to which the memory's entries match the leader's log.
-        whole: the slot at which a rewrite of the entire ring is complete, or 0 if none was needed. Until that slot is
-            written the ring has gaps, so earlier entries must not carry a commit index.
+        match_slot: the slot up to which the memory's entries match the leader's log.
+        ring_complete_slot: the slot at which a rewrite of the entire ring is complete, or 0 if none was needed. Until
+            that slot is written the ring has gaps, so earlier entries must not carry a commit index.
         entries: the ring's contents when the leader joined the memory.
-        idle: while the memory is `CURRENT`, the event that hands its task a write that was not acknowledged at once.
+        pending_write: while the memory is `CURRENT`, the event that hands its task a write that was not acknowledged at
+            once.
         slot: the slot being written. 0 means that the promise is being rewritten to confirm leadership.
         read: the number of the latest read that arrived before the write in flight was sent.
-        confirmed: the number of the latest read that arrived before the last acknowledged write was sent.
+        confirmed_read: the number of the latest read that arrived before the last acknowledged write was sent.
     """
 
     def __init__(self, memory: int, base: int, state: MemoryState) -> None:
         self.memory = memory
         self.state = state
         self.next = base + 1
-        self.right = base
-        self.whole = 0
+        self.match_slot = base
+        self.ring_complete_slot = 0
         self.entries: Sequence[Entry | None] = ()
-        self.idle: Event[Completion[Outcome]]
-        self.slot = self.read = self.confirmed = 0
+        self.pending_write: Event[Completion[Outcome]]
+        self.slot = self.read = self.confirmed_read = 0
 
 
 class Leader:
@@ -92,81 +102,81 @@ class Leader:
         moved: called synchronously when the leader applies a slot that moves the log to other memories.
 
     Attributes:
-        seen: the highest term number that this leader has seen.
+        highest_term_seen: the highest term number that this leader has seen.
         last: the last slot proposed or adopted. All earlier slots are decided.
         commit: the last slot that is decided and applied on this replica.
         tail: the last slot that the leader found in the log when the term began.
-        needs: the slot that this replica must apply before it can lead, if it was too far behind. Otherwise 0.
-        looks: whether the ring is nearly full, so that the leader needs to learn of new snapshots.
+        required_slot: the slot that this replica must apply before it can lead, if it was too far behind. Otherwise 0.
+        needs_snapshot: whether the ring is nearly full, so that the leader needs to learn of new snapshots.
     """
 
     def __init__(
-        self, state: ReplicaState, requests: Requests, number: int, full: Signal, moved: Callable[[], None]
+        self, state: ReplicaState, requests: RequestQueue, number: int, full: Signal, moved: Callable[[], None]
     ) -> None:
         self.state = state
         self.requests = requests
         self.process = process = state.process
         self.ring = state.shape.ring
-        self.number = self.seen = number
+        self.number = self.highest_term_seen = number
         self.memories = state.sessions.memories
         self.majority = majority(len(self.memories.memories))
         self.base = self.last = self.commit = self.tail = self.memories.base
-        self.needs = 0
-        self.over = False
-        self.looks = False
+        self.required_slot = 0
+        self.ended = False
+        self.needs_snapshot = False
         self.prepared: Event[None] = process.event()
         # The first term needs no takeover, because process 0 initially holds the write permission on every memory.
-        first = MemoryState.CATCHING_UP if number == FIRST_NUMBER else MemoryState.JOINING
+        first = MemoryState.CATCHING_UP if number == FIRST_TERM_NUMBER else MemoryState.JOINING
         self.progresses = [MemoryProgress(memory, self.base, first) for memory in self.memories.memories]
-        self.reads = Reads(process, self.majority)
+        self.reads = PendingReads(process, self.majority)
         self._log: dict[int, bytes] = {}
         self._proposed: Batch | None = None  # the batch of slot `last`, if this term proposed it
-        self._found: dict[int, Sequence[Entry | None]] = {}
-        self._idle: dict[int, MemoryProgress] = {}  # the memories that are `CURRENT`, by memory id
-        self._enough = 0  # before this slot, the ring has ample free space and need not be checked
+        self._recovered_entries: dict[int, Sequence[Entry | None]] = {}
+        self._current_memories: dict[int, MemoryProgress] = {}  # the memories that are `CURRENT`, by memory id
+        self._space_check_slot = 0  # before this slot, the ring has ample free space and need not be checked
         self._acked: set[int] = set()  # the memories that have acknowledged slot commit + 1
-        self._full = full
-        self._moved = moved
-        self._resting = process.signal()  # signalled when nothing is left to propose
-        self._began = 0  # the causal depth, in delays, at which the slot in flight or the term began
+        self._ring_nearly_full = full
+        self._on_moved = moved
+        self._became_idle = process.signal()  # signalled when nothing is left to propose
+        self._start_depth = 0  # the causal depth, in delays, at which the slot in flight or the term began
 
     async def run(self) -> None:
         """Lead until the term ends, for example because another process has taken over."""
         with self.process.nursery() as self._nursery:
-            if self.number == FIRST_NUMBER:  # process 0 starts with the permissions and an empty log
+            if self.number == FIRST_TERM_NUMBER:  # process 0 starts with the permissions and an empty log
                 self.state.clock.end_wait()
                 self.prepared.set(None)
-            self._nursery.start(self.publish())
-            self._nursery.start(self.make_room())
+            self._nursery.start(self.publish_commit_index())
+            self._nursery.start(self.snapshot_when_full())
             for progress in self.progresses:
-                self._nursery.start(self.keep(progress))
-                self._nursery.start(self.doubt(progress.memory))
+                self._nursery.start(self.replicate_to(progress))
+                self._nursery.start(self.poll_for_higher_term(progress.memory))
             await self._nursery.first(1)
         # All tasks of this term are now fenced and cannot send another operation (L1: one writer per memory).
 
-    def give_up(self) -> None:
+    def step_down(self) -> None:
         """End the term: cancel its tasks and fail its pending reads."""
-        self.over = True
+        self.ended = True
         self._nursery.cancel()
-        self.reads.dismiss()
+        self.reads.fail_all()
 
-    async def keep(self, progress: MemoryProgress) -> None:
+    async def replicate_to(self, progress: MemoryProgress) -> None:
         """Replicate the log to one memory: join it, write the slots that it lacks, and rejoin after a rejection."""
         while True:
             if progress.state is MemoryState.JOINING and not await self.join(progress):
-                return self.give_up()
+                return self.step_down()
             progress.state = MemoryState.CATCHING_UP
             while await self.write_next(progress):
-                if self.over:
+                if self.ended:
                     return None
                 self.propose()
             progress.state = MemoryState.REFUSED  # replication to the other memories continues
             await self.process.sleep(BACKOFF_AFTER_REJECTION_MS)
             if self.process.leader() != self.process.id:
-                return self.give_up()
+                return self.step_down()
             progress.state = MemoryState.JOINING  # resuming without a new join could leave gaps on the memory (L5)
 
-    async def doubt(self, memory: int) -> None:
+    async def poll_for_higher_term(self, memory: int) -> None:
         """Poll a memory for a higher term, and step down if there is one. An idle leader never sees a rejected write.
 
         The newer leader may have moved the log to other memories, and crashed before announcing them.
@@ -176,10 +186,10 @@ class Leader:
             await watch.changed()
             await process.sleep(TERM_POLL_DELAY_MS)
             while self.last > self.commit or not self.prepared.done:
-                await self._resting.next()
+                await self._became_idle.next()
             promises = await process.read_range(memory, LOG, 0, process.n)
             if any(promise is not None and promise > self.number for promise in promises):
-                return self.give_up()
+                return self.step_down()
 
     async def join(self, progress: MemoryProgress) -> bool:
         """Take over one memory, and find the first slot to write there. Return False if this term must end.
@@ -190,7 +200,7 @@ class Leader:
         # a: Take the exclusive write permission, and wait until the previous writer has lost it (L1).
         await process.change_permission(memory, LOG, exclusive_writer(process.id, process.n))
         if not self.prepared.done:
-            self._began = process.current.depth - OPERATION_DELAYS
+            self._start_depth = process.current.depth - OPERATION_DELAYS
         # b: Write the promise. Stop if it is rejected, because a lower term would then not see it in its step d.
         if await process.write(memory, LOG, process.id, self.number) is NAK:
             return False
@@ -199,18 +209,18 @@ class Leader:
         progress.entries = found[process.n :]
         promises = [promise for promise in found[: process.n] if promise is not None]
         entries = [entry for entry in progress.entries if entry is not None]
-        self.seen = max(self.seen, *promises, *(entry.number for entry in entries))
+        self.highest_term_seen = max(self.highest_term_seen, *promises, *(entry.number for entry in entries))
         # d: Step down if the memory has seen a higher term.
-        if self.seen > self.number:
+        if self.highest_term_seen > self.number:
             return False
         if not self.prepared.done:
-            self._found[memory] = progress.entries
-            if len(self._found) == self.majority and not self.adopt():
+            self._recovered_entries[memory] = progress.entries
+            if len(self._recovered_entries) == self.majority and not self.adopt():
                 return False
             await self.prepared
         # The memory's entries are decided up to its own highest commit index (L5). Rewrite all later slots.
         progress.next = max(self.base, min(self.commit, max((entry.commit for entry in entries), default=0))) + 1
-        progress.right, progress.whole = progress.next - 1, 0
+        progress.match_slot, progress.ring_complete_slot = progress.next - 1, 0
         return True
 
     def adopt(self) -> bool:
@@ -219,10 +229,10 @@ class Leader:
         Recovery must not use what this replica has applied. It may have applied slots of a newer leader in the
         meantime, while the entries that it read earlier still show an undecided batch for them.
         """
-        found = [entry for entries in self._found.values() for entry in entries if entry is not None]
+        found = [entry for entries in self._recovered_entries.values() for entry in entries if entry is not None]
         last = max((entry.index for entry in found), default=self.base)
         if self.state.applied < last - self.ring:
-            self.needs = last - self.ring
+            self.required_slot = last - self.ring
             return False
         if self.state.applied > last:  # this replica has applied a slot from a newer leader
             return False
@@ -232,7 +242,7 @@ class Leader:
         # At most the last slot is undecided (L4). This term decides it by rewriting it with its own number.
         self.last = self.tail = last
         self.advance(max((entry.commit for entry in found), default=self.base))
-        if self.over:
+        if self.ended:
             return False
         self.state.clock.end_wait()
         self.prepared.set(None)
@@ -244,73 +254,79 @@ class Leader:
         slot = progress.next
         if slot <= self.last:
             if slot <= self.last - self.ring:  # the memory is more than a ring behind, so rewrite the whole ring
-                slot = progress.next = self.last - self.ring + 1  # write no commit index before slot `whole`
-                progress.whole = self.last
+                slot = progress.next = (
+                    self.last - self.ring + 1
+                )  # write no commit index before slot `ring_complete_slot`
+                progress.ring_complete_slot = self.last
             there = progress.entries[slot % self.ring] if progress.entries else None
             if there is not None and there.index > slot:  # a snapshot covers this slot: keep the newer entry
                 progress.next += 1
                 return True
             write = self.write_missing(progress, slot)
-        elif self.reads.waiting and progress.confirmed < self.reads.asked:
-            progress.slot, progress.read = 0, self.reads.asked
+        elif self.reads.waiting and progress.confirmed_read < self.reads.latest_number:
+            progress.slot, progress.read = 0, self.reads.latest_number
             write = self.process.write(progress.memory, LOG, self.process.id, self.number)
-        else:  # the memory is up to date, so `write_on` writes to it until a write is not acknowledged at once
+        else:  # the memory is up to date, so `write_to_current` writes to it until a write is not acknowledged at once
             progress.state = MemoryState.CURRENT
-            progress.idle = self.process.event()
-            self._idle[progress.memory] = progress
-            write = await progress.idle
+            progress.pending_write = self.process.event()
+            self._current_memories[progress.memory] = progress
+            write = await progress.pending_write
         if await write is not ACK:
             return False
         if progress.slot:
             progress.next = progress.slot + 1
-            if progress.slot >= progress.whole:
-                progress.right = progress.slot
-        self.acked({progress.memory: progress}, progress.slot, progress.read, write.depth)
+            if progress.slot >= progress.ring_complete_slot:
+                progress.match_slot = progress.slot
+        self.record_acks({progress.memory: progress}, progress.slot, progress.read, write.depth)
         return True
 
     def write_missing(self, progress: MemoryProgress, slot: int) -> Completion[Outcome]:
         """Write the slots from ``slot`` to the last one in a single operation, stopping where the ring wraps around."""
         end = min(self.last, slot + self.ring - 1 - slot % self.ring)
-        progress.slot, progress.read = end, self.reads.asked
+        progress.slot, progress.read = end, self.reads.latest_number
         entries = [  # a commit index may only cover slots that are decided and already on this memory (L4, L5, L6)
-            Entry(each, self.number, min(self.commit, each) if each >= progress.whole else 0, self._log[each])
+            Entry(
+                each, self.number, min(self.commit, each) if each >= progress.ring_complete_slot else 0, self._log[each]
+            )
             for each in range(slot, end + 1)
         ]
         return self.process.write_range(progress.memory, LOG, self.state.shape.register(slot, self.process.n), entries)
 
-    def write_on(self, register: int, value: int | Entry, slot: int = 0) -> bool:
+    def write_to_current(self, register: int, value: int | Entry, slot: int = 0) -> bool:
         """Write to all up-to-date memories in one call. Return whether a majority acknowledged immediately.
 
         The value is either the entry of a new slot or, with ``slot`` 0, the promise. Rewriting the promise confirms
         that this process still has the write permission. Memories that are behind are written by their own tasks.
         """
-        writes = self.process.write_all(self._idle, LOG, register, value)
+        writes = self.process.write_all(self._current_memories, LOG, register, value)
         if writes:
-            self.hand_over(writes, slot)
-        by_majority = len(self._idle) >= self.majority
+            self.hand_off_writes(writes, slot)
+        by_majority = len(self._current_memories) >= self.majority
         if by_majority and self.commit >= (self.tail if slot else self.last) and not self.reads.waiting:
             if slot:
                 self.advance(slot, OPERATION_DELAYS)
-        elif self._idle:
-            self.acked(self._idle, slot, self.reads.asked, self._began + OPERATION_DELAYS)
+        elif self._current_memories:
+            self.record_acks(
+                self._current_memories, slot, self.reads.latest_number, self._start_depth + OPERATION_DELAYS
+            )
         return by_majority
 
-    def hand_over(self, writes: Sequence[Completion[Outcome]], slot: int) -> None:
+    def hand_off_writes(self, writes: Sequence[Completion[Outcome]], slot: int) -> None:
         """Hand each write that was not acknowledged immediately to its memory's task, which waits for the outcome."""
-        pairs, self._idle = tuple(zip(self._idle.values(), writes, strict=True)), {}
+        pairs, self._current_memories = tuple(zip(self._current_memories.values(), writes, strict=True)), {}
         task = self.process.current
         for progress, write in pairs:
             if write.done and write.value is ACK:
-                self._idle[progress.memory] = progress
+                self._current_memories[progress.memory] = progress
                 task.depth = max(task.depth, write.depth)  # count the write's delays as if it had been awaited
             else:
-                progress.slot, progress.read = slot, self.reads.asked
-                progress.right = slot - 1 if slot else self.last
-                progress.next = progress.right + 1
+                progress.slot, progress.read = slot, self.reads.latest_number
+                progress.match_slot = slot - 1 if slot else self.last
+                progress.next = progress.match_slot + 1
                 progress.state = MemoryState.CATCHING_UP
-                progress.idle.set(write)
+                progress.pending_write.set(write)
 
-    def acked(self, memories: Mapping[int, MemoryProgress], slot: int, read: int, depth: int) -> None:
+    def record_acks(self, memories: Mapping[int, MemoryProgress], slot: int, read: int, depth: int) -> None:
         """Record that these memories acknowledged a write, which proves that no other process had taken them over.
 
         Commit the slot and complete pending reads if they now have a majority.
@@ -323,12 +339,12 @@ class Leader:
         if slot == self.commit + 1:
             self._acked.update(memories)
             if len(self._acked) >= self.majority:
-                self.advance(slot, depth - self._began)
+                self.advance(slot, depth - self._start_depth)
         if self.reads.waiting or not slot:
             for progress in memories.values():
-                progress.confirmed = read
+                progress.confirmed_read = read
             if self.reads.waiting and self.commit >= self.tail:
-                self.reads.answer([progress.confirmed for progress in self.progresses], self.commit)
+                self.reads.complete_confirmed([progress.confirmed_read for progress in self.progresses], self.commit)
 
     def advance(self, commit: int, depth: int = 0) -> None:
         """Apply all slots up to ``commit`` and deliver their results. The caller must know that they are decided."""
@@ -345,80 +361,80 @@ class Leader:
                 state.apply(slot, read_batch(self._log[slot]), self._log[slot], depth)
             if state.sessions.memories is not self.memories:
                 self.commit = slot
-                return self._moved()
+                return self._on_moved()
         self.commit = commit  # set last, because a callback above may submit a request and so re-enter `propose`
         self._acked.clear()
 
     def propose(self) -> None:
         """Propose the queued requests. Only one slot is in flight, and requests that arrive meanwhile are batched."""
-        while self.last == self.commit and self.prepared.done and not self.over:
+        while self.last == self.commit and self.prepared.done and not self.ended:
             if not self.requests.waiting:
-                return self._resting.happens()
-            if self.last >= self._enough and not self.has_room():
+                return self._became_idle.happens()
+            if self.last >= self._space_check_slot and not self.has_free_slot():
                 return self.state.clock.begin_wait()
-            state_has_capacity = self.state.has_room(self.requests.next_bytes)
+            state_has_capacity = self.state.can_grow_by(self.requests.next_batch_bytes)
             batch = self.state.stamp(
-                self.last + 1, self.requests.take() if state_has_capacity else self.requests.take(1)
+                self.last + 1, self.requests.take_batch() if state_has_capacity else self.requests.take_batch(1)
             )
-            self.begin(batch, ENCODE(batch))
+            self.begin_slot(batch, ENCODE(batch))
 
-    def at_once(self, request: Request, answer: Answer) -> bool:
+    def try_propose_now(self, request: Request, answer: ResultCallback) -> bool:
         """Propose one request without queueing it. The caller must ensure that the queue is empty.
 
         Return False if this fast path does not apply, for example because a slot is in flight or the request is too
         large. The caller must then queue the request.
         """
-        if self.last != self.commit or self.last >= self._enough or self.over or not self.prepared.done:
+        if self.last != self.commit or self.last >= self._space_check_slot or self.ended or not self.prepared.done:
             return False
-        if not self.state.has_room(self.requests.room):
+        if not self.state.can_grow_by(self.requests.batch_capacity_bytes):
             return False
         batch = self.state.stamp(self.last + 1, (request,))
         data = ENCODE(batch)
-        if len(data) > self.requests.room:
+        if len(data) > self.requests.batch_capacity_bytes:
             self.state.clock.withdraw(batch.outage_ns or 0)
             return False
         self.requests.proposed = [answer]
-        self.begin(batch, data)
+        self.begin_slot(batch, data)
         return True
 
-    def begin(self, batch: Batch, data: bytes) -> None:
+    def begin_slot(self, batch: Batch, data: bytes) -> None:
         """Start writing ``batch`` to the next slot. ``data`` is the encoded batch."""
         slot = self.last = self.last + 1
         self._proposed = batch
         self._log[slot] = data
-        self._began = self.process.current.depth
-        self.write_on(self.process.n + slot % self.ring, Entry(slot, self.number, self.commit, data), slot)
+        self._start_depth = self.process.current.depth
+        self.write_to_current(self.process.n + slot % self.ring, Entry(slot, self.number, self.commit, data), slot)
         self._log.pop(slot - self.ring, None)
 
-    def has_room(self) -> bool:
+    def has_free_slot(self) -> bool:
         """Return whether the next slot may be written: a snapshot must cover the slot that it overwrites (L7)."""
         covered = max(self.base, self.state.snapshots.covered(self.memories.memories))  # this set has no slot <= base
-        self._enough = covered + self.ring - self.ring // 4
-        self.looks = self.last >= self._enough
-        if self.looks:
-            self._full.happens()
+        self._space_check_slot = covered + self.ring - self.ring // 4
+        self.needs_snapshot = self.last >= self._space_check_slot
+        if self.needs_snapshot:
+            self._ring_nearly_full.happens()
         if self.last < covered + self.ring:
             return True
-        if self.state.stuck:  # no snapshot can be taken, so the ring stays full
-            self.requests.dismiss(RequestRefused(self.state.stuck))
+        if self.state.snapshot_error:  # no snapshot can be taken, so the ring stays full
+            self.requests.reject_all(RequestRefused(self.state.snapshot_error))
         return False
 
-    async def make_room(self) -> None:
+    async def snapshot_when_full(self) -> None:
         """Take a snapshot when the ring is nearly full and no follower has taken one. There may be no live follower."""
         while True:
-            await self._full.next()
-            if (size := self.state.sessions.size) > SMALL:
+            await self._ring_nearly_full.next()
+            if (size := self.state.sessions.size) > CHEAP_SNAPSHOT_BYTES:
                 await self.process.sleep(FOLLOWER_SNAPSHOT_WAIT_MS)
-                if self.looks and not self.state.add_to_snapshot():
-                    await self.process.sleep(size / COPIED)
-            if self.looks and self.state.snapshots.slot < self.commit:
+                if self.needs_snapshot and not self.state.add_to_snapshot():
+                    await self.process.sleep(size / COPY_BYTES_PER_MS)
+            if self.needs_snapshot and self.state.snapshots.slot < self.commit:
                 self.state.take_snapshot(leads=True)
 
-    def complete(self, slot: int) -> list[int]:
+    def up_to_date_memories(self, slot: int) -> list[int]:
         """Return the memories that hold the whole log up to ``slot``, or none unless ``slot`` is the commit index."""
         if self.commit != slot:
             return []
-        up_to_date = (one for one in self.progresses if one.state is MemoryState.CURRENT or one.right == slot)
+        up_to_date = (one for one in self.progresses if one.state is MemoryState.CURRENT or one.match_slot == slot)
         return [progress.memory for progress in up_to_date]
 
     async def read(self) -> bool:
@@ -427,23 +443,25 @@ class Leader:
         The state must reflect every result that any client has received. That includes the slot in flight, because a
         follower may learn that it is decided before the leader does.
         """
-        self.reads.asked += 1
-        if self.prepared.done and self.write_on(self.process.id, self.number) and self.commit == self.last:
+        self.reads.latest_number += 1
+        if self.prepared.done and self.write_to_current(self.process.id, self.number) and self.commit == self.last:
             return True
-        return await self.reads.answered(self.last)
+        return await self.reads.enqueue(self.last)
 
-    async def publish(self) -> None:
+    async def publish_commit_index(self) -> None:
         """Publish the commit index on each memory when the log is idle and no new entry carries it to followers."""
         process = self.process
         published: dict[int, tuple[int, Completion[Outcome]]] = {}
         while True:
-            await self._resting.next()
+            await self._became_idle.next()
             await process.sleep(IDLE_COMMIT_DELAY_MS)
             if self.last > self.commit:
                 continue
             for progress in self.progresses:
-                commit = self.commit if progress.state is MemoryState.CURRENT else min(self.commit, progress.right)
+                commit = self.commit if progress.state is MemoryState.CURRENT else min(self.commit, progress.match_slot)
                 previous = published.get(progress.memory)
                 if commit > 0 and (previous is None or (previous[1].done and commit > previous[0])):
-                    write = process.write(progress.memory, NOTES, NOTES_EACH * process.id + PUBLISHED, commit)
+                    write = process.write(
+                        progress.memory, NOTES, NOTES_PER_PROCESS * process.id + PUBLISHED_COMMIT_OFFSET, commit
+                    )
                     published[progress.memory] = commit, write

@@ -36,14 +36,14 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from typing import Any
 
-from rayrdma.model.process import LIFE, Process
-from rayrdma.model.regions import ANY_SIZE
+from rayrdma.model.process import COUNTS_PER_INCARNATION, Process
+from rayrdma.model.regions import UNLIMITED_BYTES
 from rayrdma.replication.consensus.entries import (
     FIRST_LEADER,
     LOG,
     NOTES,
-    NOTES_EACH,
-    PUBLISHED,
+    NOTES_PER_PROCESS,
+    PUBLISHED_COMMIT_OFFSET,
     Command,
     Configure,
     Expire,
@@ -53,13 +53,13 @@ from rayrdma.replication.consensus.entries import (
     read_batch,
 )
 from rayrdma.replication.consensus.interface import StateMachine
-from rayrdma.replication.consensus.leader import COPIED, FIRST_NUMBER, Leader
+from rayrdma.replication.consensus.leader import COPY_BYTES_PER_MS, FIRST_TERM_NUMBER, Leader
 from rayrdma.replication.consensus.log_clock import LogClock
-from rayrdma.replication.consensus.reads import next_entry
-from rayrdma.replication.consensus.requests import Answer, Requests
+from rayrdma.replication.consensus.reads import read_slot_from_majority
+from rayrdma.replication.consensus.requests import RequestQueue, ResultCallback
 from rayrdma.replication.consensus.sessions import AskAgain, Sessions
 from rayrdma.replication.consensus.snapshots import Snapshots
-from rayrdma.replication.consensus.state import NOT_KEPT, Diverged, ReplicaState, SessionsFactory
+from rayrdma.replication.consensus.state import NOT_KEPT, DivergenceCallback, ReplicaState, SessionsFactory
 
 
 class Replica:
@@ -69,7 +69,7 @@ class Replica:
         memories: the log's first set of memories, or any later set that has been announced.
         clock: measures log time and outages. A function that returns nanoseconds serves as a clock that never jumps.
         tell: called to announce a new set of memories once all older sets may be released. The caller must eventually
-            pass the set to `hear` on the other replicas, or they may wait forever for released memories.
+            pass the set to `learn_memories` on the other replicas, or they may wait forever for released memories.
         from_snapshot: whether the state machine has no state yet, and must first install a snapshot.
         life: the incarnation number. It is 0 at first. A process that returns without its state must pass a number
             higher than any process has used.
@@ -78,8 +78,8 @@ class Replica:
         new_sessions: creates the sessions that wrap the state machine. A pool needs its own subclass.
 
     Attributes:
-        seen: the highest term number that this replica has seen or used.
-        told: the newest set of memories that has been announced to this replica.
+        highest_term_seen: the highest term number that this replica has seen or used.
+        announced_memories: the newest set of memories that has been announced to this replica.
         leader: the current term, or None if this replica is a follower.
     """
 
@@ -90,10 +90,10 @@ class Replica:
         shape: LogShape,
         memories: MemorySet,
         clock: LogClock | Callable[[], int],
-        diverged: Diverged,
+        diverged: DivergenceCallback,
         tell: Callable[[MemorySet], None],
         life: int = 0,
-        room: Callable[[int], int] = lambda size: ANY_SIZE,
+        room: Callable[[int], int] = lambda size: UNLIMITED_BYTES,
         from_snapshot: bool = False,
         new_sessions: SessionsFactory = Sessions,
     ) -> None:
@@ -106,77 +106,85 @@ class Replica:
             first = MemorySet(-1, ())
         clock = clock if isinstance(clock, LogClock) else LogClock(clock, clock)
         self.state = ReplicaState(process, machine, self.snapshots, shape, clock, diverged, first, room, new_sessions)
-        self.requests = Requests(shape, self.state.sessions.growth)
-        self.seen = life * LIFE
-        self.told = memories
-        self._tell = tell
-        self._left: Sequence[int] = ()
+        self.requests = RequestQueue(shape, self.state.sessions.estimate_growth)
+        self.highest_term_seen = life * COUNTS_PER_INCARNATION
+        self.announced_memories = memories
+        self._announce = tell
+        self._previous_memories: Sequence[int] = ()
         self.leader: Leader | None = None
-        self._heard = process.signal()  # signalled when a newer set of memories is announced
-        self._due = process.signal()  # signalled when a snapshot of a large state is due
+        self._memories_announced = process.signal()  # signalled when a newer set of memories is announced
+        self._snapshot_due = process.signal()  # signalled when a snapshot of a large state is due
         # Resumes polling the memories: the leader needs snapshots, or its term has ended.
-        self._looks = process.signal()
+        self._resume_polling = process.signal()
 
     async def run(self) -> None:
         """Follow the log, and lead when nominated, on each successive set of memories. Never returns."""
         while True:
             memories = self.state.sessions.memories
-            self.snapshots.begin(memories.memories)
-            with self.process.nursery() as self._here:
+            self.snapshots.switch_memories(memories.memories)
+            with self.process.nursery() as self._memory_set_tasks:
                 if memories.memories:
-                    self._here.start(self.lead())  # started first, so that the first leader skips polling
+                    self._memory_set_tasks.start(self.lead())  # started first, so that the first leader skips polling
                 for memory in memories.memories:
-                    self._here.start(self.follow(memory))
-                    self._here.start(self.snapshots.write(memory, memories.base))
-                self._here.start(self.copy())
-                self._here.start(self.look_up())
-                await self._here.first(1)
-            for memory in self._left:  # the old memories get no further entry, so publish their final commit index
+                    self._memory_set_tasks.start(self.follow(memory))
+                    self._memory_set_tasks.start(self.snapshots.write(memory, memories.base))
+                self._memory_set_tasks.start(self.snapshot_large_state())
+                self._memory_set_tasks.start(self.follow_announcements())
+                await self._memory_set_tasks.first(1)
+            for (
+                memory
+            ) in self._previous_memories:  # the old memories get no further entry, so publish their final commit index
                 self.process.write(
-                    memory, NOTES, NOTES_EACH * self.process.id + PUBLISHED, self.state.sessions.memories.base
+                    memory,
+                    NOTES,
+                    NOTES_PER_PROCESS * self.process.id + PUBLISHED_COMMIT_OFFSET,
+                    self.state.sessions.memories.base,
                 )
-            self._left = ()
+            self._previous_memories = ()
 
     async def lead(self) -> None:
         """Start a term whenever Omega nominates this process and no term is running."""
         while True:
             await self.process.elected()
-            first = self.process.id == FIRST_LEADER and self.seen == self.state.applied == self.told.base == 0
-            number = FIRST_NUMBER if first else self.next_number()
-            self.leader = leader = Leader(self.state, self.requests, number, self._looks, self._move)
+            first = (
+                self.process.id == FIRST_LEADER
+                and self.highest_term_seen == self.state.applied == self.announced_memories.base == 0
+            )
+            number = FIRST_TERM_NUMBER if first else self.next_term_number()
+            self.leader = leader = Leader(self.state, self.requests, number, self._resume_polling, self._leave_memories)
             self.state.begin_term()
             with self.process.nursery() as term:
                 term.start(leader.run())
-                term.start(self.settle(leader))
+                term.start(self.establish_memories(leader))
                 await term.first(1)
             self._end_term(leader)
-            while self.state.applied < leader.needs:
+            while self.state.applied < leader.required_slot:
                 await self.state.advanced.next()
 
-    async def settle(self, leader: Leader) -> None:
+    async def establish_memories(self, leader: Leader) -> None:
         """Write a snapshot to a new set of memories, then announce the set so that older ones can be released (L8)."""
         await leader.prepared
         memories = leader.memories
-        if self.told.base < memories.base:
+        if self.announced_memories.base < memories.base:
             self.state.take_snapshot(leads=True)
             while self.snapshots.covered(memories.memories) < memories.base:
                 await self.snapshots.changed.next()
-            self.hear(memories)
-            self._tell(memories)
+            self.learn_memories(memories)
+            self._announce(memories)
         await self.process.event()  # block forever, because returning would end the term
 
     def _end_term(self, leader: Leader) -> None:
         self.leader = None
-        self.seen = leader.seen
-        self._looks.happens()
-        self.requests.dismiss(AskAgain())  # the outcome of pending requests is unknown, so clients must retry
+        self.highest_term_seen = leader.highest_term_seen
+        self._resume_polling.happens()
+        self.requests.reject_all(AskAgain())  # the outcome of pending requests is unknown, so clients must retry
 
-    def next_number(self) -> int:
+    def next_term_number(self) -> int:
         """Return a term number that only this process can use, higher than any that it has seen or used."""
         n = self.process.n
-        return (self.seen // n + 1) * n + self.process.id + 1
+        return (self.highest_term_seen // n + 1) * n + self.process.id + 1
 
-    def ask(self, request: Open | Command | Configure | Expire, answer: Answer, more: bool = False) -> None:
+    def submit(self, request: Open | Command | Configure | Expire, answer: ResultCallback, more: bool = False) -> None:
         """Submit a request. ``answer`` is called once: with the result when the request is applied, or with a
         rejection.
 
@@ -188,7 +196,7 @@ class Replica:
         leader = self.leader
         if leader is None:
             return answer(AskAgain())
-        if more or self.requests.waiting or not leader.at_once(request, answer):
+        if more or self.requests.waiting or not leader.try_propose_now(request, answer):
             self.requests.add(request, answer)
         if not more:
             leader.propose()
@@ -214,7 +222,7 @@ class Replica:
             return leads
         while not enough():
             memories, slot = self.state.sessions.memories, self.state.applied + 1
-            highest, entry = await next_entry(self.process, self.shape, memories.memories, slot)
+            highest, entry = await read_slot_from_majority(self.process, self.shape, memories.memories, slot)
             if highest < slot:
                 if self.state.sessions.memories is memories:  # otherwise the log has moved: read the new memories
                     return True
@@ -235,23 +243,25 @@ class Replica:
         watch = process.watch(memory)
         while True:
             await watch.changed()
-            while self.leader is not None and not self.leader.looks:
-                await self._looks.next()
+            while self.leader is not None and not self.leader.needs_snapshot:
+                await self._resume_polling.next()
             slot = self.state.applied + 1
             notes = await process.read_region(memory, NOTES)
             after = await process.read(memory, LOG, place(slot + 1, process.n))
-            self.snapshots.look(memory, notes)
+            self.snapshots.observe_headers(memory, notes)
             if self.leader is not None:
                 self.leader.propose()
                 continue
-            commit = max((note for note in notes[PUBLISHED::NOTES_EACH] if note is not None), default=0)
+            commit = max(
+                (note for note in notes[PUBLISHED_COMMIT_OFFSET::NOTES_PER_PROCESS] if note is not None), default=0
+            )
             commit = max(commit, after.commit if after is not None else 0)
             while slot <= commit:
                 # The entry must be read from the same memory as the commit index, and after it (L6).
                 entry = await process.read(memory, LOG, place(slot, process.n))
                 if entry.index > slot:  # the ring has wrapped and overwritten this slot
                     await self.install(memory, notes)
-                    await self.overtake(slot)
+                    await self.catch_up_to(slot)
                     break
                 if slot == self.state.applied + 1:  # otherwise another memory's task has already applied it
                     self.apply(slot, entry.batch)
@@ -262,24 +272,24 @@ class Replica:
         memories = self.state.sessions.memories
         self.state.apply(slot, read_batch(batch), batch)
         if self.state.sessions.memories is not memories:
-            self._move()
+            self._leave_memories()
         if slot >= self.snapshots.slot + self.shape.ring // 2:
             if self.state.sessions.size < self.shape.large_bytes:
                 self.state.take_snapshot(leads=False)
             else:
-                self._due.happens()
+                self._snapshot_due.happens()
 
-    async def copy(self) -> None:
+    async def snapshot_large_state(self) -> None:
         """Take snapshots of a large state unless another follower does.
 
         The follower that took the previous snapshot starts at once, and the others wait for it first.
         """
         while True:
-            await self._due.next()
+            await self._snapshot_due.next()
             if self.state.sessions.calls is not None:
-                self.state.remember(NOT_KEPT)
+                self.state.set_divergence_baseline(NOT_KEPT)
             if self.lacks_snapshot and self.snapshots.taker not in (self.process.id, self.process.leader()):
-                await self.process.sleep((4 + self.process.id % 4) / 8 * self.state.sessions.size / COPIED)
+                await self.process.sleep((4 + self.process.id % 4) / 8 * self.state.sessions.size / COPY_BYTES_PER_MS)
             if self.lacks_snapshot and self.leader is None:
                 self.state.take_snapshot(leads=False)
 
@@ -289,7 +299,7 @@ class Replica:
         covered = self.snapshots.covered(self.state.sessions.memories.memories)
         return self.state.applied >= covered + self.shape.ring // 2
 
-    async def overtake(self, slot: int) -> None:
+    async def catch_up_to(self, slot: int) -> None:
         """Catch up to a slot that has been overwritten, by searching all memories for a snapshot.
 
         A majority has a snapshot that covers the slot (L7), but the memory that showed the overwrite may not.
@@ -308,36 +318,36 @@ class Replica:
             memories = self.state.sessions.memories
             self.state.install(found)
             if self.state.sessions.memories != memories:
-                self._move()
+                self._leave_memories()
             elif self.leader is not None:
-                self.leader.give_up()
+                self.leader.step_down()
 
-    def _move(self) -> None:
+    def _leave_memories(self) -> None:
         """Leave a set of memories that has decided its last slot.
 
         This must happen without yielding, because a leader on the new set may respond to clients from now on.
         """
         if (leader := self.leader) is not None:
-            self._left = leader.complete(self.state.sessions.memories.base)
-            leader.give_up()
+            self._previous_memories = leader.up_to_date_memories(self.state.sessions.memories.base)
+            leader.step_down()
             self._end_term(leader)
-        self._here.cancel()
+        self._memory_set_tasks.cancel()
 
-    def hear(self, memories: MemorySet) -> None:
+    def learn_memories(self, memories: MemorySet) -> None:
         """Record the announcement of a set of memories. All older sets may already have been released."""
-        if memories.base > self.told.base:
-            self.told = memories
-            self._heard.happens()
+        if memories.base > self.announced_memories.base:
+            self.announced_memories = memories
+            self._memories_announced.happens()
 
-    async def look_up(self) -> None:
+    async def follow_announcements(self) -> None:
         """Fetch a snapshot from a newly announced set of memories, in case this replica cannot reach it via the log."""
         while True:
-            while self.told.base <= self.state.sessions.memories.base:
-                await self._heard.next()
+            while self.announced_memories.base <= self.state.sessions.memories.base:
+                await self._memories_announced.next()
             with self.process.nursery() as nursery:
-                for memory in self.told.memories:
+                for memory in self.announced_memories.memories:
                     nursery.start(self.find_snapshot(memory))
-                await self._heard.next()
+                await self._memories_announced.next()
 
     async def find_snapshot(self, memory: int) -> None:
         """Watch a memory, and install each snapshot that is ahead of the local state. Runs until cancelled."""

@@ -21,7 +21,7 @@ SAMPLE_INTERVAL_NS = 50_000_000
 """How often a busy replica reads the wall clock and checks for an outage."""
 MAX_DELAY_NS = 400_000_000
 """The longest gap between two ticks, or wait for a quorum or for storage, that still counts as service."""
-MAX_HEARING_DELAY_NS = 10 * SECOND_NS
+MAX_FOLLOWER_LAG_NS = 10 * SECOND_NS
 """How late a follower on a busy node may learn of a batch. A larger, persistent lag means that its clock is ahead."""
 MAX_UNNOTICED_OUTAGE_NS = 60 * SECOND_NS
 """How long an actor is assumed to have been unavailable before a replica noticed that the leader or quorum was lost."""
@@ -102,7 +102,7 @@ class LogClock:
         """Record that the batch of the last `stamp` has been applied."""
         self._waiting_since, self._service = None, 0
 
-    def hear(self, time: int) -> None:
+    def observe_leader_time(self, time: int) -> None:
         """Record that a batch or a snapshot of another leader has been applied."""
         if (now := self.elapsed()) >= self._next_sample:
             self._sample(now)
@@ -111,9 +111,9 @@ class LogClock:
         self._offset = max(self._offset, offset)
         self._window_offset = best = offset if self._window_offset is None else max(self._window_offset, offset)
         first_time, first_heard = self._window_start
-        if (passed := time - first_time) >= MAX_HEARING_DELAY_NS:
+        if (passed := time - first_time) >= MAX_FOLLOWER_LAG_NS:
             is_live = passed < 2 * (now - first_heard) < 4 * passed  # false while catching up on old batches
-            if is_live and self._offset > best + MAX_HEARING_DELAY_NS:
+            if is_live and self._offset > best + MAX_FOLLOWER_LAG_NS:
                 self._offset = best
             self._window_start, self._window_offset = (time, now), offset
 
@@ -123,7 +123,7 @@ class LogClock:
 
     def begin_term(self, last_time: int) -> None:
         """Record that this replica is starting a takeover. The time until `end_wait` counts as an outage."""
-        self._doubt_service(0)
+        self._discount_recent_service(0)
         self._offset = max(self._offset, last_time - self._sampled_at)
         self._window_start, self._window_offset = (0, self._sampled_at), None
         self._waiting_since = self._sampled_at - MAX_DELAY_NS
@@ -141,7 +141,7 @@ class LogClock:
     def confirmed(self, asked_at: int) -> None:
         """Record that a quorum has confirmed a read that began at this `elapsed` time."""
         if (waited := self.elapsed() - asked_at) > MAX_CONFIRMATION_NS:
-            self._doubt_service(waited)
+            self._discount_recent_service(waited)
 
     def begin_storing(self) -> None:
         """Record that results are blocked on a write to storage until `end_storing`."""
@@ -152,7 +152,7 @@ class LogClock:
         """Record that the write to storage has succeeded."""
         self._storing_since = None
 
-    def _doubt_service(self, waited: int) -> None:
+    def _discount_recent_service(self, waited: int) -> None:
         """Reclassify recent service as an outage, because an outage begins some time before it is noticed."""
         self._sample(self.elapsed())
         self._service = max(0, self._service - waited - MAX_UNNOTICED_OUTAGE_NS)

@@ -18,32 +18,32 @@ from rayrdma.model.tasks import Event
 from rayrdma.replication.consensus.entries import LOG, Entry, LogShape
 
 
-class Reads:
+class PendingReads:
     """The reads that wait for a leader to confirm its leadership. Reads are numbered from 1 within a term.
 
     Attributes:
-        asked: the number of the latest read. The leader increments it when a read arrives.
+        latest_number: the number of the latest read. The leader increments it when a read arrives.
         waiting: the pending reads, oldest first. Each has its number, the slot that must be decided first, and the
             event that completes it.
     """
 
     def __init__(self, process: Process, majority: int) -> None:
-        self.asked = 0
+        self.latest_number = 0
         self._process = process
         self._majority = majority
         self.waiting: deque[tuple[int, int, Event[bool]]] = deque()
 
-    def answered(self, slot: int) -> Event[bool]:
+    def enqueue(self, slot: int) -> Event[bool]:
         """Queue the latest read, which must wait until ``slot`` is decided, and return its event.
 
         The event's value is True if this process was still the leader after the read arrived, and False if the term
         ended first.
         """
         answer: Event[bool] = self._process.event()
-        self.waiting.append((self.asked, slot, answer))
+        self.waiting.append((self.latest_number, slot, answer))
         return answer
 
-    def answer(self, confirmed: Iterable[int], commit: int) -> None:
+    def complete_confirmed(self, confirmed: Iterable[int], commit: int) -> None:
         """Complete the reads that a majority of the memories has confirmed and whose slots are decided.
 
         Args:
@@ -55,13 +55,15 @@ class Reads:
         while self.waiting and self.waiting[0][0] <= majority_confirmed and self.waiting[0][1] <= commit:
             self.waiting.popleft()[2].set(True)
 
-    def dismiss(self) -> None:
+    def fail_all(self) -> None:
         """Complete all pending reads with False. The leader calls this when its term ends."""
         for *_, answer in self.waiting:
             answer.set(False)
 
 
-async def next_entry(process: Process, shape: LogShape, memories: Sequence[int], slot: int) -> tuple[int, Entry | None]:
+async def read_slot_from_majority(
+    process: Process, shape: LogShape, memories: Sequence[int], slot: int
+) -> tuple[int, Entry | None]:
     """Read a slot's register on a majority of the memories, and return the highest index found and a decided entry.
 
     An index below ``slot`` means that the slot has not been written on this majority.

@@ -17,16 +17,16 @@ from rayrdma.replication.consensus.entries import (
     Open,
     Request,
 )
-from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, split
+from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, split_command
 
-Answer = Callable[[Any], None]
+ResultCallback = Callable[[Any], None]
 """A request's callback. It is called once, with the result from `Sessions.apply`, `RequestRefused` or `AskAgain`."""
 
-MOST = 100_000
+MAX_QUEUED_REQUESTS = 100_000
 """The maximum length of the queue. It applies backpressure to clients that send faster than the log decides."""
 
 
-class Requests:
+class RequestQueue:
     """The requests that one replica has accepted but not yet applied.
 
     Args:
@@ -34,54 +34,61 @@ class Requests:
     Attributes:
         waiting: the requests that have not been proposed yet, each with its size in bytes.
         proposed: the callbacks of the requests in the batch that is in flight, in the batch's order.
-        room: the capacity in bytes of a batch with several requests.
+        batch_capacity_bytes: the capacity in bytes of a batch with several requests.
     """
 
     def __init__(self, shape: LogShape, growth: Callable[[str, bytes], int]) -> None:
         self.waiting: deque[tuple[Request, int]] = deque()
-        self.proposed: list[Answer] = []
-        self.room = (shape.batch_bytes or shape.entry_bytes) - Entry.OVERHEAD
-        self._most = shape.entry_bytes - Entry.OVERHEAD  # the size limit for a request that has a slot to itself
+        self.proposed: list[ResultCallback] = []
+        self.batch_capacity_bytes = (shape.batch_bytes or shape.entry_bytes) - Entry.OVERHEAD_BYTES
+        self._max_request_bytes = (
+            shape.entry_bytes - Entry.OVERHEAD_BYTES
+        )  # the size limit for a request that has a slot to itself
         self._shape = shape
         self._growth = growth
-        self._asked: dict[Any, Answer] = {}  # the callback of each queued request, by the request's identity
+        self._callbacks: dict[
+            Any, ResultCallback
+        ] = {}  # the callback of each queued request, by the request's identity
 
-    def add(self, request: Open | Command | Configure | Expire, answer: Answer) -> None:
+    def add(self, request: Open | Command | Configure | Expire, answer: ResultCallback) -> None:
         """Queue a request. If the queue is full or the request is too large, call ``answer`` at once instead.
 
         A retry of a queued request is not queued again: its callback replaces the earlier one. Otherwise retries would
         pile up work for a log that is already slow.
         """
         identity = _identity(request)
-        if identity not in self._asked:
+        if identity not in self._callbacks:
             size = len(ENCODE(request))
-            if len(self.waiting) >= MOST:
+            if len(self.waiting) >= MAX_QUEUED_REQUESTS:
                 return answer(AskAgain())
-            if size <= self._most:
+            if size <= self._max_request_bytes:
                 self.waiting.append((request, size))
             elif type(request) is Command and size <= self._shape.command_bytes:
-                self.waiting.extend((part, self._most) for part in split(request, self._most - CommandPart.OVERHEAD))
+                self.waiting.extend(
+                    (part, self._max_request_bytes)
+                    for part in split_command(request, self._max_request_bytes - CommandPart.OVERHEAD_BYTES)
+                )
             else:
-                return answer(RequestRefused(self._too_large(request, size)))
-        self._asked[identity] = answer
+                return answer(RequestRefused(self._too_large_message(request, size)))
+        self._callbacks[identity] = answer
 
-    def waits(self, request: Open | Command | Configure) -> bool:
+    def is_queued(self, request: Open | Command | Configure) -> bool:
         """Return whether the request, or an earlier attempt of it, is in the queue."""
-        return _identity(request) in self._asked
+        return _identity(request) in self._callbacks
 
-    def _too_large(self, request: Request, size: int) -> str:
+    def _too_large_message(self, request: Request, size: int) -> str:
         if type(request) is Command:
             most, remedy = self._shape.command_bytes, "a quarter of a snapshot; increase chunks"
         else:
-            most, remedy = self._most, "one slot; increase entry_bytes"
+            most, remedy = self._max_request_bytes, "one slot; increase entry_bytes"
         return f"a request of {size} bytes is too large for this log, whose limit of {most} bytes is {remedy}"
 
-    def take(self, most: int = MOST) -> tuple[Request, ...]:
+    def take_batch(self, most: int = MAX_QUEUED_REQUESTS) -> tuple[Request, ...]:
         """Dequeue and return the next batch: as many requests as fit into a slot, but no more than ``most``.
 
         A command that is large, or whose effect on the state's size is unknown, gets a batch to itself.
         """
-        waiting, room = self.waiting, self.room
+        waiting, room = self.waiting, self.batch_capacity_bytes
         taken: list[Request] = []
         callbacks = self.proposed = []
         while waiting and len(taken) < most:
@@ -95,20 +102,20 @@ class Requests:
             more = (
                 type(request) is CommandPart and request.index < request.parts - 1
             )  # only the last part of a command produces its result
-            callbacks.append(_nobody if more else self._asked.pop(_identity(request)))
+            callbacks.append(_discard_result if more else self._callbacks.pop(_identity(request)))
             room -= size
         return tuple(taken)
 
     @property
-    def next_bytes(self) -> int:
+    def next_batch_bytes(self) -> int:
         """An upper bound on the size of the next batch. The queue must not be empty."""
-        return max(self.room, self.waiting[0][1])
+        return max(self.batch_capacity_bytes, self.waiting[0][1])
 
-    def dismiss(self, answer: Any) -> None:
+    def reject_all(self, answer: Any) -> None:
         """Pass ``answer`` to the callback of every queued or proposed request, and empty the queue."""
-        callbacks, self.proposed = [*self.proposed, *self._asked.values()], []
+        callbacks, self.proposed = [*self.proposed, *self._callbacks.values()], []
         self.waiting.clear()
-        self._asked.clear()
+        self._callbacks.clear()
         for callback in callbacks:
             callback(answer)
 
@@ -119,5 +126,5 @@ def _identity(request: Request) -> Any:
     return request.nonce if type(request) is Open else request
 
 
-def _nobody(answer: Any) -> None:
+def _discard_result(answer: Any) -> None:
     """Discard a result that no client is waiting for."""

@@ -15,7 +15,7 @@ from rayrdma.replication.consensus.entries import Command, Configure, MemorySet,
 from rayrdma.replication.consensus.expiry import CHECK_TTL, check_ttl
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.sessions import AskAgain, Forgotten, Opened, RequestRefused, UnknownSession
-from rayrdma.replication.consensus.waits import WaitCall, Waits
+from rayrdma.replication.consensus.waits import BlockingReads, WaitCall
 from rayrdma.replication.serde.values import dump, load
 
 READ_AGAIN = "read again"
@@ -24,7 +24,7 @@ LOG_TIME = "log time"
 """A built-in read that returns the current log time in nanoseconds."""
 CLOCK_READS = LOG_TIME, CHECK_TTL
 """Reads that depend on the leader's clock. They do not reach the state machine."""
-TIDY = 256
+READS_PER_TASK_CLEANUP = 256
 """The number of reads after which the server drops its references to finished read tasks."""
 
 
@@ -92,10 +92,12 @@ class Server:
     ) -> None:
         self._process = process
         self._replica = replica
-        self._longest = longest
-        self._waits = Waits(process, replica, self._tell, listens)
+        self._wait_timeout_ms = longest
+        self._waits = BlockingReads(process, replica, self._respond, listens)
         self._reads = 0
-        self._gathers = False  # whether commands are being held back, to be batched with those that arrived with them
+        self._is_batching = (
+            False  # whether commands are being held back, to be batched with those that arrived with them
+        )
 
     async def run(self) -> None:
         """Run the replica and serve requests. Never returns."""
@@ -103,39 +105,39 @@ class Server:
         with process.nursery() as self._nursery:
             self._nursery.start(self._replica.run())
             self._nursery.start(self._waits.run())
-            if self._longest:
-                self._nursery.start(self._waits.let_go(self._longest))
+            if self._wait_timeout_ms:
+                self._nursery.start(self._waits.time_out_waiters(self._wait_timeout_ms))
             while True:
                 client, message = await process.receive(ClientRequest)
-                self.take(client, message, process.has_message(ClientRequest))
+                self.handle_request(client, message, process.has_message(ClientRequest))
 
-    def take(self, client: int, message: ClientRequest, more: bool) -> None:
+    def handle_request(self, client: int, message: ClientRequest, more: bool) -> None:
         """Start handling a request.
 
         Pass ``more=True`` only if another request follows immediately. A command is then held back, so that both are
         decided in one batch.
         """
         if isinstance(message.request, (ReadCall, WaitCall)):
-            if self._gathers:  # propose held-back commands first, so that a pipelined read sees the client's writes
+            if self._is_batching:  # propose held-back commands first, so that a pipelined read sees the client's writes
                 self._replica.propose()
-            self._nursery.start(self._look(client, message.number, message.request))
+            self._nursery.start(self._serve_read(client, message.number, message.request))
             self._reads += 1
-            if self._reads % TIDY == 0:
+            if self._reads % READS_PER_TASK_CLEANUP == 0:
                 self._nursery.tidy()
             return
-        self._gathers = more
-        if message.number or not self._replica.requests.waits(message.request):
-            self._replica.ask(message.request, partial(self._tell, client, message.number), more)
+        self._is_batching = more
+        if message.number or not self._replica.requests.is_queued(message.request):
+            self._replica.submit(message.request, partial(self._respond, client, message.number), more)
         elif not more:  # already queued: a retry that wants no response must not replace the waiting callback
             self._replica.propose()
 
-    def _tell(self, client: int, number: int, answer: Any) -> None:
+    def _respond(self, client: int, number: int, answer: Any) -> None:
         if isinstance(answer, AskAgain):
             self._process.send(client, Redirect(number, self._process.leader(), answer.early))
         elif number:
             self._process.send(client, Response(number, answer))
 
-    async def _look(self, client: int, number: int, call: ReadCall | WaitCall) -> None:
+    async def _serve_read(self, client: int, number: int, call: ReadCall | WaitCall) -> None:
         process, replica = self._process, self._replica
         memories = replica.state.sessions.memories
         if isinstance(call, WaitCall):  # only the leader serves waits, because followers learn of changes late

@@ -27,23 +27,31 @@ from rayrdma.replication.consensus.entries import (
     Request,
     Upgraded,
 )
-from rayrdma.replication.consensus.interface import HUGE, NEVER, REFUSE, UPGRADE, Call, Moment, StateMachine
+from rayrdma.replication.consensus.interface import (
+    HUGE_SNAPSHOT_BYTES,
+    READ_MOMENT,
+    REFUSE,
+    UPGRADE,
+    Call,
+    Moment,
+    StateMachine,
+)
 from rayrdma.replication.consensus.outages import Outages, with_outage
-from rayrdma.replication.serde.calls import NO_ARGUMENTS, SHORT, largest_number, may_have_large
+from rayrdma.replication.serde.calls import INTEGER_SCAN_BYTES, NO_ARGUMENTS, largest_number, search_large_integer
 
-POSITIONS = 1 << 20
+POSITIONS_PER_SLOT = 1 << 20
 """An upper bound on the requests in a batch, so that ``slot * POSITIONS + position`` identifies a request."""
 
-TRIED = 1 << 20
+COSTLY_DRY_RUN_BYTES = 1 << 20
 """The state size in bytes from which a dry run, which copies the state, is too slow to be a routine precaution."""
 
-UNKNOWN = 1 << 64
+UNKNOWN_GROWTH_BYTES = 1 << 64
 """The assumed growth in bytes of a call unlike any that has had a dry run. It exceeds every real limit."""
 
-SIX = b"\x96"
+SNAPSHOT_ARRAY_HEADER = b"\x96"
 """The MessagePack header of an array with six elements, one for each field of `SessionsSnapshot`."""
 
-NEW = 4
+MIN_RESULT_RETENTION_INTERVALS = 4
 """For how many eviction intervals a result is retained, even if the result cache is over capacity.
 
 With less, a client that looks up its result while other clients keep the log busy could find it already evicted.
@@ -121,19 +129,19 @@ class SessionsSnapshot(msgspec.Struct, array_like=True):
     expired: bool = False
 
 
-class Growth:
+class GrowthEstimate:
     """A leader's estimate, from dry runs, of how much a method's calls grow the state beyond their arguments' size.
 
     Attributes:
-        each: the growth per call in bytes, as measured by the latest dry run.
-        total: the estimated growth in bytes from all executed calls.
+        bytes_per_call: the growth per call in bytes, as measured by the latest dry run.
+        total_bytes: the estimated growth in bytes from all executed calls.
         number: the largest number that a call's arguments may contain without requiring another dry run.
     """
 
-    __slots__ = ("each", "number", "total")
+    __slots__ = ("bytes_per_call", "number", "total_bytes")
 
     def __init__(self) -> None:
-        self.each = self.total = self.number = 0
+        self.bytes_per_call = self.total_bytes = self.number = 0
 
 
 class Sessions:
@@ -149,11 +157,12 @@ class Sessions:
         time: the log time of the last applied slot, in nanoseconds.
         outages: the most recent outages, up to ``time``.
         expired: whether an `Expire` request has taken effect, after which no command is executed.
-        present: returns the `Moment` that a command would have now. A pool's maintenance reads use it to check ttls.
+        current_moment: returns the `Moment` that a command would have now. A pool's maintenance reads use it to check
+            ttls.
         size: the estimated size of the state machine in bytes: its last measured size plus the estimated growth since.
         calls: a list that records each executed call for diagnosing divergence, or None to record nothing.
-        known: the growth of each method that has passed a dry run while this replica was the leader. Further calls skip
-            the dry run unless their arguments contain larger numbers or the state is near its limit.
+        vetted_methods: the growth of each method that has passed a dry run while this replica was the leader. Further
+            calls skip the dry run unless their arguments contain larger numbers or the state is near its limit.
         on_executed: called with the method, arguments and result of each command, right after it was executed.
     """
 
@@ -163,45 +172,45 @@ class Sessions:
         self.time = 0
         self.outages: Outages = ()
         self.expired = False
-        self.present: Callable[[], Moment] = lambda: Moment(self.time, 0, self.outages)
+        self.current_moment: Callable[[], Moment] = lambda: Moment(self.time, 0, self.outages)
         self.size = 0
         self.calls: list[Call] | None = None
-        self.known: dict[str, Growth] = {}
+        self.vetted_methods: dict[str, GrowthEstimate] = {}
         self.on_executed: Callable[[str, bytes, bytes], None] | None = None
-        self._growths: dict[str, Growth] = {}
-        self._reads: dict[str, int] = {}  # the number of calls of each read-only method
-        self._most = most
-        self._room = room
-        self._tidy = tidy
+        self._growths: dict[str, GrowthEstimate] = {}
+        self._read_counts: dict[str, int] = {}  # the number of calls of each read-only method
+        self._max_sessions = most
+        self._result_cache_bytes = room
+        self._eviction_interval_slots = tidy
         self._open: dict[int, Session] = {}
 
     def apply(self, slot: int, batch: Batch) -> list[Any]:
         """Apply the batch of a decided slot, and return the results of its requests in order."""
-        if slot % self._tidy == 0:
-            self._make_room(slot)
+        if slot % self._eviction_interval_slots == 0:
+            self._evict_results(slot)
         self.time = time = batch.time
         if batch.outage_ns:
             self.outages = self.outages_at(time, batch.outage_ns)
         outages, legacy = self.outages, batch.outage_ns is None
         answers: list[Any] = []
-        place = slot * POSITIONS
+        place = slot * POSITIONS_PER_SLOT
         for request in batch.requests:
             if type(request) is Command:
                 self.size += len(request.arguments)
                 if (growth := self._growths.get(request.method)) is not None:
-                    self.size += growth.each
-                    growth.total += growth.each
-                answers.append(self._command(request, slot, Moment(time, place, outages, legacy)))
+                    self.size += growth.bytes_per_call
+                    growth.total_bytes += growth.bytes_per_call
+                answers.append(self._apply_command(request, slot, Moment(time, place, outages, legacy)))
             elif type(request) is CommandPart:
-                answers.append(self._part(request, slot, Moment(time, place, outages, legacy)))
+                answers.append(self._apply_part(request, slot, Moment(time, place, outages, legacy)))
             elif type(request) is Open:
-                answers.append(Opened(self._opened(request.nonce, slot, place)))
+                answers.append(Opened(self._open_session(request.nonce, slot, place)))
             elif type(request) is Configure:
                 if request.replaces == self.memories.base:
                     self.memories = MemorySet(slot, request.memories)
                 answers.append(self.memories)
             elif type(request) is Expire:
-                self.expired |= place == (request.after + 1) * POSITIONS
+                self.expired |= place == (request.after + 1) * POSITIONS_PER_SLOT
                 answers.append(self.expired)
             place += 1
         return answers
@@ -214,21 +223,24 @@ class Sessions:
         """Execute a read and return its result. Occasional dry runs check that the method really changes nothing.
 
         A method may change the state only sometimes, so the check is repeated whenever the method's call count has
-        doubled. If the state has 64 KiB or more, only the first call is checked, and from `TRIED` bytes on none is.
+        doubled. If the state has 64 KiB or more, only the first call is checked, and from `COSTLY_DRY_RUN_BYTES` bytes
+        on none is.
         """
-        calls = self._reads[method] = self._reads.get(method, 0) + 1
-        tries = calls & (calls - 1) == 0 and self.size < (TRIED if calls == 1 else TRIED >> 4)
+        calls = self._read_counts[method] = self._read_counts.get(method, 0) + 1
+        tries = calls & (calls - 1) == 0 and self.size < (
+            COSTLY_DRY_RUN_BYTES if calls == 1 else COSTLY_DRY_RUN_BYTES >> 4
+        )
         if tries and (refusal := self.machine.try_read(method, arguments)):
-            self._reads[method] = 0
-            return self.machine.call(REFUSE, refusal, NEVER)
-        return self.machine.call(method, arguments, NEVER)
+            self._read_counts[method] = 0
+            return self.machine.call(REFUSE, refusal, READ_MOMENT)
+        return self.machine.call(method, arguments, READ_MOMENT)
 
-    def answer(self, command: Command) -> bytes | None:
+    def cached_result(self, command: Command) -> bytes | None:
         """Return the cached result of a command, or None if it has not been executed or its result was dropped."""
         session = self._open.get(command.session)
         return None if session is None else session.answers.get(command.number)
 
-    def call_of(self, request: Request) -> tuple[str, bytes] | None:
+    def call_to_execute(self, request: Request) -> tuple[str, bytes] | None:
         """Return the method and arguments that a request would execute if applied now, or None if it would not."""
         if not isinstance(request, Command | CommandPart):
             return None
@@ -241,7 +253,7 @@ class Sessions:
             return None
         return _decode_call(b"".join((*session.parts[: request.index], request.data)))
 
-    def _command(self, request: Command, slot: int, moment: Moment) -> Any:
+    def _apply_command(self, request: Command, slot: int, moment: Moment) -> Any:
         """Return the reply to a command, executing the command only if it is the next one in its session."""
         session = self._open.get(request.session)
         if session is None:
@@ -270,7 +282,7 @@ class Sessions:
             del answers[first]
         return reply
 
-    def _part(self, part: CommandPart, slot: int, moment: Moment) -> Any:
+    def _apply_part(self, part: CommandPart, slot: int, moment: Moment) -> Any:
         """Store one part of a command. Return the command's reply once all parts are present, and `AskAgain` before."""
         session, method, arguments = self._open.get(part.session), "", b""
         if session is not None and part.number == session.last + 1:
@@ -281,14 +293,16 @@ class Sessions:
             if len(session.parts) < part.parts:
                 return AskAgain()
             method, arguments = _decode_call(b"".join(session.parts))
-        return self._command(Command(part.session, part.number, part.done_below, method, arguments), slot, moment)
+        return self._apply_command(Command(part.session, part.number, part.done_below, method, arguments), slot, moment)
 
-    def growth(self, method: str, arguments: bytes) -> int:
-        """Return the estimated bytes that a call adds to the state, or `UNKNOWN` if no similar call had a dry run."""
-        known = self.known.get(method)
+    def estimate_growth(self, method: str, arguments: bytes) -> int:
+        """Return the estimated bytes that a call adds to the state, or `UNKNOWN_GROWTH_BYTES` if no similar call had a
+        dry run.
+        """
+        known = self.vetted_methods.get(method)
         if known is None or largest_number(arguments) > known.number:
-            return UNKNOWN
-        return len(arguments) + known.each
+            return UNKNOWN_GROWTH_BYTES
+        return len(arguments) + known.bytes_per_call
 
     def begin_term(self) -> None:
         """Prepare for this replica to become the leader. This hook does nothing unless a subclass overrides it."""
@@ -309,88 +323,101 @@ class Sessions:
         """
         return bool
 
-    def proposal(
+    def prepare_proposal(
         self, slot: int, time: int, requests: Sequence[Request], most: int, more: int, outage_ns: int = 0
     ) -> tuple[Request, ...]:
         """Return the requests that the leader should propose for its next slot, with failing calls replaced by
         refusals.
 
-        The arguments of every call are checked (`vetted`). A request that is alone in its batch may also get a dry run
-        (`tried`).
+        The arguments of every call are checked (`check_arguments`). A request that is alone in its batch may also get a
+        dry run (`dry_run_request`).
         """
         if len(requests) == 1:
-            return self.tried(slot, time, self.vetted(requests[0]), most, more, outage_ns)
-        return tuple(map(self.vetted, requests))
+            return self.dry_run_request(slot, time, self.check_arguments(requests[0]), most, more, outage_ns)
+        return tuple(map(self.check_arguments, requests))
 
-    def vetted(self, request: Request) -> Request:
+    def check_arguments(self, request: Request) -> Request:
         """Return the request, or a `REFUSE` command in its place if the leader cannot unpickle its arguments.
 
         The log thus records which calls were executed, regardless of which packages a node has installed later.
         """
         if type(request) is Command:
             refusal = self.machine.try_arguments(request.method, request.arguments)
-        elif type(request) is CommandPart and (call := self.call_of(request)) is not None:
+        elif type(request) is CommandPart and (call := self.call_to_execute(request)) is not None:
             refusal = self.machine.try_arguments(*call)
         else:
             return request
         return Command(request.session, request.number, request.done_below, REFUSE, refusal) if refusal else request
 
-    def tried(
+    def dry_run_request(
         self, slot: int, time: int, request: Request, most: int, more: int, outage_ns: int = 0
     ) -> tuple[Request, ...]:
         """Return the requests to propose for a request that has a slot to itself, after a dry run if one is needed.
 
         An upgrade always gets a dry run, and is followed by the digest of the resulting state. Another call gets one if
-        its `growth` is unknown, or if that growth plus a margin of ``more`` bytes could take the state beyond ``most``
-        bytes. If the dry run fails, a `REFUSE` command replaces the request, and the state does not change.
+        its `estimate_growth` is unknown, or if that growth plus a margin of ``more`` bytes could take the state beyond
+        ``most`` bytes. If the dry run fails, a `REFUSE` command replaces the request, and the state does not change.
         """
-        if type(request) is Command and (known := self.known.get(request.method)) is not None:
+        if type(request) is Command and (known := self.vetted_methods.get(request.method)) is not None:
             arguments = request.arguments
-            small = may_have_large(arguments, 0, SHORT) is None or largest_number(arguments) <= known.number
-            if small and self.size + len(arguments) + known.each + more <= most:
+            small = (
+                search_large_integer(arguments, 0, INTEGER_SCAN_BYTES) is None
+                or largest_number(arguments) <= known.number
+            )
+            if small and self.size + len(arguments) + known.bytes_per_call + more <= most:
                 return (request,)  # the common case: a known method, and far from the size limit
-        if not isinstance(request, Command | CommandPart) or (call := self.call_of(request)) is None:
+        if not isinstance(request, Command | CommandPart) or (call := self.call_to_execute(request)) is None:
             return (request,)
         if self.expired:
             return (request,)
-        (method, arguments), moment = call, Moment(time, slot * POSITIONS, self.outages_at(time, outage_ns), False)
+        (method, arguments), moment = (
+            call,
+            Moment(time, slot * POSITIONS_PER_SLOT, self.outages_at(time, outage_ns), False),
+        )
         if method == UPGRADE:
-            self.known.clear()
+            self.vetted_methods.clear()
             outcome = self.machine.try_upgrade(arguments, moment)
             if isinstance(outcome, int):
                 return request, Upgraded(outcome)
         else:
-            outcome = self._try(method, arguments, moment, most, more)
+            outcome = self._dry_run_call(method, arguments, moment, most, more)
             if not outcome:
                 return (request,)
         return (Command(request.session, request.number, request.done_below, REFUSE, outcome),)
 
-    def _try(self, method: str, arguments: bytes, moment: Moment, most: int, more: int) -> bytes:
-        """Dry-run a call if necessary, and update `known`. Return a refusal, or empty bytes if the call is accepted."""
-        growth, large = self._growths.setdefault(method, Growth()), self.size >= TRIED
-        known = 4 * growth.each <= self.size if large else self.growth(method, arguments) < UNKNOWN
+    def _dry_run_call(self, method: str, arguments: bytes, moment: Moment, most: int, more: int) -> bytes:
+        """Dry-run a call if necessary, and update `vetted_methods`.
+
+        Return a refusal, or empty bytes if the call is accepted.
+        """
+        growth, large = self._growths.setdefault(method, GrowthEstimate()), self.size >= COSTLY_DRY_RUN_BYTES
+        known = (
+            4 * growth.bytes_per_call <= self.size
+            if large
+            else self.estimate_growth(method, arguments) < UNKNOWN_GROWTH_BYTES
+        )
         number = largest_number(arguments)
-        more += len(arguments) + growth.each + (number if number > growth.number else 0)
-        if not known or not self._has_room(more, most):
+        more += len(arguments) + growth.bytes_per_call + (number if number > growth.number else 0)
+        if not known or not self._can_grow_by(more, most):
             outcome = self.machine.try_call((method, arguments, moment), most)
             if isinstance(outcome, bytes):
                 return outcome
-            growth.each = max(min(outcome, 1), outcome - len(arguments) + len(NO_ARGUMENTS))
+            growth.bytes_per_call = max(min(outcome, 1), outcome - len(arguments) + len(NO_ARGUMENTS))
         growth.number = max(growth.number, 2 * number)
-        if 4 * growth.each <= (self.size if large else growth.total):
-            self.known[method] = growth
+        if 4 * growth.bytes_per_call <= (self.size if large else growth.total_bytes):
+            self.vetted_methods[method] = growth
         else:  # the growth is large relative to the state and may double it with each call, so keep checking
-            self.known.pop(method, None)
+            self.vetted_methods.pop(method, None)
         return b""
 
-    def _has_room(self, more: int, most: int) -> bool:
+    def _can_grow_by(self, more: int, most: int) -> bool:
         """Return whether the state can grow by ``more`` bytes without exceeding ``most``. Remeasure it if in doubt."""
         if self.size + more > most:
             with suppress(UsageError):  # if the state cannot be serialized, the dry run reports that
                 self.measure()
         return self.size + more <= most
 
-    def _opened(self, nonce: Value, slot: int, place: int) -> int:
+    def _open_session(self, nonce: Value, slot: int, place: int) -> int:
         """Return the id of the session with this nonce, opening a new session if there is none.
 
         The id is the request's position in the log. If the client chose the id, a delayed `Open` could revive an
@@ -400,20 +427,20 @@ class Sessions:
             if session.nonce == nonce:
                 return name
         self._open[place] = Session(nonce, 0, slot, {})
-        if len(self._open) > self._most:
+        if len(self._open) > self._max_sessions:
             del self._open[min(self._open, key=lambda name: (self._open[name].used, name))]
         return place
 
-    def _make_room(self, slot: int) -> None:
+    def _evict_results(self, slot: int) -> None:
         """Evict results that exceed the cache's capacity, except recent ones that clients may still request."""
-        for name in self._without_room():
-            if self._open[name].used <= slot - NEW * self._tidy:
+        for name in self._eviction_candidates():
+            if self._open[name].used <= slot - MIN_RESULT_RETENTION_INTERVALS * self._eviction_interval_slots:
                 self._open[name].answers = {}
 
-    def _without_room(self) -> set[int]:
+    def _eviction_candidates(self) -> set[int]:
         """Return the ids of the least recently used sessions whose results do not fit into the cache."""
         held = {name: sum(map(len, session.answers.values())) for name, session in self._open.items()}
-        excess, evicted = sum(held.values()) - self._room, set()
+        excess, evicted = sum(held.values()) - self._result_cache_bytes, set()
         for name in sorted(held, key=lambda name: (self._open[name].used, name)):
             if excess > 0:
                 excess -= held[name]
@@ -438,13 +465,13 @@ class Sessions:
     def pieces(self) -> Sequence[bytes]:
         """Return a `snapshot` as consecutive pieces, which avoids copying a large state into one buffer."""
         machine = self.measure()
-        evicted = self._without_room()
+        evicted = self._eviction_candidates()
         sessions = {
             name: msgspec.structs.replace(session, answers={}) if name in evicted else session
             for name, session in self._open.items()
         }
         rest = _encode(self.time) + _encode(self.outages) + _encode(self.expired)
-        return SIX, _encode(self.memories), _encode(sessions), *machine.encoded, rest
+        return SNAPSHOT_ARRAY_HEADER, _encode(self.memories), _encode(sessions), *machine.encoded, rest
 
     def measure(self) -> Pieces:
         """Return a snapshot of the state machine, and set `size` to its exact size."""
@@ -455,16 +482,16 @@ class Sessions:
     def restore(self, data: bytes) -> None:
         """Replace the sessions and the state machine's state with those in a snapshot."""
         self.memories, self._open, machine, self.time, self.outages, self.expired = astuple(_decode(data))
-        self.machine.restore(machine if len(machine) > HUGE else bytes(machine))  # a view saves a copy
+        self.machine.restore(machine if len(machine) > HUGE_SNAPSHOT_BYTES else bytes(machine))  # a view saves a copy
         self.size = len(machine)
 
 
-def machine_in(snapshot: bytes) -> bytes:
+def extract_machine_snapshot(snapshot: bytes) -> bytes:
     """Return the state machine's own snapshot from within a snapshot of `Sessions`."""
     return bytes(_decode(snapshot).machine)
 
 
-def split(command: Command, size: int) -> Iterator[CommandPart]:
+def split_command(command: Command, size: int) -> Iterator[CommandPart]:
     """Split a command into parts with at most ``size`` bytes of data each."""
     data = _encode((command.method, command.arguments))
     parts = -(-len(data) // size)

@@ -20,17 +20,17 @@ from rayrdma.model.process import Process
 from rayrdma.model.quorums import majority
 from rayrdma.model.regions import ENCODE, Pieces
 from rayrdma.replication.consensus.entries import (
-    FIRST_HALF,
     NOTES,
-    NOTES_EACH,
+    NOTES_PER_PROCESS,
+    SNAPSHOT_HEADERS_OFFSET,
     Chunk,
     LogShape,
     SnapshotHeader,
-    snapshot_of,
+    snapshot_region,
 )
 from rayrdma.replication.consensus.interface import StateTooLarge
 
-REPEATED = 1 << 16
+MIN_INCREMENT_BUDGET_BYTES = 1 << 16
 """The bytes of batches that may be appended to a snapshot, however small its state, before the state is copied again.
 
 A replica that installs the snapshot replays that much in a few milliseconds.
@@ -69,16 +69,18 @@ class Snapshots:
 
     def __init__(self, process: Process, shape: LogShape, lived: bool) -> None:
         self._process = process
-        self._lived = lived
+        self._restarted = lived
         self._shape = shape
         self.slot = self.taker = 0
         self._base = 0  # the slot after which the state in this process's newest snapshot was copied
         self._chunks: list[Chunk] = []
-        self._there: dict[int, int] = {}  # for each memory, how many of `_chunks` have been written
-        self._left = 0  # bytes of batches that may still be appended before a full copy is cheaper
-        self._least = 0  # the last slot in any snapshot of an earlier incarnation
+        self._chunks_written: dict[int, int] = {}  # for each memory, how many of `_chunks` have been written
+        self._increment_budget_bytes = 0  # bytes of batches that may still be appended before a full copy is cheaper
+        self._inherited_slot = 0  # the last slot in any snapshot of an earlier incarnation
         self.changed = process.signal()  # signalled when a snapshot is taken here or found complete on a memory
-        self._complete = [0] * len(process.memories)  # per memory, the last slot in any process's complete snapshot
+        self._complete_slots = [0] * len(
+            process.memories
+        )  # per memory, the last slot in any process's complete snapshot
 
     def take(self, slot: int, pieces: Sequence[bytes]) -> None:
         """Start a full snapshot of the state after ``slot``. The `write` tasks copy it to the memories.
@@ -92,10 +94,10 @@ class Snapshots:
         if slot == self.slot:
             return
         self.slot = self._base = slot
-        large = REPEATED < state.size < self._shape.chunk_bytes
-        self._chunks = [Chunk(slot, state)] if large else self._cut(slot, b"".join(pieces))  # type: ignore[arg-type]
-        self._there = dict.fromkeys(self._there, 0)
-        self._left = max(state.size, REPEATED)
+        large = MIN_INCREMENT_BUDGET_BYTES < state.size < self._shape.chunk_bytes
+        self._chunks = [Chunk(slot, state)] if large else self._split_into_chunks(slot, b"".join(pieces))  # type: ignore[arg-type]
+        self._chunks_written = dict.fromkeys(self._chunks_written, 0)
+        self._increment_budget_bytes = max(state.size, MIN_INCREMENT_BUDGET_BYTES)
         self.changed.happens()
 
     def add(self, slot: int, batches: Sequence[bytes]) -> bool:
@@ -105,25 +107,25 @@ class Snapshots:
         state.
         """
         size = sum(map(len, batches))
-        if self._base <= self._least or size > self._left:
+        if self._base <= self._inherited_slot or size > self._increment_budget_bytes:
             return False
-        chunks = self._cut(slot, ENCODE(batches))
+        chunks = self._split_into_chunks(slot, ENCODE(batches))
         if len(self._chunks) + len(chunks) > self._shape.chunks:
             return False
         self.slot = slot
         self._chunks += chunks
-        self._left -= size
+        self._increment_budget_bytes -= size
         self.changed.happens()
         return True
 
-    def _cut(self, slot: int, data: bytes) -> list[Chunk]:
-        size = self._shape.chunk_bytes - Chunk.OVERHEAD
+    def _split_into_chunks(self, slot: int, data: bytes) -> list[Chunk]:
+        size = self._shape.chunk_bytes - Chunk.OVERHEAD_BYTES
         return [Chunk(slot, data[start : start + size]) for start in range(0, len(data), size)]
 
-    def begin(self, memories: Sequence[int]) -> None:
+    def switch_memories(self, memories: Sequence[int]) -> None:
         """Direct future snapshots to a new set of memories. The next snapshot will be a full one."""
-        self._there = dict.fromkeys(memories, 0)
-        self.slot = self._left = 0
+        self._chunks_written = dict.fromkeys(memories, 0)
+        self.slot = self._increment_budget_bytes = 0
 
     async def write(self, memory: int, base: int) -> None:
         """Keep writing this process's newest snapshot to one memory, independently of the others. Never returns.
@@ -132,22 +134,26 @@ class Snapshots:
         left.
         """
         process, size, ring = self._process, self._shape.chunks, self._shape.ring
-        region, notes = snapshot_of(process.id), NOTES_EACH * process.id + FIRST_HALF
+        region, notes = snapshot_region(process.id), NOTES_PER_PROCESS * process.id + SNAPSHOT_HEADERS_OFFSET
         half = done = 0
         state, there = -1, 0  # of the current half: the slot of its state, and the number of chunks written
-        if self._lived:  # other replicas rely on the previous incarnation's newest snapshot, so do not overwrite it
+        if self._restarted:  # other replicas rely on the previous incarnation's newest snapshot, so do not overwrite it
             headers = [header or SnapshotHeader(0, 0) for header in await process.read_range(memory, NOTES, notes, 2)]
             newest = max(headers, key=attrgetter("slot"))
             half, done, there = headers.index(newest), newest.slot, newest.chunks
-            self.complete(memory, done)
-            self._least = max(self._least, done)
-            if self._base <= self._least:  # take a new one, or a reader could mix chunks of two incarnations
+            self.record_complete(memory, done)
+            self._inherited_slot = max(self._inherited_slot, done)
+            if self._base <= self._inherited_slot:  # take a new one, or a reader could mix chunks of two incarnations
                 self.slot = 0
         older = 0  # the number of obsolete chunks in the other half
         while True:
             while self.slot <= done or self.slot < base:
-                if there > 0 and self._complete[memory] >= done + ring:  # superseded, so free its chunks
-                    blank, there, self._left = [Chunk(self._complete[memory], b"")] * there, 0, 0
+                if there > 0 and self._complete_slots[memory] >= done + ring:  # superseded, so free its chunks
+                    blank, there, self._increment_budget_bytes = (
+                        [Chunk(self._complete_slots[memory], b"")] * there,
+                        0,
+                        0,
+                    )
                     await process.write_range(memory, region, half * size, blank)
                 else:
                     await self.changed.next()
@@ -158,21 +164,21 @@ class Snapshots:
             there += len(chunks)
             # Write the header last, so that readers see the previous snapshot until all chunks are in place.
             await process.write(memory, NOTES, notes + half, SnapshotHeader(done, there))
-            self.complete(memory, done)
+            self.record_complete(memory, done)
             if state == self._base:
-                self._there[memory] = there
+                self._chunks_written[memory] = there
                 written_everywhere = min(
-                    self._there.values()
+                    self._chunks_written.values()
                 )  # every memory has these chunks, so free the local copies
                 self._chunks[:written_everywhere] = [Chunk(done, b"")] * written_everywhere
             if older > 0:
                 await process.write_range(memory, region, (1 - half) * size, [Chunk(done, b"")] * older)
                 older = 0
 
-    def complete(self, memory: int, slot: int) -> None:
+    def record_complete(self, memory: int, slot: int) -> None:
         """Record that a memory has a complete snapshot up to ``slot``."""
-        if slot > self._complete[memory]:
-            self._complete[memory] = slot
+        if slot > self._complete_slots[memory]:
+            self._complete_slots[memory] = slot
             self.changed.happens()
 
     def covered(self, memories: Sequence[int]) -> int:
@@ -180,22 +186,22 @@ class Snapshots:
 
         Coverage never decreases, so it is safe to act on an outdated value.
         """
-        return sorted((self._complete[memory] for memory in memories), reverse=True)[majority(len(memories)) - 1]
+        return sorted((self._complete_slots[memory] for memory in memories), reverse=True)[majority(len(memories)) - 1]
 
-    def look(self, memory: int, notes: Sequence[Any]) -> None:
+    def observe_headers(self, memory: int, notes: Sequence[Any]) -> None:
         """Record the newest snapshot on a memory, given the contents of the memory's `NOTES` region."""
-        header, note = _newest(notes)
-        self.taker = note // NOTES_EACH
-        self.complete(memory, header.slot)
+        header, note = _newest_header(notes)
+        self.taker = note // NOTES_PER_PROCESS
+        self.record_complete(memory, header.slot)
 
     async def read(self, memory: int, notes: Sequence[Any]) -> Snapshot | None:
         """Return the newest snapshot on a memory, or None if there is none or it is being overwritten."""
-        header, note = _newest(notes)
+        header, note = _newest_header(notes)
         if header.slot == 0:
             return None
-        process, half = divmod(note, NOTES_EACH)
-        first = (half - FIRST_HALF) * self._shape.chunks
-        chunks = await self._process.read_range(memory, snapshot_of(process), first, header.chunks)
+        process, half = divmod(note, NOTES_PER_PROCESS)
+        first = (half - SNAPSHOT_HEADERS_OFFSET) * self._shape.chunks
+        chunks = await self._process.read_range(memory, snapshot_region(process), first, header.chunks)
         if any(chunk is None or chunk.slot > header.slot for chunk in chunks):
             return None
         base, *parts = (
@@ -207,7 +213,7 @@ class Snapshots:
 _read_batches = msgspec.msgpack.Decoder(tuple[bytes, ...]).decode
 
 
-def _newest(notes: Sequence[Any]) -> tuple[SnapshotHeader, int]:
+def _newest_header(notes: Sequence[Any]) -> tuple[SnapshotHeader, int]:
     """Return the snapshot header with the highest slot, and the index of its register in `NOTES`."""
     newest, where = SnapshotHeader(0, 0), 0
     for place, note in enumerate(notes):

@@ -23,7 +23,7 @@ from rayrdma.model.regions import Record
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.log import Replica
 
-GONE = 5.0
+WAKE_NEXT_WAITER_MS = 5.0
 """Milliseconds (delays, in the simulator) before the next waiter is woken, if the woken one has taken nothing.
 
 The waiter that was woken first may have died.
@@ -52,7 +52,7 @@ class Waiting(NamedTuple):
     Attributes:
         number: the number of the client's request.
         command: the command to submit when the client is woken, if any.
-        round: the round of `Waits.let_go`, which times out waiters, in which the request arrived.
+        round: the round of `BlockingReads.time_out_waiters`, which times out waiters, in which the request arrived.
     """
 
     client: int
@@ -66,7 +66,7 @@ def digest_of(answer: bytes) -> bytes:
     return blake2b(answer, digest_size=8).digest()
 
 
-class Waits:
+class BlockingReads:
     """The blocking reads that are pending at one replica.
 
     Args:
@@ -82,64 +82,66 @@ class Waits:
         listens: Callable[[int], bool],
     ) -> None:
         self._process, self._replica, self._state = process, replica, replica.state
-        self._tell, self._listens = tell, listens
+        self._respond, self._is_connected = tell, listens
         self._waiting: dict[WaitCall, dict[Any, Waiting]] = {}  # each call's waiters, in order of arrival
-        self._some = process.signal()  # signalled when the first waiter arrives
+        self._first_waiter_arrived = process.signal()  # signalled when the first waiter arrives
         self._round = 0
-        self._left: set[str] = set()  # methods with a changed result and waiters that have not been woken yet
+        self._unfinished_methods: set[str] = (
+            set()
+        )  # methods with a changed result and waiters that have not been woken yet
 
     def add(self, client: int, number: int, call: WaitCall) -> None:
         """Register a waiter, or respond at once if the result has already changed.
 
         The caller must first ensure that the local state reflects every result that this client has received.
         """
-        if not self._listens(client):
+        if not self._is_connected(client):
             return None
         waiter, event = Waiting(client, number, call.command, self._round), call
         answer = self._state.sessions.read(call.method, call.arguments)
         if call.command is not None:
             event = msgspec.structs.replace(call, command=None)
-            if self._state.sessions.call_of(call.command) is None:  # already executed, or not executable
-                return self._answer(waiter, answer)
+            if self._state.sessions.call_to_execute(call.command) is None:  # already executed, or not executable
+                return self._wake(waiter, answer)
         if digest_of(answer) != call.seen:
-            return self._answer(waiter, answer)
+            return self._wake(waiter, answer)
         if not self._waiting:
-            self._some.happens()
+            self._first_waiter_arrived.happens()
         # A retry has the same key, so the client keeps its position in the queue.
         key = (client, number) if call.command is None else (call.command.session, call.command.number)
         self._waiting.setdefault(event, {})[key] = waiter
 
-    def _answer(self, one: Waiting, answer: bytes) -> None:
-        tell = partial(self._tell, one.client, one.number)
+    def _wake(self, one: Waiting, answer: bytes) -> None:
+        tell = partial(self._respond, one.client, one.number)
         if one.command is None:
             tell(answer)
         else:
-            self._replica.ask(one.command, tell)
+            self._replica.submit(one.command, tell)
 
     async def run(self) -> None:
         """Re-evaluate the pending calls whenever a slot has been applied. Never returns."""
         while True:
             while not self._waiting:
-                await self._some.next()
+                await self._first_waiter_arrived.next()
             applied = self._state.applied
-            left = self._look()
+            left = self._wake_changed()
             if self._state.applied == applied:  # otherwise a waiter's command has changed the state: check again
-                gone = [self._process.sleep(GONE)] if left else []
+                gone = [self._process.sleep(WAKE_NEXT_WAITER_MS)] if left else []
                 await self._process.first(1, [self._state.advanced.next(), *gone])
 
-    async def let_go(self, longest: float) -> None:
+    async def time_out_waiters(self, longest: float) -> None:
         """Time out each waiter within ``longest`` milliseconds, so that departed clients leave nothing behind.
 
         Clients that are still alive resend their requests. Never returns.
         """
         while True:
             while not self._waiting:
-                await self._some.next()
+                await self._first_waiter_arrived.next()
             await self._process.sleep(longest / 2)
             for event, waiting in list(self._waiting.items()):
                 for key, waiter in list(waiting.items()):
                     if waiter.round == self._round - 1:
-                        self._tell(waiter.client, waiter.number, None)
+                        self._respond(waiter.client, waiter.number, None)
                     # A command keeps its position one more round.
                     if waiter.round < self._round - (waiter.command is not None):
                         del waiting[key]
@@ -147,12 +149,12 @@ class Waits:
                     del self._waiting[event]
             self._round += 1
 
-    def _look(self) -> bool:
+    def _wake_changed(self) -> bool:
         """Wake the waiters whose result has changed, but only the first one of an ``in_turn`` call.
 
         Return whether any waiter with a changed result remains to be woken.
         """
-        touched, before, self._left = self._state.sessions.touched(), self._left, set()
+        touched, before, self._unfinished_methods = self._state.sessions.touched(), self._unfinished_methods, set()
         for event, waiting in list(self._waiting.items()):
             if not touched(event.method) and event.method not in before:
                 continue
@@ -161,12 +163,12 @@ class Waits:
                 continue
             for key, waiter in list(waiting.items()):
                 del waiting[key]
-                if self._listens(waiter.client):
-                    self._answer(waiter, answer)
+                if self._is_connected(waiter.client):
+                    self._wake(waiter, answer)
                     if event.in_turn:
                         break
             if waiting:
-                self._left.add(event.method)
+                self._unfinished_methods.add(event.method)
             else:
                 del self._waiting[event]
-        return bool(self._left)
+        return bool(self._unfinished_methods)

@@ -13,7 +13,7 @@ from rayrdma.replication.consensus.entries import Configure, MemorySet
 from rayrdma.replication.consensus.serving import ClientRequest, Redirect, Response
 from rayrdma.replication.harness.replicated_log import Client, ReplicatedLog
 
-LATEST = 200
+MAX_RANDOM_WAIT_DELAYS = 200
 """The upper bound, in delays, of the random wait before a late start, a restart or a move."""
 
 
@@ -60,23 +60,23 @@ class MovingLog(ReplicatedLog):
         if process.id >= self.replicas:
             return await super().propose(value)
         if process.id == self.replicas - 1 and process.rng.random() < 0.5:
-            await process.sleep(process.rng.randrange(LATEST))
+            await process.sleep(process.rng.randrange(MAX_RANDOM_WAIT_DELAYS))
         dies = process.rng.random() < 0.3
         while True:
             process.send(self.directory, LookUp())
             _, begin = await process.receive(Begin)
-            self.present, self.life = begin.memories, begin.life
+            self.initial_memories, self.life = begin.memories, begin.life
             with process.nursery() as life:
                 life.start(super().propose(value))
                 life.start(self.listen())
-                await (process.sleep(process.rng.randrange(LATEST)) if dies else process.event())
+                await (process.sleep(process.rng.randrange(MAX_RANDOM_WAIT_DELAYS)) if dies else process.event())
             dies = False
 
     async def listen(self) -> None:
         """Pass the directory's announcements to the replica."""
         while True:
             _, named = await self.process.receive(Named)
-            self.replica.hear(named.memories)
+            self.replica.learn_memories(named.memories)
 
     async def settle(self) -> None:
         """Wait until this replica reaches the last set of memories. A run ends only when all live replicas have."""
@@ -84,7 +84,7 @@ class MovingLog(ReplicatedLog):
             await self.replica.state.advanced.next()
         self.settled = True
 
-    def tell(self, memories: MemorySet) -> None:
+    def announce_memories(self, memories: MemorySet) -> None:
         self.process.send(self.directory, Named(memories))
 
 
@@ -95,26 +95,26 @@ class Operator(Client):
         super().__init__(process, log.replicas, "operator")
         self._log = log
         self._present = MemorySet(0, log.set_of_memories(0))
-        self._named = process.signal()
+        self._memories_announced = process.signal()
 
     async def operate(self) -> None:
         """Move the log through all sets of memories, releasing each old set once its successor has been announced."""
         process = self.process
         with process.nursery() as nursery:
             nursery.start(self.listen())
-            nursery.start(self.answer())
+            nursery.start(self.serve_directory())
             for number in range(1, self._log.sets):
-                await process.sleep(process.rng.randrange(LATEST // 2))
+                await process.sleep(process.rng.randrange(MAX_RANDOM_WAIT_DELAYS // 2))
                 old = self._present
-                moved = await self.ask(self.next(), Configure(old.base, self._log.set_of_memories(number)))
+                moved = await self.send_request(self.next(), Configure(old.base, self._log.set_of_memories(number)))
                 while self._present.base < moved.base:
-                    await self._named.next()
+                    await self._memories_announced.next()
                 for memory in old.memories:
                     process.release(memory)
             self._log.settled = True
             await process.event()  # keep serving the directory for replicas that start later
 
-    async def answer(self) -> None:
+    async def serve_directory(self) -> None:
         """Serve the directory. Announcements may arrive out of order, so those of older sets are ignored."""
         started: set[int] = set()
         lives = 0
@@ -126,6 +126,6 @@ class Operator(Client):
                 started.add(replica)
             elif message.memories.base > self._present.base:
                 self._present = message.memories
-                self._named.happens()
+                self._memories_announced.happens()
                 for other in range(self.replicas):
                     self.process.send(other, Named(self._present))

@@ -23,16 +23,16 @@ from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redir
 from rayrdma.replication.consensus.sessions import Forgotten, UnknownSession
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
 
-ASKED, TOLD, REFUSED, EXECUTED, DIVERGED = "asked", "told", "refused", "executed", "diverged"
+REQUEST_NOTE, RESULT_NOTE, REFUSED, EXECUTED, DIVERGED = "asked", "told", "refused", "executed", "diverged"
 """The labels of the trace notes that the checks read.
 
-A client notes each request (`ASKED`), and its result (`TOLD`) or refusal (`REFUSED`). A replica notes each command that
-it executes (`EXECUTED`), and that its state differs from the leader's (`DIVERGED`).
+A client notes each request (`REQUEST_NOTE`), and its result (`RESULT_NOTE`) or refusal (`REFUSED`). A replica notes
+each command that it executes (`EXECUTED`), and that its state differs from the leader's (`DIVERGED`).
 """
 READ, SWAP = "read", "swap"
 FULL = b"full"
 """The result of a swap whose value would exceed the state's size limit."""
-FAILS = b"!"
+FAILING_UPGRADE_SUFFIX = b"!"
 """The suffix that makes an upgrade fail if its argument ends with it. It also stands for the resulting exception."""
 
 
@@ -46,12 +46,12 @@ class RegisterMachine(StateMachine):
     def __init__(self, process: Process) -> None:
         self._process = process
         self._backwards = False
-        self._kept = b""
+        self._stored = b""
 
     @property
     def value(self) -> bytes:
         """The register's value."""
-        return self._kept[::-1] if self._backwards else self._kept
+        return self._stored[::-1] if self._backwards else self._stored
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         if method == READ:
@@ -63,28 +63,30 @@ class RegisterMachine(StateMachine):
         if method == UPGRADE:
             self._backwards = not self._backwards
             # An upgrade that failed its dry run must never be applied. If it is, make the replicas diverge.
-            self._kept = b"%d" % self._process.id if arguments.endswith(FAILS) else self._kept[::-1]
+            self._stored = (
+                b"%d" % self._process.id if arguments.endswith(FAILING_UPGRADE_SUFFIX) else self._stored[::-1]
+            )
         else:
-            self._kept = arguments[::-1] if self._backwards else arguments
+            self._stored = arguments[::-1] if self._backwards else arguments
         return old
 
     def try_call(self, call: Call, max_bytes: int) -> int | bytes:
         method, arguments, _ = call
-        return FULL if method == SWAP and len(arguments) > max(len(self._kept), max_bytes) else 0
+        return FULL if method == SWAP and len(arguments) > max(len(self._stored), max_bytes) else 0
 
     def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
-        if arguments.endswith(FAILS):
-            return FAILS
-        return _digest(not self._backwards, self._kept[::-1])
+        if arguments.endswith(FAILING_UPGRADE_SUFFIX):
+            return FAILING_UPGRADE_SUFFIX
+        return _digest(not self._backwards, self._stored[::-1])
 
     def digest(self) -> int:
-        return _digest(self._backwards, self._kept)
+        return _digest(self._backwards, self._stored)
 
     def snapshot(self) -> bytes:
-        return bytes([self._backwards]) + self._kept
+        return bytes([self._backwards]) + self._stored
 
     def restore(self, data: bytes) -> None:
-        self._backwards, self._kept = bool(data[0]), data[1:]
+        self._backwards, self._stored = bool(data[0]), data[1:]
 
 
 def _digest(backwards: bool, kept: bytes) -> int:
@@ -109,7 +111,7 @@ class ReplicatedLog(Protocol):
     def __init__(self, process: Process) -> None:
         super().__init__(process)
         self.replicas = process.n - self.clients
-        self.present = MemorySet(0, self.set_of_memories(0))  # the log's memories when this replica starts
+        self.initial_memories = MemorySet(0, self.set_of_memories(0))  # the log's memories when this replica starts
         self.life = 0
 
     @classmethod
@@ -131,10 +133,10 @@ class ReplicatedLog(Protocol):
             self.process,
             self.register,
             self.shape,
-            self.present,
+            self.initial_memories,
             clock=lambda: 0,
             diverged=lambda slot, before, calls: self.process.note(DIVERGED, slot),
-            tell=self.tell,
+            tell=self.announce_memories,
             life=self.life,
         )
         with self.process.nursery() as nursery:
@@ -150,11 +152,11 @@ class ReplicatedLog(Protocol):
         size = len(self.process.memories) // self.sets
         return tuple(range(number * size, (number + 1) * size))
 
-    def tell(self, memories: MemorySet) -> None:
+    def announce_memories(self, memories: MemorySet) -> None:
         """Announce a new set of memories. This does nothing here, because only subclasses move the log."""
 
 
-class AwaitedAnswer(Event[Any]):
+class PendingResponse(Event[Any]):
     """A response that a client is waiting for. If the run hangs, it reports whether a majority of memories is lost."""
 
     process: Process
@@ -170,29 +172,29 @@ class AwaitedAnswer(Event[Any]):
 class Client:
     """A client that sends random requests, up to two at a time, and retries each until it gets a response."""
 
-    LONG = 0.1
+    LONG_VALUE_PROBABILITY = 0.1
     """The fraction of values that are padded so that their command spans several slots."""
-    UPGRADES = 0.1
+    UPGRADE_PROBABILITY = 0.1
     """The fraction of commands that upgrade the register instead of swapping its value. About half of them fail."""
-    WAIT = 20.0
+    RESPONSE_TIMEOUT_DELAYS = 20.0
     """The delays after which a request without a response is retried."""
-    PAUSE = 2.0
+    RETRY_BACKOFF_DELAYS = 2.0
     """The delays that a client backs off before each retry."""
-    TRIES = 200
+    MAX_ATTEMPTS = 200
     """The number of attempts after which a client stops resending and blocks. All injected faults end long before."""
 
     def __init__(self, process: Process, replicas: int, name: str) -> None:
         self.process = process
         self.replicas = replicas
         self.name = name
-        self._left = 0
-        self._asking: dict[int, tuple[Event[Any], Signal]] = {}
-        self._asked = 0
+        self._remaining_requests = 0
+        self._pending: dict[int, tuple[Event[Any], Signal]] = {}
+        self._last_request_number = 0
         self._session: Event[ClientSession] | None = None
 
     async def run(self, requests: int, waits: bool = False) -> None:
         """Send this many requests and wait for their results. With ``waits``, blocking reads may follow."""
-        self._left = requests
+        self._remaining_requests = requests
         with self.process.nursery() as listening:
             listening.start(self.listen())
             with self.process.nursery() as working:
@@ -212,7 +214,7 @@ class Client:
         """Deliver the replicas' responses and redirects to the pending requests."""
         while True:
             _, message = await self.process.receive(Response, Redirect)
-            answer, again = self._asking[message.number]
+            answer, again = self._pending[message.number]
             if isinstance(message, Response):
                 answer.set(message.answer)
             else:
@@ -220,8 +222,8 @@ class Client:
 
     async def work(self) -> None:
         """Send reads and swaps one at a time until the client's quota is used up."""
-        while self._left > 0:
-            self._left -= 1
+        while self._remaining_requests > 0:
+            self._remaining_requests -= 1
             if self.process.rng.random() < 0.4:
                 await self.read()
             else:
@@ -229,28 +231,28 @@ class Client:
 
     async def read(self) -> bytes:
         """Read the register at a random replica."""
-        number = self.note(READ)
-        held: bytes = await self.ask(number, ReadCall(READ, b""), self.anyone())
-        self.told(number, held)
+        number = self.note_request(READ)
+        held: bytes = await self.send_request(number, ReadCall(READ, b""), self.random_replica())
+        self.note_result(number, held)
         return held
 
     async def wait(self, seen: bytes) -> None:
         """Wait until the register differs from ``seen``, then either read it or swap it, chosen at random."""
         call = WaitCall(READ, b"", digest_of(seen), in_turn=True)
         if self.process.rng.random() < 0.5:
-            number = self.note(READ)
-            return self.told(number, await self.ask(number, call))
+            number = self.note_request(READ)
+            return self.note_result(number, await self.send_request(number, call))
         nonce = self.next()
-        opened = await self.ask(nonce, Open(f"{self.name}/{nonce}"))
-        value = f"{self.name}.{self._asked + 1}"
-        number, command = self.note(value), ClientSession(opened.session, 1).next(value, SWAP)
-        answer = await self.ask(number, msgspec.structs.replace(call, command=command))
+        opened = await self.send_request(nonce, Open(f"{self.name}/{nonce}"))
+        value = f"{self.name}.{self._last_request_number + 1}"
+        number, command = self.note_request(value), ClientSession(opened.session, 1).next_command(value, SWAP)
+        answer = await self.send_request(number, msgspec.structs.replace(call, command=command))
         if answer == FULL:
             self.process.note(REFUSED, number)
         elif not isinstance(answer, UnknownSession | Forgotten):
-            self.told(number, answer)
+            self.note_result(number, answer)
 
-    def anyone(self) -> int:
+    def random_replica(self) -> int:
         """Return a random replica, skipping those before the leader: an accurate Omega names the first live one."""
         return self.process.rng.randrange(self.process.leader() % self.replicas, self.replicas)
 
@@ -259,63 +261,63 @@ class Client:
         if self._session is None:
             self._session = self.process.event()
             nonce = self.next()
-            opened = await self.ask(nonce, Open(f"{self.name}/{nonce}"))
+            opened = await self.send_request(nonce, Open(f"{self.name}/{nonce}"))
             self._session.set(ClientSession(opened.session, self.process.rng.choice((1, 2, 99))))
         session = await self._session
-        value, draw = f"{self.name}.{self._asked + 1}", self.process.rng.random()
-        upgrades = draw > 1 - self.UPGRADES
-        if draw < self.LONG or draw > 1 - self.UPGRADES / 4:
+        value, draw = f"{self.name}.{self._last_request_number + 1}", self.process.rng.random()
+        upgrades = draw > 1 - self.UPGRADE_PROBABILITY
+        if draw < self.LONG_VALUE_PROBABILITY or draw > 1 - self.UPGRADE_PROBABILITY / 4:
             value = value.ljust(self.process.rng.randrange(250, 500), ".")
-        if upgrades and self._asked % 2:
-            value += FAILS.decode()
-        command = session.next(value, UPGRADE if upgrades else SWAP)
-        number = self.next() if upgrades else self.note(value)
-        answer = await self.ask(number, command)
-        session.open.remove(command.number)
-        over = session.last >= session.life or isinstance(answer, UnknownSession)
+        if upgrades and self._last_request_number % 2:
+            value += FAILING_UPGRADE_SUFFIX.decode()
+        command = session.next_command(value, UPGRADE if upgrades else SWAP)
+        number = self.next() if upgrades else self.note_request(value)
+        answer = await self.send_request(number, command)
+        session.in_flight.remove(command.number)
+        over = session.last >= session.max_commands or isinstance(answer, UnknownSession)
         if over and self._session is not None and self._session.done and self._session.value is session:
             self._session = None
         if answer == FULL:
             self.process.note(REFUSED, number)
         elif not upgrades and not isinstance(answer, UnknownSession | Forgotten):  # these two replies carry no result
-            self.told(number, answer)
+            self.note_result(number, answer)
         return answer != FULL and not upgrades and not isinstance(answer, UnknownSession)
 
     def next(self) -> int:
         """Return a new request number."""
-        self._asked += 1
-        return self._asked
+        self._last_request_number += 1
+        return self._last_request_number
 
-    def note(self, what: str) -> int:
+    def note_request(self, what: str) -> int:
         """Record the start of a request in the trace, and return its new request number."""
         number = self.next()
-        self.process.note(ASKED, (number, what))
+        self.process.note(REQUEST_NOTE, (number, what))
         return number
 
-    def told(self, number: int, held: bytes) -> None:
+    def note_result(self, number: int, held: bytes) -> None:
         """Record a request's result in the trace: the register's value, or None for the initial empty value."""
-        self.process.note(TOLD, (number, held.decode() or None))
+        self.process.note(RESULT_NOTE, (number, held.decode() or None))
 
-    async def ask(
+    async def send_request(
         self, number: int, request: Open | Command | Configure | ReadCall | WaitCall, replica: int | None = None
     ) -> Any:
         """Send a request until it gets a response, and return the result. Try ``replica`` first, if one is given."""
-        answer, again = self._asking[number] = AwaitedAnswer(self.process), self.process.signal()
+        answer, again = self._pending[number] = PendingResponse(self.process), self.process.signal()
         with self.process.nursery() as nursery:
-            nursery.start(self.repeat(ClientRequest(number, request), replica, again))
+            nursery.start(self.keep_resending(ClientRequest(number, request), replica, again))
             return await answer
 
-    async def repeat(self, message: ClientRequest, replica: int | None, again: Signal) -> None:
+    async def keep_resending(self, message: ClientRequest, replica: int | None, again: Signal) -> None:
         """Keep resending a request. Only the first attempt goes to ``replica``, since a follower's read may block."""
         process = self.process
-        for _ in range(self.TRIES):
+        for _ in range(self.MAX_ATTEMPTS):
             leader = process.leader()
             process.send(leader % self.replicas if replica is None else replica, message)
             replica = None
             # Blocking reads have no timeout, because a retry would hide the bug of a forgotten waiter.
-            late = [] if isinstance(message.request, WaitCall) else [process.sleep(self.WAIT)]
+            late = [] if isinstance(message.request, WaitCall) else [process.sleep(self.RESPONSE_TIMEOUT_DELAYS)]
             await process.first(1, [*late, process.deposed(leader), again.next()])
-            await process.sleep(self.PAUSE)
+            await process.sleep(self.RETRY_BACKOFF_DELAYS)
 
 
 class ClientSession:
@@ -323,12 +325,12 @@ class ClientSession:
 
     def __init__(self, name: int, life: int) -> None:
         self.name = name
-        self.life = life  # the number of commands after which the client opens a new session
+        self.max_commands = life  # the number of commands after which the client opens a new session
         self.last = 0
-        self.open: list[int] = []
+        self.in_flight: list[int] = []
 
-    def next(self, value: str, method: str) -> Command:
+    def next_command(self, value: str, method: str) -> Command:
         """Return the session's next command, and record it as in flight."""
         self.last += 1
-        self.open.append(self.last)
-        return Command(self.name, self.last, min(self.open), method, value.encode())
+        self.in_flight.append(self.last)
+        return Command(self.name, self.last, min(self.in_flight), method, value.encode())

@@ -23,14 +23,14 @@ from rayrdma.replication.consensus.interface import REFUSE
 from rayrdma.replication.consensus.outages import Outages
 from rayrdma.replication.consensus.sessions import Sessions
 from rayrdma.replication.pools.member_record import MemberRecord
-from rayrdma.replication.pools.member_table import LONG
-from rayrdma.replication.pools.pool_machine import TOGETHER, Pool
+from rayrdma.replication.pools.member_table import EXECUTE_TIMEOUT_S
+from rayrdma.replication.pools.pool_machine import TRANSACTION, Pool
 from rayrdma.replication.serde.pickling import is_smaller
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outcomes import (
-    Comparison,
     Outcome,
+    ReplayComparison,
     call_name,
     first_error,
     outcome_of,
@@ -43,7 +43,7 @@ DIGEST_TIME_DIVISOR = 50
 """A leader spends at most 1 / DIGEST_TIME_DIVISOR of its time on state digests."""
 MAX_DIGEST_BURST_NS = 20_000_000
 """The cap on unused digest time that can accumulate. It lets every call of a short burst get a digest."""
-TRANSACTIONS = ""
+NO_ACTOR_ID = ""
 """The placeholder actor id for calls that address no single pooled actor: transactions, and stand-alone actors."""
 
 
@@ -74,7 +74,7 @@ class _Call(NamedTuple):
     """A command that runs actor code, as opposed to a pool's bookkeeping or a refusal.
 
     Attributes:
-        actor_id: the id of the pooled actor that is called, or `TRANSACTIONS`.
+        actor_id: the id of the pooled actor that is called, or `NO_ACTOR_ID`.
         method: the method's name, without the ``@actor_id`` suffix.
         members: the pooled actors that the command addresses, each with the method that is called.
     """
@@ -84,33 +84,33 @@ class _Call(NamedTuple):
     members: Sequence[tuple[MemberRecord, str]] = ()
 
 
-def _call_in(machine: ObjectMachine | Pool, method: str, arguments: bytes) -> _Call | None:
+def _parse_actor_call(machine: ActorMachine | Pool, method: str, arguments: bytes) -> _Call | None:
     if not isinstance(machine, Pool):
-        return None if method == REFUSE else _Call(TRANSACTIONS, method)
+        return None if method == REFUSE else _Call(NO_ACTOR_ID, method)
     called, addressed, origin = method.rpartition("@")
-    if not addressed and method != TOGETHER:
+    if not addressed and method != TRANSACTION:
         return None
     named = [(origin, called)] if addressed else [call[1:3] for call in load(arguments)[0][0]]
     members = [(record, name) for each, name in named if (record := machine.records.get(each)) and not record.leaves]
     if not members:
         return None
-    return _Call(origin, called, members) if addressed else _Call(TRANSACTIONS, method, members)
+    return _Call(origin, called, members) if addressed else _Call(NO_ACTOR_ID, method, members)
 
 
-def _digest(machine: ObjectMachine | Pool, call: _Call) -> int:
+def _digest(machine: ActorMachine | Pool, call: _Call) -> int:
     """Return a digest of the actors that a command addresses, except pooled primitives, which run no user code."""
     if not isinstance(machine, Pool):
         return machine.digest()
     total = 0
     for record, _ in call.members:
         if not machine.classes[record.key].ready_made:
-            member = machine.wake(record.origin)
+            member = machine.load_member(record.origin)
             assert member is not None
-            machine.notes.note(record.origin, "the pickling of its state", LONG)
+            machine.markers.start_call(record.origin, "the pickling of its state", EXECUTE_TIMEOUT_S)
             try:
                 digest = member.digest()
             finally:
-                machine.notes.clear()
+                machine.markers.end_call()
             total = digest if len(call.members) == 1 else (31 * total + digest) % (1 << 64)
     return total
 
@@ -124,16 +124,16 @@ class OutcomeRecorder:
     """
 
     def __init__(
-        self, sessions: Sessions, machine: ObjectMachine | Pool, leads: Callable[[], bool], clock: Callable[[], int]
+        self, sessions: Sessions, machine: ActorMachine | Pool, leads: Callable[[], bool], clock: Callable[[], int]
     ) -> None:
-        self._sessions, self._machine, self._leads, self._clock = sessions, machine, leads, clock
+        self._sessions, self._machine, self._is_leader, self._clock = sessions, machine, leads, clock
         self._outcomes: list[Outcome | None] = []
         # The digest budget is a fixed share of the time since this instant. Each digest moves the instant forward.
-        self._budget_from = -math.inf
+        self._budget_start_ns = -math.inf
         sessions.on_executed = self._add
 
     def _add(self, method: str, arguments: bytes, result: bytes) -> None:
-        call = _call_in(self._machine, method, arguments)
+        call = _parse_actor_call(self._machine, method, arguments)
         # There is no outcome if the command ran no actor code, or if this replica deferred it instead of executing it.
         if call is None or any(record.deferred for record, _ in call.members):
             self._outcomes.append(None)
@@ -142,17 +142,17 @@ class OutcomeRecorder:
 
     def _sample(self, call: _Call) -> int:
         began = self._clock()
-        if began < self._budget_from or not self._leads() or not self._is_digestible(call):
+        if began < self._budget_start_ns or not self._is_leader() or not self._is_digestible(call):
             return 0
         digest = state_digest(partial(self._digest_if_small, call))
         took = self._clock() - began
-        unused_since = max(self._budget_from, began - MAX_DIGEST_BURST_NS * DIGEST_TIME_DIVISOR)
-        self._budget_from = unused_since + took * DIGEST_TIME_DIVISOR
+        unused_since = max(self._budget_start_ns, began - MAX_DIGEST_BURST_NS * DIGEST_TIME_DIVISOR)
+        self._budget_start_ns = unused_since + took * DIGEST_TIME_DIVISOR
         return digest
 
     def _is_digestible(self, call: _Call) -> bool:
         if isinstance(self._machine, Pool):
-            awake, suspects = self._machine.awake, self._machine.notes.suspects
+            awake, suspects = self._machine.loaded, self._machine.markers.suspects
             runs_here = all(record.origin in awake and record.origin not in suspects for record, _ in call.members)
             return runs_here and sum(record.size for record, _ in call.members) < MAX_DIGESTED_STATE_BYTES
         # Skip primitives, because they run no user code.
@@ -161,7 +161,7 @@ class OutcomeRecorder:
     def _digest_if_small(self, call: _Call) -> int:
         machine, limit = self._machine, MAX_DIGESTED_STATE_BYTES
         # ``sessions.size`` is an estimate that grows with every call's arguments, so measure before giving up.
-        if isinstance(machine, ObjectMachine) and self._sessions.size >= limit and not is_smaller(machine.value, limit):
+        if isinstance(machine, ActorMachine) and self._sessions.size >= limit and not is_smaller(machine.value, limit):
             return 0
         return _digest(machine, call)
 
@@ -181,10 +181,10 @@ class Replay:
         unverified: by call name, the first error of each method that raised in an old batch without stored outcomes.
     """
 
-    def __init__(self, sessions: Sessions, machine: ObjectMachine | Pool, kind: str) -> None:
-        self._sessions, self._machine, self._kind = sessions, machine, kind
-        self._comparisons: defaultdict[str, Comparison] = defaultdict(Comparison)
-        self._shared: set[str] = set()  # the ids of actors whose commands may have changed other actors
+    def __init__(self, sessions: Sessions, machine: ActorMachine | Pool, kind: str) -> None:
+        self._sessions, self._machine, self._class_name = sessions, machine, kind
+        self._comparisons: defaultdict[str, ReplayComparison] = defaultdict(ReplayComparison)
+        self._non_isolated: set[str] = set()  # the ids of actors whose commands may have changed other actors
         # The remaining stored outcomes of the current batch, in reverse order; None if the batch has no outcomes.
         self._expected: list[Outcome | None] | None = None
         self.unverified: dict[str, str] = {}
@@ -208,7 +208,7 @@ class Replay:
     def describe(self, batch: Batch) -> str:
         """Return the names of up to three calls in a batch that is about to be applied, for an error message."""
         commands = (request for request in batch.requests if isinstance(request, Command))
-        calls = filter(None, (_call_in(self._machine, each.method, each.arguments) for each in commands))
+        calls = filter(None, (_parse_actor_call(self._machine, each.method, each.arguments) for each in commands))
         return " or ".join([*dict.fromkeys(map(self._name, calls))][:3]) or "a call"
 
     def differences(self) -> dict[str, str]:
@@ -217,12 +217,13 @@ class Replay:
         return {
             actor_id: comparison.difference
             for actor_id, comparison in self._comparisons.items()
-            if comparison.difference and (actor_id == TRANSACTIONS or actor_id in alive or actor_id in self._shared)
+            if comparison.difference
+            and (actor_id == NO_ACTOR_ID or actor_id in alive or actor_id in self._non_isolated)
         }
 
     def _compare(self, method: str, arguments: bytes, result: bytes) -> None:
         stored = self._expected.pop() if self._expected else None
-        if (call := _call_in(self._machine, method, arguments)) is None:
+        if (call := _parse_actor_call(self._machine, method, arguments)) is None:
             return
         if call.actor_id and (record := call.members[0][0]).deferred:
             known = read_outcomes(record.outcomes)
@@ -230,7 +231,7 @@ class Replay:
         elif stored is not None:
             isolated = not call.members or bool(call.actor_id and not call.members[0][0].social)
             if not isolated:
-                self._shared.add(call.actor_id)
+                self._non_isolated.add(call.actor_id)
             state = partial(_digest, self._machine, call)
             self._comparisons[call.actor_id].add(self._name(call), call.method, stored, result, state, isolated)
         elif self._expected is None and (error := first_error(call.method, result)):
@@ -238,6 +239,6 @@ class Replay:
 
     def _name(self, call: _Call) -> str:
         names = [f"{call_name(record.kind, method)} of {record.name!r}" for record, method in call.members[:3]]
-        if call.method == TOGETHER and not call.actor_id and names:
+        if call.method == TRANSACTION and not call.actor_id and names:
             return f"the transaction with {', '.join(names)}"
-        return names[0] if names else call_name(self._kind, call.method)
+        return names[0] if names else call_name(self._class_name, call.method)

@@ -83,6 +83,6 @@ read_class: Callable[[bytes], PooledClass] = msgspec.msgpack.Decoder(PooledClass
 read_record: Callable[[bytes], MemberRecord] = msgspec.msgpack.Decoder(MemberRecord).decode
 
 
-def key_of(pooled: bytes) -> str:
+def pooled_class_key(pooled: bytes) -> str:
     """Return the key under which a pool stores an encoded `PooledClass`: a hash of its bytes."""
     return blake2b(pooled, digest_size=8).hexdigest()

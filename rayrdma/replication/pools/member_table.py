@@ -13,30 +13,38 @@ from contextlib import suppress
 from itertools import zip_longest
 
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
-from rayrdma.replication.consensus.interface import CLASS_VERSION, NEVER, REFUSE, UPGRADE, Moment, OtherCode
+from rayrdma.replication.consensus.interface import CLASS_VERSION, READ_MOMENT, REFUSE, UPGRADE, CodeUnavailable, Moment
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, read_class
-from rayrdma.replication.pools.members import CALL_BYTES, KEPT_BYTES, Load, Member, Members, Notes, has_pooled_handle
-from rayrdma.replication.serde.calls import may_import, raised
+from rayrdma.replication.pools.members import (
+    CALL_OVERHEAD_BYTES,
+    REPICKLE_AFTER_BYTES,
+    ClassLoader,
+    ExecutionMarkers,
+    Member,
+    MemberGroup,
+    has_pooled_handle,
+)
+from rayrdma.replication.serde.calls import may_import, pack_exception
 from rayrdma.replication.serde.values import dump, load
 from rayrdma.replication.state_machine.actor_machine import lease_seconds_held
-from rayrdma.replication.state_machine.methods import NoRead
-from rayrdma.replication.state_machine.outbox import Mail
-from rayrdma.replication.state_machine.outbox_records import MAIL
-from rayrdma.replication.state_machine.outcomes import Comparison, ReplayDiffers, call_name, read_outcomes
+from rayrdma.replication.state_machine.methods import NoLongerReadOnly
+from rayrdma.replication.state_machine.outbox import Outbox
+from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
+from rayrdma.replication.state_machine.outcomes import ReplayComparison, ReplayDiffers, call_name, read_outcomes
 
-QUICK = 0.4
+DRY_RUN_TIMEOUT_S = 0.4
 """How long a dry run or a read may take before the watchdog kills the process."""
-LONG = 5.0
+EXECUTE_TIMEOUT_S = 5.0
 """How long executing a committed command, or pickling a state, may take before the watchdog kills the process."""
-IMPORT = 60.0
+LOAD_MEMBER_TIMEOUT_S = 60.0
 """How long loading a member's class or state may take before the watchdog kills the process."""
-IDLE = 60_000_000_000
+UNLOAD_AFTER_IDLE_NS = 60_000_000_000
 """The time after its last command at which a member is unloaded, so that only its record remains."""
-AWAKE = 25_000
+MAX_LOADED_MEMBERS = 25_000
 """The limit on loaded members. Beyond it they are unloaded in turn, or Python's garbage collector would stall calls."""
-TIDY_EVERY = 16
+COMMANDS_PER_MAINTENANCE = 16
 """The number of commands between two maintenance checks, each of which may pickle or unload one member."""
-TOUCHED = 1_024
+MAX_TRACKED_CHANGES = 1_024
 """The limit on changed members that are tracked individually. Beyond it, every member counts as changed."""
 
 
@@ -55,7 +63,7 @@ class NotHere(RayrdmaError, RuntimeError):
         self.ticket = ticket
 
 
-class Roster(Members):
+class MemberTable(MemberGroup):
     """The members of a pool, with their classes and outboxes.
 
     Args:
@@ -63,122 +71,133 @@ class Roster(Members):
     Attributes:
         records: the record of every member, by actor id.
         classes: the class versions that members use, by key.
-        mails: the outboxes that have pending or failed messages, by actor id.
-        news: a counter that grows whenever the outbox dispatcher's work changes.
-        twins: the leader's shadow copies of loaded members, by actor id. It uses them for dry runs.
-        packs: whether user code may run to pickle a state. It is False during a restore, which such code could crash.
+        outboxes: the outboxes that have pending or failed messages, by actor id.
+        outbox_changes: a counter that grows whenever the outbox dispatcher's work changes.
+        shadow_copies: the leader's shadow copies of loaded members, by actor id. It uses them for dry runs.
+        may_pickle: whether user code may run to pickle a state. It is False during a restore, which such code could
+            crash.
         refused_reads: the number of reads that were refused because they changed the state in a dry run.
-        last: the id of the member that was changed most recently.
+        last_changed: the id of the member that was changed most recently.
         touched: the ids of the members that changed since this set was last reset; None if any member may have changed.
     """
 
-    def __init__(self, load: Load, signalled: Callable[[], bool], notes: Notes, clock: Callable[[], int]) -> None:
+    def __init__(
+        self, load: ClassLoader, signalled: Callable[[], bool], notes: ExecutionMarkers, clock: Callable[[], int]
+    ) -> None:
         super().__init__(load, signalled, notes)
-        self.clock, self.packs = clock, True
-        self.twins: dict[str, Member] = {}
-        self.news = self.refused_reads = self._calls = 0
-        self.begin_with([], {}, "")
+        self.clock, self.may_pickle = clock, True
+        self.shadow_copies: dict[str, Member] = {}
+        self.outbox_changes = self.refused_reads = self._command_count = 0
+        self.replace_members([], {}, "")
 
-    def begin_with(self, records: Sequence[MemberRecord], classes: dict[str, PooledClass], last: str) -> None:
+    def replace_members(self, records: Sequence[MemberRecord], classes: dict[str, PooledClass], last: str) -> None:
         """Replace all members with those in ``records``, without loading them or running any of their code."""
-        self.records, self.classes, self.last = {record.origin: record for record in records}, classes, last
-        self._origins = {record.name: record.origin for record in records}
-        self._users = Counter(record.key for record in records)
-        self.awake, self.size = {}, sum(record.size for record in records)
-        self.twins.clear()
+        self.records, self.classes, self.last_changed = {record.origin: record for record in records}, classes, last
+        self._ids_by_name = {record.name: record.origin for record in records}
+        self._class_refcounts = Counter(record.key for record in records)
+        self.loaded, self.size = {}, sum(record.size for record in records)
+        self.shadow_copies.clear()
         self.touched: set[str] | None = None
-        self.mails: dict[str, Mail] = {}
-        self._news: dict[str, int] = {}  # the last seen change counter of each member's outbox
+        self.outboxes: dict[str, Outbox] = {}
+        self._seen_outbox_changes: dict[str, int] = {}  # the last seen change counter of each member's outbox
         # Why a member's replay in this process differs from its stored outcomes, by actor id.
-        self._disputed: dict[str, str] = {}
-        self._turns: deque[str] = deque()  # the ids of loaded members, in the order of their next maintenance check
+        self._replay_differences: dict[str, str] = {}
+        self._maintenance_queue: deque[str] = (
+            deque()
+        )  # the ids of loaded members, in the order of their next maintenance check
         for record in records:
             if record.mail and not record.leaves:
-                self._index(record.origin, Mail(record.mail))
-        self.news += 1
+                self._index_outbox(record.origin, Outbox(record.mail))
+        self.outbox_changes += 1
 
-    def named(self, name: str) -> MemberRecord | None:
+    def find_by_name(self, name: str) -> MemberRecord | None:
         """Return the record of the member with this full name, or None if there is none."""
-        return self.records.get(self._origins.get(name, ""))
+        return self.records.get(self._ids_by_name.get(name, ""))
 
     def add(self, record: MemberRecord, pooled: PooledClass) -> None:
         """Add a new member, and register its class if the pool does not have it yet."""
-        self._use(record.key, pooled)
+        self._retain_class(record.key, pooled)
         record.social |= has_pooled_handle(record.state) or has_pooled_handle(pooled.code)
-        self.records[record.origin], self._origins[record.name] = record, record.origin
+        self.records[record.origin], self._ids_by_name[record.name] = record, record.origin
         self.size += record.size
-        self._look_at_next(record.used)
+        self._maintain_next_member(record.used)
         # Loading this member runs no user code, so do it now to keep its first call fast.
-        if not record.watched and len(self.awake) < AWAKE:
-            self._wake(record)
+        if not record.watched and len(self.loaded) < MAX_LOADED_MEMBERS:
+            self._load_member(record)
 
-    def _use(self, key: str, pooled: PooledClass) -> None:
+    def _retain_class(self, key: str, pooled: PooledClass) -> None:
         self.classes.setdefault(key, pooled)
-        self._users[key] += 1
+        self._class_refcounts[key] += 1
 
-    def _release(self, key: str) -> None:
-        self._users[key] -= 1
-        if not self._users[key]:
-            del self._users[key], self.classes[key]
+    def _release_class(self, key: str) -> None:
+        self._class_refcounts[key] -= 1
+        if not self._class_refcounts[key]:
+            del self._class_refcounts[key], self.classes[key]
 
     def remove(self, origin: str) -> None:
         """Remove a member and everything that is kept for it."""
         record = self.records.pop(origin)
-        del self._origins[record.name]
-        self._release(record.key)
+        del self._ids_by_name[record.name]
+        self._release_class(record.key)
         self.size -= record.size
         self._touch(origin)
-        for table in self.awake, self.twins, self.mails, self._news, self._disputed:
+        for table in (
+            self.loaded,
+            self.shadow_copies,
+            self.outboxes,
+            self._seen_outbox_changes,
+            self._replay_differences,
+        ):
             table.pop(origin, None)
 
     def freeze(self, record: MemberRecord, why: str) -> None:
         """Stop a member from taking calls, and save all of its state in its record, so that it can be moved out."""
-        if (member := self.awake.pop(record.origin, None)) is not None:
+        if (member := self.loaded.pop(record.origin, None)) is not None:
             self.pack(member)
         record.leaves = why
-        self.twins.pop(record.origin, None)
-        self.mails.pop(record.origin, None)
+        self.shadow_copies.pop(record.origin, None)
+        self.outboxes.pop(record.origin, None)
         self._touch(record.origin)
 
     def call_member(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command on a member, and return the packed result or exception."""
-        self._calls += 1
-        if self._calls % TIDY_EVERY == 0 or len(self.awake) > AWAKE:
-            self._look_at_next(moment.time_ns)
+        self._command_count += 1
+        if self._command_count % COMMANDS_PER_MAINTENANCE == 0 or len(self.loaded) > MAX_LOADED_MEMBERS:
+            self._maintain_next_member(moment.time_ns)
         if record.watched or may_import(arguments):
             record.watched = True
             return self._call_watched(record, method, arguments, moment)
-        member = self.awake.get(record.origin) or self._wake(record)
+        member = self.loaded.get(record.origin) or self._load_member(record)
         result = member.call(method, arguments, moment)
-        self._count(member, arguments, moment)
+        self._account_for_command(member, arguments, moment)
         return result
 
     def _call_watched(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command that may run user code, under the watchdog. Defer it if this process cannot execute it."""
-        if record.origin in self.notes.suspects and self._defer(record, method, arguments, moment):
+        if record.origin in self.markers.suspects and self._defer(record, method, arguments, moment):
             message = f"the call was executed, but this replica cannot run {record.name!r} to return its result"
-            return raised(EnvironmentProblem(message))
+            return pack_exception(EnvironmentProblem(message))
         key, started = record.key, self.clock()
         try:
-            member = self.awake.get(record.origin) or self._wake(record)
-            self.notes.note(record.origin, method, LONG, arguments)
+            member = self.loaded.get(record.origin) or self._load_member(record)
+            self.markers.start_call(record.origin, method, EXECUTE_TIMEOUT_S, arguments)
             member.use_modules()
             # Check the whole batch of messages first, or a load error could leave it half executed.
-            if method.startswith(MAIL) and member.try_arguments(method, arguments):
-                raise OtherCode(f"this process cannot load the arguments of a message for {record.name!r}")
+            if method.startswith(OUTBOX_PREFIX) and member.try_arguments(method, arguments):
+                raise CodeUnavailable(f"this process cannot load the arguments of a message for {record.name!r}")
             result = member.call(method, arguments, moment)
             # A rollback would have to replay this call, which took over 1 ms, so have the state pickled early.
             if self.clock() > started + 1_000_000:
-                member.weight += KEPT_BYTES
-            self._count(member, arguments, moment)
-        except OtherCode as error:
+                member.unsaved_bytes += REPICKLE_AFTER_BYTES
+            self._account_for_command(member, arguments, moment)
+        except CodeUnavailable as error:
             if not self._defer(record, method, arguments, moment):
                 raise
-            return raised(EnvironmentProblem(f"the call was executed, but its result is lost: {error}"))
+            return pack_exception(EnvironmentProblem(f"the call was executed, but its result is lost: {error}"))
         finally:
-            self.notes.clear()
+            self.markers.end_call()
         if method == UPGRADE:
-            self._upgraded(member, key, load(arguments)[0][0])
+            self._finish_upgrade(member, key, load(arguments)[0][0])
         return result
 
     def _defer(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bool:
@@ -188,50 +207,52 @@ class Roster(Members):
         """
         if method == UPGRADE or record.social or has_pooled_handle(arguments):
             return False
-        member = self.awake.get(record.origin)
+        member = self.loaded.get(record.origin)
         if member is not None:
-            member.save()
-            del self.awake[record.origin]
+            member.save_without_pickling()
+            del self.loaded[record.origin]
         record.deferred += ((method, arguments, moment),)
-        record.used, record.changes, self.last = moment.time_ns, record.changes + 1, record.origin
+        record.used, record.changes, self.last_changed = moment.time_ns, record.changes + 1, record.origin
         return True
 
-    def _upgraded(self, member: Member, before: str, version: bytes) -> None:
+    def _finish_upgrade(self, member: Member, before: str, version: bytes) -> None:
         if member.pooled != read_class(version):
-            raise OtherCode(f"the upgrade of {member.record.name!r} succeeded on the leader, but fails in this process")
-        self._use(member.record.key, member.pooled)
-        self._release(before)
+            raise CodeUnavailable(
+                f"the upgrade of {member.record.name!r} succeeded on the leader, but fails in this process"
+            )
+        self._retain_class(member.record.key, member.pooled)
+        self._release_class(before)
 
-    def _count(self, member: Member, arguments: bytes, moment: Moment) -> None:
+    def _account_for_command(self, member: Member, arguments: bytes, moment: Moment) -> None:
         """Account for an executed command. Pickle the state once that is cheaper than replaying the calls since the
         last pickle.
         """
-        self.changed(member, moment.time_ns)
-        member.weight += CALL_BYTES + len(arguments)
-        if member.weight > KEPT_BYTES and member.weight > member.record.size:
+        self.record_command(member, moment.time_ns)
+        member.unsaved_bytes += CALL_OVERHEAD_BYTES + len(arguments)
+        if member.unsaved_bytes > REPICKLE_AFTER_BYTES and member.unsaved_bytes > member.record.size:
             self.pack(member)
 
-    def changed(self, member: Member, time: int) -> None:
-        record, mail = member.record, member.mail
-        record.used, record.changes, self.last = time, record.changes + 1, record.origin
+    def record_command(self, member: Member, time: int) -> None:
+        record, mail = member.record, member.outbox
+        record.used, record.changes, self.last_changed = time, record.changes + 1, record.origin
         if self.touched is not None:
             self._touch(record.origin)
-        if mail.news:
-            self.news += mail.news != self._news.get(record.origin)
-            self._news[record.origin] = mail.news
-            self._index(record.origin, mail)
+        if mail.change_count:
+            self.outbox_changes += mail.change_count != self._seen_outbox_changes.get(record.origin)
+            self._seen_outbox_changes[record.origin] = mail.change_count
+            self._index_outbox(record.origin, mail)
 
     def _touch(self, origin: str) -> None:
         if self.touched is not None:
             self.touched.add(origin)
-            if len(self.touched) > TOUCHED:  # nothing is resetting the set, so stop it from growing
+            if len(self.touched) > MAX_TRACKED_CHANGES:  # nothing is resetting the set, so stop it from growing
                 self.touched = None
 
-    def _index(self, origin: str, mail: Mail) -> None:
-        if mail.waiting or mail.failed:
-            self.mails[origin] = mail
+    def _index_outbox(self, origin: str, mail: Outbox) -> None:
+        if mail.pending_count or mail.failed:
+            self.outboxes[origin] = mail
         else:
-            self.mails.pop(origin, None)
+            self.outboxes.pop(origin, None)
 
     def read_member(self, origin: str, called: str, arguments: bytes, dry_run: bool) -> bytes:
         """Execute a read on a member, and return the packed result or exception.
@@ -241,108 +262,111 @@ class Roster(Members):
             dry_run: whether to check first, on a copy, that the method does not change the state.
         """
         record = self.records.get(origin)
-        if record is None or record.leaves or origin in self.notes.suspects:
-            return raised(NotHere())
+        if record is None or record.leaves or origin in self.markers.suspects:
+            return pack_exception(NotHere())
         pooled = self.classes[record.key]
         if called == CLASS_VERSION:
             return dump(pooled.code, "the result")
-        if len(self.awake) > AWAKE:
-            self._look_at_next(0)
+        if len(self.loaded) > MAX_LOADED_MEMBERS:
+            self._maintain_next_member(0)
         if not (record.watched or may_import(arguments)):
-            return (self.awake.get(origin) or self._wake(record)).call(called, arguments, NEVER)
+            return (self.loaded.get(origin) or self._load_member(record)).call(called, arguments, READ_MOMENT)
         if not (pooled.ready_made or pooled.methods.get(called)):
-            return raised(NoRead(called))
+            return pack_exception(NoLongerReadOnly(called))
         try:
-            member = self.awake.get(origin) or self._wake(record)
-            self.notes.note(origin, called, QUICK, arguments)
+            member = self.loaded.get(origin) or self._load_member(record)
+            self.markers.start_call(origin, called, DRY_RUN_TIMEOUT_S, arguments)
             member.use_modules()
             if dry_run and not pooled.ready_made and (refusal := member.try_read(called, arguments)):
                 self.refused_reads += 1
-                return member.call(REFUSE, refusal, NEVER)
-            return member.call(called, arguments, NEVER)
+                return member.call(REFUSE, refusal, READ_MOMENT)
+            return member.call(called, arguments, READ_MOMENT)
         except ReplayDiffers as error:
-            return raised(EnvironmentProblem(str(error)))
-        except OtherCode:  # only a command reports what this process lacks, so make the caller look the member up
-            return raised(NotHere())
+            return pack_exception(EnvironmentProblem(str(error)))
+        except CodeUnavailable:  # only a command reports what this process lacks, so make the caller look the member up
+            return pack_exception(NotHere())
         finally:
-            self.notes.clear()
+            self.markers.end_call()
 
-    def wake(self, origin: str) -> Member | None:
+    def load_member(self, origin: str) -> Member | None:
         record = self.records.get(origin)
-        return None if record is None or record.leaves else self.awake.get(origin) or self._wake(record, False)
+        return None if record is None or record.leaves else self.loaded.get(origin) or self._load_member(record, False)
 
-    def _wake(self, record: MemberRecord, noted: bool = True) -> Member:
+    def _load_member(self, record: MemberRecord, noted: bool = True) -> Member:
         origin, pooled = record.origin, self.classes[record.key]
-        if origin in self._disputed:
-            raise ReplayDiffers(record.name, self._disputed[origin])
+        if origin in self._replay_differences:
+            raise ReplayDiffers(record.name, self._replay_differences[origin])
         if record.watched and noted:
-            self.notes.note(origin, "the loading of its state", IMPORT)
+            self.markers.start_call(origin, "the loading of its state", LOAD_MEMBER_TIMEOUT_S)
         # When verifying deferred commands, start from the record's outbox, so that a failed replay changes nothing.
-        mail = None if record.outcomes else self.mails.get(origin)
-        member = Member(self, record, pooled, mail or Mail(record.mail))
+        mail = None if record.outcomes else self.outboxes.get(origin)
+        member = Member(self, record, pooled, mail or Outbox(record.mail))
         if any(member.try_arguments(method, arguments) for method, arguments, _ in record.deferred):
-            raise OtherCode(f"the pool cannot load the arguments of earlier calls to {record.name!r}")
-        transaction, self.step, deferred = self.step, {}, len(record.deferred)
+            raise CodeUnavailable(f"the pool cannot load the arguments of earlier calls to {record.name!r}")
+        transaction, self.transaction, deferred = self.transaction, {}, len(record.deferred)
         try:
             if deferred:
                 run_deferred(member)
         except ReplayDiffers as error:
-            self._disputed[origin] = error.reason
+            self._replay_differences[origin] = error.reason
             raise
         finally:
-            self.step = transaction
-        member.weight += deferred * CALL_BYTES
-        self.news += deferred
-        self.awake[origin] = member
-        self._index(origin, member.mail)
-        self._turns.append(origin)
+            self.transaction = transaction
+        member.unsaved_bytes += deferred * CALL_OVERHEAD_BYTES
+        self.outbox_changes += deferred
+        self.loaded[origin] = member
+        self._index_outbox(origin, member.outbox)
+        self._maintenance_queue.append(origin)
         return member
 
     def accept_replay(self, record: MemberRecord) -> None:
         """Discard the stored outcomes of a member's deferred commands, so that any replay of them is accepted."""
         record.outcomes = b""
-        self._disputed.pop(record.origin, None)
+        self._replay_differences.pop(record.origin, None)
 
     def pack(self, member: Member) -> None:
         """Bring a member's record up to date. If its state cannot or must not be pickled, save its recent calls
         instead.
         """
         origin = member.record.origin
-        if member.record.watched and (origin in self.notes.suspects or not self.packs):
-            return member.save()
+        if member.record.watched and (origin in self.markers.suspects or not self.may_pickle):
+            return member.save_without_pickling()
         if member.record.watched:
-            self.notes.note(origin, "the pickling of its state", LONG)
+            self.markers.start_call(origin, "the pickling of its state", EXECUTE_TIMEOUT_S)
         with suppress(UsageError):
-            member.pack()
+            member.update_record()
         if member.record.watched:
-            self.notes.clear()
+            self.markers.end_call()
 
-    def _look_at_next(self, time: int) -> None:
+    def _maintain_next_member(self, time: int) -> None:
         """Maintain the next loaded member in turn: pickle it if calls have piled up, and unload it if it is idle."""
-        if not self._turns or (member := self.awake.get(origin := self._turns.popleft())) is None:
+        if (
+            not self._maintenance_queue
+            or (member := self.loaded.get(origin := self._maintenance_queue.popleft())) is None
+        ):
             return
-        idle = time > member.record.used + IDLE or len(self.awake) > AWAKE
-        if member.weight > (0 if idle else member.record.size):
+        idle = time > member.record.used + UNLOAD_AFTER_IDLE_NS or len(self.loaded) > MAX_LOADED_MEMBERS
+        if member.unsaved_bytes > (0 if idle else member.record.size):
             self.pack(member)
         if idle:
-            del self.awake[origin]
-            self.twins.pop(origin, None)
-            self._news.pop(origin, None)
+            del self.loaded[origin]
+            self.shadow_copies.pop(origin, None)
+            self._seen_outbox_changes.pop(origin, None)
         else:
-            self._turns.append(origin)
+            self._maintenance_queue.append(origin)
 
-    def is_over(self, record: MemberRecord, moment: Moment) -> bool:
+    def is_expired(self, record: MemberRecord, moment: Moment) -> bool:
         """Return whether a member's ttl has expired. Pending messages, held leases and deferred calls keep it alive."""
         if not 0 < record.ttl * 1e9 <= moment.time_ns - record.used or record.ttl * 1e9 > moment.service_ns(
             record.used
         ):
             return False
-        if record.leaves or record.deferred or record.origin in self.read_lately:
+        if record.leaves or record.deferred or record.origin in self.recently_read:
             return False
-        if record.origin in self.mails and self.mails[record.origin].waiting:
+        if record.origin in self.outboxes and self.outboxes[record.origin].pending_count:
             return False
-        with suppress(OtherCode):
-            if self.classes[record.key].ready_made and (member := self.wake(record.origin)) is not None:
+        with suppress(CodeUnavailable):
+            if self.classes[record.key].ready_made and (member := self.load_member(record.origin)) is not None:
                 return lease_seconds_held(member.value, moment) <= 0
         return True
 
@@ -353,7 +377,7 @@ def run_deferred(member: Member) -> None:
     Raises:
         ReplayDiffers: an outcome differs. The record is unchanged, so another process can try the commands again.
     """
-    record, comparison = member.record, Comparison()
+    record, comparison = member.record, ReplayComparison()
     for (method, arguments, moment), stored in zip_longest(record.deferred, read_outcomes(record.outcomes)):
         result = member.call(method, arguments, moment)
         if stored is not None:

@@ -12,8 +12,8 @@ Claims:
 
 Rules:
     N1  The leader dry-runs every call that runs user code, and first records that outside its process. So a call that
-        hangs or kills its process never enters the log. The next leader proposes `MOVE` instead: see `dry_run`.
-    N2  `MOVE` is a member's last command in the pool. The stand-alone actor starts from the state at that point.
+        hangs or kills its process never enters the log. The next leader proposes `START_MOVE` instead: see `dry_run`.
+    N2  `START_MOVE` is a member's last command in the pool. The stand-alone actor starts from the state at that point.
         Sessions stay in the pool: a client that retries a command learns from the pool's log whether it was executed,
         and sends it to the stand-alone actor only if it was not.
     N3  If a replica cannot execute a command, it defers the command in the member's record and continues, unless the
@@ -31,26 +31,26 @@ import msgspec
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE, Moment, OtherCode
+from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE, CodeUnavailable, Moment
 from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, read_class, read_record
-from rayrdma.replication.pools.member_table import NotHere, Roster
-from rayrdma.replication.pools.members import Load, Notes
-from rayrdma.replication.serde.calls import NO_ARGUMENTS, raised, unpack
+from rayrdma.replication.pools.member_table import MemberTable, NotHere
+from rayrdma.replication.pools.members import ClassLoader, ExecutionMarkers
+from rayrdma.replication.serde.calls import NO_ARGUMENTS, pack_exception, unpack
 from rayrdma.replication.serde.values import dump, load
 
-MAKE, STOP, EXPIRE, TOGETHER, WHERE = "make", "stop", "expire", "together", "where"
-MOVE, MOVED, STUCK, TIDY, CLOSE = "move out", "moved", "stuck", "tidy", "close"
+CREATE_MEMBER, STOP_MEMBER, EXPIRE_MEMBER, TRANSACTION, LOCATE_MEMBER = "make", "stop", "expire", "together", "where"
+START_MOVE, FINISH_MOVE, REPORT_MOVE_ERROR, REMOVE_EXPIRED, CLOSE_POOL = "move out", "moved", "stuck", "tidy", "close"
 """The method names of the pool's own commands, which `Pool` maps to its handlers. Stored logs contain them."""
-FIND, LIST, EXPORT, CHORES = "find", "list", "export", "chores"
-OWN_READS = FIND, LIST, EXPORT, CHORES, CLASS_VERSION
+FIND_MEMBER, LIST_MEMBERS, EXPORT_MEMBER, GET_MAINTENANCE = "find", "list", "export", "chores"
+POOL_READS = FIND_MEMBER, LIST_MEMBERS, EXPORT_MEMBER, GET_MAINTENANCE, CLASS_VERSION
 """The method names of the pool's own reads."""
 
-MOST = 100_000
+MAX_POOL_MEMBERS = 100_000
 """The maximum number of members in one pool. With more, taking a snapshot would stall calls."""
-AT_ONCE = 1_000
+MAX_EXPIRED_PER_COMMAND = 1_000
 """The maximum number of expired members that one command removes."""
-SESSIONS = 1_024
+MAX_TICKET_SESSIONS = 1_024
 """The maximum number of sessions for which a moved member numbers rejected calls, so that they are forwarded in order.
 """
 
@@ -64,7 +64,7 @@ class PoolFull(UsageError):
 
     def __init__(self, seconds: float) -> None:
         super().__init__(
-            f"this pool has reached its limit of {MOST:,} actors; create new ones with another pool=, or stop unused "
+            f"this pool has reached its limit of {MAX_POOL_MEMBERS:,} actors; create new ones with another pool=, or stop unused "
             "ones, for example by giving them a ttl"
         )
         self.seconds = seconds
@@ -103,8 +103,8 @@ class Chores(Record, frozen=True):
     Attributes:
         members: the number of members.
         expired: the ids of the members whose ttl has expired.
-        asked: the ids of the members that need a `WHERE` command. For a member that is suspected of harming the pool,
-            the leader turns it into a move. For one that another member has read, it renews the ttl.
+        asked: the ids of the members that need a `LOCATE_MEMBER` command. For a member that is suspected of harming the
+            pool, the leader turns it into a move. For one that another member has read, it renews the ttl.
         leaving: the ids of the members that are waiting to become stand-alone actors.
         moved: the names of the former members that are stand-alone actors now, by actor id.
         seconds: a lower bound on the time until the next ttl expires.
@@ -118,7 +118,7 @@ class Chores(Record, frozen=True):
     seconds: float
 
 
-class Pool(Roster):
+class Pool(MemberTable):
     """The state machine of a pool: its member table, and the commands that create, move and remove members.
 
     Attributes:
@@ -131,32 +131,32 @@ class Pool(Roster):
 
     def __init__(
         self,
-        load: Load,
+        load: ClassLoader,
         signalled: Callable[[], bool] = lambda: True,
-        notes: Notes | None = None,
+        notes: ExecutionMarkers | None = None,
         clock: Callable[[], int] = lambda: 0,
     ) -> None:
-        super().__init__(load, signalled, notes or Notes(), clock)
+        super().__init__(load, signalled, notes or ExecutionMarkers(), clock)
         self.caller = 0
-        self._expires = 0.0  # no member expires before this log time, in nanoseconds
+        self._no_expiry_before_ns = 0.0  # no member expires before this log time, in nanoseconds
         self._commands: dict[str, Callable[..., Any]] = {
-            MAKE: self._make, STOP: self._stop, EXPIRE: self._expire, TOGETHER: self._together, WHERE: self._where,
-            MOVE: self._move, MOVED: self._moved, STUCK: self._stuck, TIDY: self._tidy, CLOSE: self._close,
+            CREATE_MEMBER: self._create, STOP_MEMBER: self._stop, EXPIRE_MEMBER: self._expire, TRANSACTION: self._transaction, LOCATE_MEMBER: self._locate,
+            START_MOVE: self._start_move, FINISH_MOVE: self._finish_move, REPORT_MOVE_ERROR: self._report_move_error, REMOVE_EXPIRED: self._remove_expired, CLOSE_POOL: self._close,
             REFUSE: lambda moment, answer: unpack(answer),
         }  # fmt: skip
         self._reads: dict[str, Callable[..., Any]] = {
-            FIND: self._find, LIST: self._list, EXPORT: self._export, CLASS_VERSION: bytes
+            FIND_MEMBER: self._find, LIST_MEMBERS: self._list, EXPORT_MEMBER: self._export, CLASS_VERSION: bytes
         }  # fmt: skip
-        self.restore(EMPTY)
+        self.restore(EMPTY_POOL_SNAPSHOT)
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command of the pool or of a member, and return its packed result or exception."""
         called, addressed, origin = method.rpartition("@")
         if not addressed:
-            return self._answer(self._commands, method, arguments, moment)
+            return self._dispatch(self._commands, method, arguments, moment)
         record = self.records.get(origin)
         if record is None or record.leaves:
-            return raised(self._not_here(origin))
+            return pack_exception(self._not_here(origin))
         return self.call_member(record, called, arguments, moment)
 
     def read(self, method: str, arguments: bytes, dry_run: bool) -> bytes:
@@ -168,19 +168,19 @@ class Pool(Roster):
         called, addressed, origin = method.rpartition("@")
         if addressed:
             return self.read_member(origin, called, arguments, dry_run)
-        return self._answer(self._reads, method, arguments)
+        return self._dispatch(self._reads, method, arguments)
 
-    def _answer(self, methods: dict[str, Callable[..., Any]], method: str, arguments: bytes, *first: Any) -> bytes:
+    def _dispatch(self, methods: dict[str, Callable[..., Any]], method: str, arguments: bytes, *first: Any) -> bytes:
         try:
             return dump(methods[method](*first, *load(arguments)[0]), "the result")
-        except OtherCode:
+        except CodeUnavailable:
             raise
         except BaseException as error:
-            if isinstance(error, SystemExit | KeyboardInterrupt) and self.signalled():
+            if isinstance(error, SystemExit | KeyboardInterrupt) and self.is_interruptible():
                 raise
-            return raised(error)
+            return pack_exception(error)
 
-    def _make(self, moment: Moment, data: bytes, pooled: bytes) -> bytes | None:
+    def _create(self, moment: Moment, data: bytes, pooled: bytes) -> bytes | None:
         """Create a member unless its name is taken, and return the encoded `MemberFacts` of the member with that name.
 
         Return None if ``pooled``, the encoded class, is empty and the pool does not have the class. The client must
@@ -189,15 +189,15 @@ class Pool(Roster):
         record = read_record(data)
         if self._closed:
             raise NotHere
-        if record.name not in self._origins:
-            if len(self.records) >= MOST:
-                raise PoolFull((self._next_end(moment) - moment.time_ns) / 1e9)
+        if record.name not in self._ids_by_name:
+            if len(self.records) >= MAX_POOL_MEMBERS:
+                raise PoolFull((self._next_expiry_ns(moment) - moment.time_ns) / 1e9)
             if not pooled and record.key not in self.classes:
                 return None
             record.used = moment.time_ns
             self.add(record, self.classes.get(record.key) or read_class(pooled))
-            self._expires = min(self._expires, record.used + (record.ttl or math.inf) * 1e9)
-        return ENCODE(self.facts(self.records[self._origins[record.name]]))
+            self._no_expiry_before_ns = min(self._no_expiry_before_ns, record.used + (record.ttl or math.inf) * 1e9)
+        return ENCODE(self.facts(self.records[self._ids_by_name[record.name]]))
 
     def _stop(self, moment: Moment, origin: str) -> None:
         """Remove a member.
@@ -217,11 +217,11 @@ class Pool(Roster):
             self.remove(origin)
         raise self._not_here(origin)
 
-    def _together(self, moment: Moment, calls: Sequence[tuple[str, str, str, bytes]]) -> list[bytes]:
+    def _transaction(self, moment: Moment, calls: Sequence[tuple[str, str, str, bytes]]) -> list[bytes]:
         """Execute calls to several members as one transaction, and return their packed results."""
-        return self.together(calls, moment)
+        return self.run_transaction(calls, moment)
 
-    def _where(self, moment: Moment, origin: str) -> bool | str | bytes:
+    def _locate(self, moment: Moment, origin: str) -> bool | str | bytes:
         """Return where a member is, and renew its ttl.
 
         Returns:
@@ -231,10 +231,10 @@ class Pool(Roster):
         if (record := self.records.get(origin)) is None:
             return origin in self.moved and self.moved[origin].home
         record.used = moment.time_ns
-        self.read_lately.discard(origin)
+        self.recently_read.discard(origin)
         return record.trouble if record.leaves else True
 
-    def _move(self, moment: Moment, origin: str, why: str) -> None:
+    def _start_move(self, moment: Moment, origin: str, why: str) -> None:
         """Stop a member from taking calls in the pool (N2), and raise `NotHere` for the call that this one replaces."""
         if (record := self.records.get(origin)) is not None and not record.leaves:
             self.freeze(record, why)
@@ -245,23 +245,23 @@ class Pool(Roster):
         if (tickets := self._tickets.get(origin)) is None:
             return NotHere()
         tickets[self.caller] = tickets.pop(self.caller, 0) + 1
-        if len(tickets) > SESSIONS:
+        if len(tickets) > MAX_TICKET_SESSIONS:
             del tickets[next(iter(tickets))]
         return NotHere(tickets[self.caller])
 
-    def _moved(self, moment: Moment, origin: str, home: bytes) -> bool:
+    def _finish_move(self, moment: Moment, origin: str, home: bytes) -> bool:
         """Record that a member is now the stand-alone actor ``home``. Return False if it was stopped meanwhile."""
         if (record := self.records.get(origin)) is not None:
             self.moved[origin] = Departure(record.name, record.leaves, home)
             self.remove(origin)
         return origin in self.moved
 
-    def _stuck(self, moment: Moment, origin: str, trouble: str) -> None:
+    def _report_move_error(self, moment: Moment, origin: str, trouble: str) -> None:
         """Record the error that has kept a member from being moved out so far, for its callers to see."""
         if origin in self.records:
             self.records[origin].trouble = trouble
 
-    def _tidy(self, moment: Moment, expired: list[str], ended: list[str]) -> int:
+    def _remove_expired(self, moment: Moment, expired: list[str], ended: list[str]) -> int:
         """Remove expired members, unless they have been called since, and return how many were removed.
 
         Args:
@@ -293,7 +293,7 @@ class Pool(Roster):
 
         Return its encoded `MemberFacts`. If there is no such member, return whether one of that name was moved out.
         """
-        record = self.named(name) or self.named(short)
+        record = self.find_by_name(name) or self.find_by_name(short)
         if record is not None and (record.name == name or record.namespace is None):
             return ENCODE(self.facts(record))
         return any(departure.name in (name, short) for departure in self.moved.values())
@@ -306,29 +306,31 @@ class Pool(Roster):
         """Return a member's up-to-date record and its class, encoded for a move; None if there is no such member."""
         if (record := self.records.get(origin)) is None:
             return None
-        if (member := self.awake.get(origin)) is not None:
+        if (member := self.loaded.get(origin)) is not None:
             self.pack(member)
         return ENCODE((record, self.classes[record.key]))
 
-    def chores(self, moment: Moment) -> bytes:
-        """Execute the read `CHORES`: return the packed maintenance work that is due at the leader's log time."""
-        return self._answer({CHORES: self._chores}, CHORES, NO_ARGUMENTS, moment)
+    def pending_maintenance(self, moment: Moment) -> bytes:
+        """Execute the read `GET_MAINTENANCE`: return the packed maintenance work that is due at the leader's log time."""
+        return self._dispatch({GET_MAINTENANCE: self._find_maintenance}, GET_MAINTENANCE, NO_ARGUMENTS, moment)
 
-    def _chores(self, moment: Moment) -> bytes:
-        self.notes.look()
+    def _find_maintenance(self, moment: Moment) -> bytes:
+        self.markers.refresh_suspects()
         time, expired = moment.time_ns, []
-        if time >= self._expires:
-            self._expires = self._next_end(moment)
+        if time >= self._no_expiry_before_ns:
+            self._no_expiry_before_ns = self._next_expiry_ns(moment)
             due = (record for record in self.records.values() if 0 < record.ttl * 1e9 <= time - record.used)
-            expired = [*islice((record.origin for record in due if self.is_over(record, moment)), AT_ONCE)]
-        self.read_lately &= self.records.keys()
-        needs_command = [origin for origin in (*self.notes.suspects, *self.read_lately) if origin in self.records]
+            expired = [
+                *islice((record.origin for record in due if self.is_expired(record, moment)), MAX_EXPIRED_PER_COMMAND)
+            ]
+        self.recently_read &= self.records.keys()
+        needs_command = [origin for origin in (*self.markers.suspects, *self.recently_read) if origin in self.records]
         leaving = [origin for origin in self._tickets if origin in self.records]
         moved = {origin: departure.name for origin, departure in self.moved.items()}
-        needs_command, seconds = sorted({*needs_command} - {*leaving}), (self._expires - time) / 1e9
+        needs_command, seconds = sorted({*needs_command} - {*leaving}), (self._no_expiry_before_ns - time) / 1e9
         return ENCODE(Chores(len(self.records), expired, needs_command, leaving, moved, seconds))
 
-    def _next_end(self, moment: Moment) -> float:
+    def _next_expiry_ns(self, moment: Moment) -> float:
         """Return the log time at which the next ttl expires, barring further outages; infinity if none will."""
         first = math.inf
         for record in self.records.values():
@@ -343,17 +345,19 @@ class Pool(Roster):
             UsageError: that member cannot be loaded or copied.
         """
         try:
-            member = self.wake(self.last) if self.last not in self.notes.suspects else None
+            member = self.load_member(self.last_changed) if self.last_changed not in self.markers.suspects else None
             return len(self.records) ^ (0 if member is None else member.digest())
-        except OtherCode as error:
+        except CodeUnavailable as error:
             raise UsageError(str(error)) from None
 
     def snapshot(self) -> bytes:
         """Return the state of the pool and all its members, serialized."""
-        for member in self.awake.values():
-            if member.weight:
+        for member in self.loaded.values():
+            if member.unsaved_bytes:
                 self.pack(member)
-        return ENCODE(([*self.records.values()], self.classes, self.moved, self._tickets, self.last, self._closed))
+        return ENCODE(
+            ([*self.records.values()], self.classes, self.moved, self._tickets, self.last_changed, self._closed)
+        )
 
     def pieces(self) -> Sequence[bytes]:
         """Return the snapshot as a single piece."""
@@ -362,12 +366,12 @@ class Pool(Roster):
     def restore(self, data: bytes) -> None:
         """Replace the pool's state with a snapshot's. No member's code runs, because members are loaded lazily."""
         records, classes, self.moved, self._tickets, last, self._closed = _decode(data)
-        self.begin_with(records, classes, last)
-        self._expires = 0.0
+        self.replace_members(records, classes, last)
+        self._no_expiry_before_ns = 0.0
 
 
-read_list: Callable[[bytes], list[MemberFacts]] = msgspec.msgpack.Decoder(list[MemberFacts]).decode
-EMPTY = ENCODE(([], {}, {}, {}, "", False))
+read_member_list: Callable[[bytes], list[MemberFacts]] = msgspec.msgpack.Decoder(list[MemberFacts]).decode
+EMPTY_POOL_SNAPSHOT = ENCODE(([], {}, {}, {}, "", False))
 """The snapshot of a new, empty pool."""
 _decode = msgspec.msgpack.Decoder(
     tuple[list[MemberRecord], dict[str, PooledClass], dict[str, Departure], dict[str, dict[int, int]], str, bool]

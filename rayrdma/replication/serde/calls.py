@@ -15,21 +15,21 @@ from types import FrameType
 from typing import Any
 
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError, UsageError
-from rayrdma.model.place import place
 from rayrdma.model.regions import ENCODE, Record
-from rayrdma.replication.serde.values import CHANGEABLE, PICKLED, PLAIN, dump, load
+from rayrdma.model.source_location import protocol_source_location
+from rayrdma.replication.serde.values import MSGPACK_TYPES, PICKLE_PREFIX, WRITABLE_ARRAYS_PROTOCOL, dump, load
 
 NO_ARGUMENTS = ENCODE(((), {}))
 """The packed form of an empty argument list. All arguments that are packed as MessagePack share its first byte."""
-may_have_large = re.compile(b"[\xcd-\xcf]").search
+search_large_integer = re.compile(b"[\xcd-\xcf]").search
 """Search bytes for the MessagePack prefix of an integer of 256 or more. Strings can cause false positives."""
-SHORT = 100
+INTEGER_SCAN_BYTES = 100
 """How much of the packed arguments is scanned for large integers. Longer arguments are large in themselves."""
 RAISED_TAG_SCAN_BYTES = 100
 """How much of a packed result is scanned for the class name of a `Raised` record."""
-LONGEST = 1 << 48
+MAX_PLAUSIBLE_SIZE_BYTES = 1 << 48
 """An upper bound on any size in memory. A larger integer argument is not a size, but for example a timestamp."""
-LACKING = ImportError, AttributeError
+MISSING_CODE_ERRORS = ImportError, AttributeError
 """The exceptions that pickle raises if a module or a class is missing."""
 
 
@@ -59,7 +59,7 @@ def pack(args: Sequence[Any] = (), kwargs: dict[str, Any] | None = None) -> byte
     """
     kwargs = kwargs or {}
     types = {*map(type, args), *map(type, kwargs.values())}
-    return dump((tuple(args), kwargs), "the arguments", types <= PLAIN, CHANGEABLE)
+    return dump((tuple(args), kwargs), "the arguments", types <= MSGPACK_TYPES, WRITABLE_ARRAYS_PROTOCOL)
 
 
 def largest_number(arguments: bytes) -> int:
@@ -67,10 +67,12 @@ def largest_number(arguments: bytes) -> int:
 
     Return 0 without decoding if the arguments are pickled, or if a quick scan finds no integer of 256 or more.
     """
-    if arguments[:1] != NO_ARGUMENTS[:1] or may_have_large(arguments, 0, SHORT) is None:
+    if arguments[:1] != NO_ARGUMENTS[:1] or search_large_integer(arguments, 0, INTEGER_SCAN_BYTES) is None:
         return 0
     args, kwargs = load(arguments)
-    return max((each for each in (*args, *kwargs.values()) if type(each) is int and each < LONGEST), default=0)
+    return max(
+        (each for each in (*args, *kwargs.values()) if type(each) is int and each < MAX_PLAUSIBLE_SIZE_BYTES), default=0
+    )
 
 
 def unpack(answer: bytes) -> Any:
@@ -81,7 +83,7 @@ def unpack(answer: bytes) -> Any:
     try:
         value = load(answer)
     except Exception as error:
-        raise unreadable(error)(
+        raise load_error_type(error)(
             f"the call was executed, but this process cannot load its result: {error}; install the result's classes "
             "here, or make the method return plain values"
         ) from None
@@ -107,10 +109,10 @@ def make_portable(error: BaseException) -> None:
 
 def may_import(data: bytes) -> bool:
     """Return whether loading ``data`` may import a module, because it is a pickle that may name a class or function."""
-    return data[:1] == PICKLED and data.find(pickle.STACK_GLOBAL) >= 0
+    return data[:1] == PICKLE_PREFIX and data.find(pickle.STACK_GLOBAL) >= 0
 
 
-def with_answer(arguments: tuple[Sequence[Any], dict[str, Any]], result: Any) -> bytes:
+def pack_with_result(arguments: tuple[Sequence[Any], dict[str, Any]], result: Any) -> bytes:
     """Pack a ``then`` callback's arguments, with an earlier call's result or exception as the last positional one."""
     args, kwargs = arguments
     return pack((*args, _exception(result) if isinstance(result, Raised) else result), kwargs)
@@ -150,13 +152,13 @@ def raised_in(answer: bytes, error_type: type[Exception]) -> bool:
         return True
 
 
-def unreadable(error: Exception) -> type[Exception]:
+def load_error_type(error: Exception) -> type[Exception]:
     """Return the exception class with which to report that loading a call's arguments or result raised ``error``.
 
     A missing module or class keeps its exception class. Any other error, for example from another version of a class,
     becomes an EnvironmentProblem, because it would otherwise look as if the method had raised it.
     """
-    return type(error) if isinstance(error, LACKING) else EnvironmentProblem
+    return type(error) if isinstance(error, MISSING_CODE_ERRORS) else EnvironmentProblem
 
 
 def _is_own(frame: FrameType) -> bool:
@@ -164,7 +166,7 @@ def _is_own(frame: FrameType) -> bool:
     return str(frame.f_globals.get("__name__")).startswith("rayrdma.")
 
 
-def raised(error: BaseException, max_bytes: int | None = None) -> bytes:
+def pack_exception(error: BaseException, max_bytes: int | None = None) -> bytes:
     """Return the packed result of a call that raised ``error``.
 
     If the exception is larger than ``max_bytes``, only the start of its text is kept.
@@ -176,7 +178,7 @@ def raised(error: BaseException, max_bytes: int | None = None) -> bytes:
     user_frames = [line for line in walk_tb(error.__traceback__) if not _is_own(line[0])]
     # The caller gets no traceback from the replica, so add the location in the user's code.
     if user_frames and not hasattr(error, "__notes__"):
-        error.add_note(f"A replica raised it at {place(user_frames)}")
+        error.add_note(f"A replica raised it at {protocol_source_location(user_frames)}")
     try:
         packed = dump(error, text)
     except UsageError:

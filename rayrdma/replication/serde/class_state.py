@@ -10,27 +10,28 @@ from warnings import warn
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.values import PLAIN
+from rayrdma.replication.serde.values import MSGPACK_TYPES
 
-HOLDS = (*PLAIN, dict, list, set, deque, bytearray)
+STATE_LIKE_TYPES = (*MSGPACK_TYPES, dict, list, set, deque, bytearray)
 """The types of class attributes that a user might mistake for instance state."""
 
 
-def of_class(kind: type) -> list[tuple[type, str, Any]]:
+def copy_class_attributes(kind: type) -> list[tuple[type, str, Any]]:
     """Return the owning class, the name and a deep copy of each class attribute that might be used as state.
 
     Inherited attributes are included. Names that start with two underscores or contain "cache" are not.
     """
     copies, members = [], ((owner, *item) for owner in kind.__mro__ for item in vars(owner).items())
     for owner, name, value in members:
-        if name[:2] != "__" and isinstance(value, HOLDS) and "cache" not in name.lower():
+        if name[:2] != "__" and isinstance(value, STATE_LIKE_TYPES) and "cache" not in name.lower():
             with suppress(Exception):  # a value that cannot be copied, such as a lock, is not state
                 copies.append((owner, name, deepcopy(value)))
     return copies
 
 
-def expect_same(shared: list[tuple[type, str, Any]]) -> None:
-    """Raise UsageError if a method has changed one of the class attributes that `of_class` copied, and reset it.
+def check_class_attributes_unchanged(shared: list[tuple[type, str, Any]]) -> None:
+    """Raise UsageError if a method has changed one of the class attributes that `copy_class_attributes` copied, and
+    reset it.
 
     An attribute whose name starts with an underscore may be a harmless cache, so changing it only causes a warning.
     """

@@ -20,7 +20,7 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.pickling import CloudPickler
 
 
-class TakenApart:
+class SerializedInstance:
     """An instance that has been serialized for conversion. Create this while the old class version is loaded.
 
     Args:
@@ -30,7 +30,7 @@ class TakenApart:
     """
 
     def __init__(self, value: Any, kind: type) -> None:
-        self._kind = kind
+        self._new_class = kind
         has_migrate = isinstance(getattr_static(kind, "migrate", None), classmethod)
         self._migrates = has_migrate and kind not in _ALREADY_MIGRATED
         if self._migrates and isinstance(value, dict | list | set):
@@ -41,14 +41,14 @@ class TakenApart:
         writer.dump(value.__getstate__() or {} if self._migrates else value)
         self._classes, self._parts = writer.classes, writer.parts
 
-    def made_anew(self) -> Any:
+    def rebuild(self) -> Any:
         """Return an instance of the new class version. Call this after that version's modules have been loaded."""
-        value = _read(self._parts, self._kind, self._classes[1:])
+        value = _read(self._parts, self._new_class, self._classes[1:])
         if self._migrates:
-            value = self._kind.migrate(value)  # type: ignore[attr-defined]
-        if type(value) is not self._kind:
+            value = self._new_class.migrate(value)  # type: ignore[attr-defined]
+        if type(value) is not self._new_class:
             raise UsageError(
-                f"{self._kind.__name__}.migrate returned a {type(value).__name__}; return the new instance"
+                f"{self._new_class.__name__}.migrate returned a {type(value).__name__}; return the new instance"
             )
         return value
 
@@ -66,7 +66,7 @@ def _read(parts: list[bytes], kind: type, others: list[type]) -> Any:
     ``kind`` replaces the writer's first class, and each class in ``others`` is replaced by the same-named class that
     ``kind`` uses.
     """
-    named = dict(_named(kind))
+    named = dict(_referenced_names(kind))
     token = _CLASSES.set([kind, *(_counterpart(named, each) for each in others)])
     try:
         return pickle.loads(b"".join(parts))
@@ -92,7 +92,7 @@ class _Writer(CloudPickler):
         super().__init__(SimpleNamespace(write=self.parts.append))
 
     def reducer_override(self, part: Any) -> Any:
-        if not isinstance(part, type) or (part is not self.classes[0] and has_module(part)):
+        if not isinstance(part, type) or (part is not self.classes[0] and is_importable(part)):
             return super().reducer_override(part)
         if part not in self.classes:
             self.classes.append(part)
@@ -103,7 +103,7 @@ def _class(place: int) -> type:
     return _CLASSES.get()[place]
 
 
-def has_module(kind: type | FunctionType) -> bool:
+def is_importable(kind: type | FunctionType) -> bool:
     """Return whether a class or function can be imported by its name, so that it need not be pickled by value."""
     found: Any = sys.modules.get(kind.__module__) if kind.__module__ != "__main__" else None
     for name in kind.__qualname__.split("."):
@@ -111,7 +111,7 @@ def has_module(kind: type | FunctionType) -> bool:
     return found is kind
 
 
-def _named(kind: type) -> Iterator[tuple[str, Any]]:
+def _referenced_names(kind: type) -> Iterator[tuple[str, Any]]:
     """Yield the name and value of each global and closure variable that a class's methods use, and of the class."""
     for value in vars(kind).values():
         value = value.__func__ if isinstance(value, classmethod | staticmethod) else value
@@ -130,14 +130,14 @@ def _counterpart(named: dict[str, Any], kind: type) -> type:
     return found if isinstance(found, type) else kind
 
 
-def lacking_field(value: Any) -> str:
+def missing_field_error(value: Any) -> str:
     """Return an error message if a dataclass instance inside ``value`` lacks a field, and otherwise an empty string."""
-    search = _LackingFields(SimpleNamespace(write=len))
+    search = _MissingFieldFinder(SimpleNamespace(write=len))
     search.dump(value)
     return search.found
 
 
-class _LackingFields(CloudPickler):
+class _MissingFieldFinder(CloudPickler):
     """A pickler that only searches for dataclass instances with a missing field.
 
     Unpickling creates such instances if the new version of a dataclass has added a field.

@@ -26,12 +26,12 @@ from marshal import dumps
 from types import FunctionType, ModuleType
 from typing import Any
 
-PLAIN = frozenset({int, float, complex, str, bytes, bool, type(None)})
+MARSHAL_TYPES = frozenset({int, float, complex, str, bytes, bool, type(None)})
 """The scalar types, which marshal serializes to the same bytes in every process."""
-NAMED = (type, FunctionType)
-MANY = 100
+HASHED_BY_NAME_TYPES = (type, FunctionType)
+ITEMS_PER_CHUNK = 100
 """The number of items that are serialized at a time. Serializing a whole container would double its memory use."""
-FORMAT = 2
+MARSHAL_VERSION = 2
 """The last marshal version whose output does not depend on whether two equal values are the same object."""
 
 
@@ -39,11 +39,11 @@ def digest(value: Any, opener: Callable[[Any], tuple[str, Any]] | None = None) -
     """Return a 64-bit hash that is equal for equal values, regardless of PYTHONHASHSEED.
 
     Args:
-        opener: a replacement for `open_part`, which returns a part's type tag and contents.
+        opener: a replacement for `decompose_part`, which returns a part's type tag and contents.
     Raises:
         TypeError: a part of the value cannot be pickled.
     """
-    opener = opener or open_part
+    opener = opener or decompose_part
     # All non-scalar parts. The list also keeps the temporaries from ``__reduce_ex__`` alive, so their ids stay unique.
     found: list[Any] = [[value]]
     indexes = {id(found[0]): 0}
@@ -51,15 +51,15 @@ def digest(value: Any, opener: Callable[[Any], tuple[str, Any]] | None = None) -
     for part in found:  # breadth-first: the loop appends to the list
         tag, content = opener(part)
         inner: list[Any] = []
-        if not PLAIN.issuperset(map(type, content)):
-            inner = [each for each in content if type(each) not in PLAIN]
-            content = [each if type(each) in PLAIN else ... for each in content]
+        if not MARSHAL_TYPES.issuperset(map(type, content)):
+            inner = [each for each in content if type(each) not in MARSHAL_TYPES]
+            content = [each if type(each) in MARSHAL_TYPES else ... for each in content]
             for each in inner:
                 if indexes.setdefault(id(each), len(found)) == len(found):
                     found.append(each)
         own = blake2b(digest_size=8)
-        for start in range(0, len(content) or 1, MANY):
-            own.update(dumps((tag, content[start : start + MANY]), FORMAT))
+        for start in range(0, len(content) or 1, ITEMS_PER_CHUNK):
+            own.update(dumps((tag, content[start : start + ITEMS_PER_CHUNK]), MARSHAL_VERSION))
         parts.append((int.from_bytes(own.digest(), "big"), [indexes[id(each)] for each in inner], tag == "set"))
 
     colours = [own for own, _, _ in parts]
@@ -75,13 +75,13 @@ def digest(value: Any, opener: Callable[[Any], tuple[str, Any]] | None = None) -
 
 
 @cache
-def cached_names(kind: type) -> frozenset[str]:
+def cached_property_names(kind: type) -> frozenset[str]:
     """Return the names of a class's ``cached_property`` attributes, which exist only on copies that have read them."""
     members = (member for each in kind.__mro__ for member in vars(each).values())
     return frozenset(str(member.attrname) for member in members if isinstance(member, cached_property))
 
 
-def open_part(part: Any) -> tuple[str, Any]:
+def decompose_part(part: Any) -> tuple[str, Any]:
     """Return a type tag for a non-scalar value, and the list of values that it contains."""
     kind: type = type(part)
     if kind is dict:
@@ -89,9 +89,9 @@ def open_part(part: Any) -> tuple[str, Any]:
     if kind is list or kind is tuple:
         return kind.__name__, part
     if kind is set or kind is frozenset:
-        plain = sorted(dumps(each, FORMAT) for each in part if type(each) in PLAIN)
-        return "set", [*plain, *(each for each in part if type(each) not in PLAIN)]
-    if isinstance(part, NAMED):
+        plain = sorted(dumps(each, MARSHAL_VERSION) for each in part if type(each) in MARSHAL_TYPES)
+        return "set", [*plain, *(each for each in part if type(each) not in MARSHAL_TYPES)]
+    if isinstance(part, HASHED_BY_NAME_TYPES):
         return "name", [_stable_name(part)]
     if isinstance(part, ModuleType):
         return "name", [part.__name__]
@@ -105,7 +105,7 @@ def open_part(part: Any) -> tuple[str, Any]:
     # A subclass of set reduces to a list in hash order, which differs between processes.
     if isinstance(part, set | frozenset) and arguments == ([*part],):
         arguments = (frozenset(part),)
-    if type(state) is dict and not (cached := cached_names(kind)).isdisjoint(state):
+    if type(state) is dict and not (cached := cached_property_names(kind)).isdisjoint(state):
         state = {name: value for name, value in state.items() if name not in cached}
     if isinstance(part, BaseException):
         arguments = () if _is_own(kind) else arguments

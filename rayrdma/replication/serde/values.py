@@ -14,35 +14,35 @@ import msgspec
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.serde.conversion import has_module
+from rayrdma.replication.serde.conversion import is_importable
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.pickling import Pickler, dumps, load_repairing, recreate_exception
 
-PLAIN = frozenset({type(None), bool, int, float, str, bytes})
+MSGPACK_TYPES = frozenset({type(None), bool, int, float, str, bytes})
 """The types that MessagePack copies as faithfully as pickle does, in a quarter of the time."""
-PICKLED = pickle.dumps(None, pickle.HIGHEST_PROTOCOL)[:1]
+PICKLE_PREFIX = pickle.dumps(None, pickle.HIGHEST_PROTOCOL)[:1]
 """The first byte of a pickle. No MessagePack output of `dump` starts with it, so it identifies the encoding."""
-CHANGEABLE = 4
+WRITABLE_ARRAYS_PROTOCOL = 4
 """The pickle protocol under which NumPy arrays always load as writable.
 
 Protocol 5 keeps read-only arrays read-only, such as those that come from Ray's object store.
 """
-SEARCHED = 100
+MAX_INSPECTED_PARTS = 100
 """The maximum number of nested values to inspect for the one that cannot be copied. Nesting may be unbounded."""
 
 
 # Before Python 3.12, a cached_property holds a lock, so a script's class that has one could not be pickled.
 if sys.version_info < (3, 12):
 
-    def _reduced(wrapper: cached_property[Any]) -> tuple[Any, ...]:
+    def _reduce_cached_property(wrapper: cached_property[Any]) -> tuple[Any, ...]:
         return cached_property, (wrapper.func,), {"attrname": wrapper.attrname, "__doc__": wrapper.__doc__}
 
-    copyreg.pickle(cached_property, _reduced)
+    copyreg.pickle(cached_property, _reduce_cached_property)
 
 
-def _reduced_cache(wrapper: Any) -> Any:
+def _reduce_lru_cache(wrapper: Any) -> Any:
     """Reduce an ``lru_cache`` function for pickling: by name if it is importable, else by value with an empty cache."""
-    if has_module(wrapper) and wrapper.__module__ not in cloudpickle.list_registry_pickle_by_value():
+    if is_importable(wrapper) and wrapper.__module__ not in cloudpickle.list_registry_pickle_by_value():
         return wrapper.__reduce__()
     return _cache, (wrapper.__wrapped__, wrapper.cache_parameters())
 
@@ -51,7 +51,7 @@ def _cache(function: Callable[..., Any], parameters: dict[str, Any]) -> Any:
     return lru_cache(**parameters)(function)
 
 
-cloudpickle.CloudPickler.dispatch_table[_lru_cache_wrapper] = _reduced_cache
+cloudpickle.CloudPickler.dispatch_table[_lru_cache_wrapper] = _reduce_lru_cache
 
 _exception = recreate_exception
 """The name by which pickles of release 5ff93e9 refer to `recreate_exception`."""
@@ -69,7 +69,7 @@ def dump(value: Any, what: str, plain: bool = False, protocol: int = pickle.HIGH
         UsageError: the value cannot be pickled.
     """
     try:
-        if plain or type(value) in PLAIN:
+        if plain or type(value) in MSGPACK_TYPES:
             return ENCODE(value)
         data = dumps(value, protocol, Pickler)
         # Other processes cannot import __main__. find() takes a third of the time of the "in" operator.
@@ -85,7 +85,7 @@ def dump(value: Any, what: str, plain: bool = False, protocol: int = pickle.HIGH
 
 def load(data: bytes) -> Any:
     """Deserialize a value that `dump` has serialized."""
-    return pickle.loads(data) if data[:1] == PICKLED else _decode(data)
+    return pickle.loads(data) if data[:1] == PICKLE_PREFIX else _decode(data)
 
 
 def load_snapshot(data: bytes) -> Any:
@@ -101,24 +101,24 @@ def check_loads(value: Any, data: bytes) -> None:
     try:
         load(data)
     except Exception as error:
-        expect_copies(value)
+        check_copyable(value)
         raise UsageError(f"{type(value).__name__} cannot be copied to other replicas: {error}") from error
 
 
-def expect_copies(value: Any) -> None:
+def check_copyable(value: Any) -> None:
     """Raise UsageError if ``value`` cannot be copied, or if its copy differs. The message names the attribute."""
-    if (problem := _problem(value)) is None:
+    if (problem := _copy_error(value)) is None:
         return
     name = type(value).__name__
     found = [(name, value, problem)]
     seen = {id(value)}
     for path, part, why in found:  # breadth-first: the loop appends to the list
-        problems = [(*inner, _problem(inner[1])) for inner in parts(path, part)]
+        problems = [(*inner, _copy_error(inner[1])) for inner in named_parts(path, part)]
         failing = [(name, value, reason) for name, value, reason in problems if reason is not None]
         if not failing:
             name, problem = path, why
             break
-        if len(found) > SEARCHED:
+        if len(found) > MAX_INSPECTED_PARTS:
             break
         found += [each for each in failing if id(each[1]) not in seen]
         seen |= {id(each[1]) for each in failing}
@@ -128,7 +128,7 @@ def expect_copies(value: Any) -> None:
     )
 
 
-def _problem(value: Any) -> str | None:
+def _copy_error(value: Any) -> str | None:
     try:
         return None if digest(load(dump(value, "it"))) == digest(value) else "the copy differs"
     except UsageError as error:
@@ -137,7 +137,7 @@ def _problem(value: Any) -> str | None:
         return str(error)
 
 
-def parts(name: str, value: Any) -> Iterator[tuple[str, Any]]:
+def named_parts(name: str, value: Any) -> Iterator[tuple[str, Any]]:
     """Yield each item and attribute of a value, with a path such as ``name['key']`` or ``name.attribute``."""
     if isinstance(value, dict):
         yield from ((f"{name}[{key!r}]", part) for key, part in value.items())

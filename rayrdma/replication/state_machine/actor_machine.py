@@ -13,8 +13,8 @@ long as each method depends only on the instance and its arguments. Time and ran
             self.held[name] = now() + seconds
             return True
 
-A call's *moment* is its log timestamp and random seed. Reads are not logged, and have the special moment `NEVER`. A
-*refusal* is a packed exception that the leader logs in place of a call whose dry run has failed.
+A call's *moment* is its log timestamp and random seed. Reads are not logged, and have the special moment `READ_MOMENT`.
+A *refusal* is a packed exception that the leader logs in place of a call whose dry run has failed.
 """
 
 from __future__ import annotations
@@ -29,16 +29,33 @@ import msgspec
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import CLASS_VERSION, HUGE, NEVER, REFUSE, UPGRADE, Call, Moment, OtherCode
-from rayrdma.replication.serde.calls import LACKING, error_in, may_import, raised, unpack, unreadable, with_answer
-from rayrdma.replication.serde.digest import cached_names, digest
-from rayrdma.replication.serde.values import dump, expect_copies, load, load_snapshot
+from rayrdma.replication.consensus.interface import (
+    CLASS_VERSION,
+    HUGE_SNAPSHOT_BYTES,
+    READ_MOMENT,
+    REFUSE,
+    UPGRADE,
+    Call,
+    CodeUnavailable,
+    Moment,
+)
+from rayrdma.replication.serde.calls import (
+    MISSING_CODE_ERRORS,
+    error_in,
+    load_error_type,
+    may_import,
+    pack_exception,
+    pack_with_result,
+    unpack,
+)
+from rayrdma.replication.serde.digest import cached_property_names, digest
+from rayrdma.replication.serde.values import check_copyable, dump, load, load_snapshot
 from rayrdma.replication.state_machine.context import enter_context, forbidden_call_error, leave_context
 from rayrdma.replication.state_machine.dry_run import dry_run_command, dry_run_read, pack_refusal
 from rayrdma.replication.state_machine.methods import check_read_only, find_method
-from rayrdma.replication.state_machine.outbox import TOGETHER, Mail
+from rayrdma.replication.state_machine.outbox import MAX_MESSAGES_PER_DELIVERY, Outbox
 from rayrdma.replication.state_machine.outbox_records import (
-    MAIL,
+    OUTBOX_PREFIX,
     Collect,
     Forget,
     Message,
@@ -57,7 +74,7 @@ from rayrdma.replication.state_machine.snapshot_format import (
 from rayrdma.replication.state_machine.upgrade import VersionLoader, convert_state, load_no_version
 
 
-class ObjectMachine:
+class ActorMachine:
     """A state machine whose state is an instance of the user's class, and whose commands are its public methods.
 
     An exception in a method becomes the call's result. SystemExit and KeyboardInterrupt propagate instead if a signal
@@ -71,10 +88,11 @@ class ObjectMachine:
         version: the argument of the last `UPGRADE` command; empty if there was none; `NO_STATE` if the state machine
             has no state until it restores a snapshot.
     Attributes:
-        failure: the error text of a logged upgrade that failed in this process; empty if none has.
-        vetted: whether a leader has checked, with `try_arguments`, that each logged command's arguments can be loaded.
-        mail: the actor's outbox.
-        waiting: the number of messages that were in the outbox when the running method started.
+        upgrade_error: the error text of a logged upgrade that failed in this process; empty if none has.
+        arguments_checked: whether a leader has checked, with `try_arguments`, that each logged command's arguments can
+            be loaded.
+        outbox: the actor's outbox.
+        pending_at_start: the number of messages that were in the outbox when the running method started.
         outgoing: the messages that the running method has sent or cancelled so far.
     Raises:
         UsageError: part of ``value`` cannot be copied to other replicas. The message names the attribute.
@@ -88,68 +106,68 @@ class ObjectMachine:
         version: bytes = b"",
     ) -> None:
         if value is not None:
-            expect_copies(value)
-        self._signalled, self._loads = signalled, load or load_no_version
-        self.failure, self.vetted = "", False
-        self._become(value, version)
-        self.mail, self.waiting = Mail(), 0
+            check_copyable(value)
+        self._is_interruptible, self._version_loader = signalled, load or load_no_version
+        self.upgrade_error, self.arguments_checked = "", False
+        self._set_state(value, version)
+        self.outbox, self.pending_at_start = Outbox(), 0
 
-    def _load(self, version: bytes) -> type:
-        return self._loads(version)
+    def _load_version(self, version: bytes) -> type:
+        return self._version_loader(version)
 
-    def _become(self, value: Any, version: bytes) -> None:
+    def _set_state(self, value: Any, version: bytes) -> None:
         self.value, self.version = value, version
         # The class version and converted state of the last upgrade dry run, which the real upgrade reuses.
-        self._tried: tuple[bytes, Any] | None = None
+        self._prepared_upgrade: tuple[bytes, Any] | None = None
         cls: type = type(value)
-        self._can_cache = cached_names(cls)
-        self._note_cached()
+        self._cached_property_names = cached_property_names(cls)
+        self._record_cached_properties()
         self._methods: dict[str, Callable[..., Any]] = {}
         self.moment = Moment(0, 0)
         self.outgoing: list[Outgoing] = []
-        self.drawn_at: Moment | None = None
+        self.seeded_at: Moment | None = None
         self.generator: Random | None = None
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command or read with packed arguments. Return its result or exception, packed for `unpack`."""
-        if method.startswith(MAIL):
-            return self._call_mail(arguments, moment)
-        self.moment, self.waiting = moment, self.mail.waiting
-        if self._tried is not None and method != UPGRADE and moment is not NEVER:
-            self._tried = None
-        if self._can_cache and moment is not NEVER:
-            self._forget_reads()
+        if method.startswith(OUTBOX_PREFIX):
+            return self._execute_outbox_command(arguments, moment)
+        self.moment, self.pending_at_start = moment, self.outbox.pending_count
+        if self._prepared_upgrade is not None and method != UPGRADE and moment is not READ_MOMENT:
+            self._prepared_upgrade = None
+        if self._cached_property_names and moment is not READ_MOMENT:
+            self._drop_values_cached_by_reads()
         token = enter_context(self)
         try:
-            return self.carry_out(method, arguments)
+            return self.execute(method, arguments)
         except BaseException as error:
-            if isinstance(error, OtherCode) or (
-                isinstance(error, SystemExit | KeyboardInterrupt) and self._signalled()
+            if isinstance(error, CodeUnavailable) or (
+                isinstance(error, SystemExit | KeyboardInterrupt) and self._is_interruptible()
             ):
                 raise
-            return raised(error)
+            return pack_exception(error)
         finally:
             leave_context(token)
-            if self._can_cache and moment is not NEVER:
-                self._note_cached()
+            if self._cached_property_names and moment is not READ_MOMENT:
+                self._record_cached_properties()
             if self.outgoing:
-                self.mail.post(self.outgoing, moment.time_ns)
+                self.outbox.post(self.outgoing, moment.time_ns)
                 self.outgoing = []
 
     @contextmanager
-    def inside(self, moment: Moment) -> Iterator[None]:
+    def method_context(self, moment: Moment) -> Iterator[None]:
         """Run the ``with`` block as if it were a method of this actor that was called at ``moment``."""
-        self.moment, self.waiting, token = moment, self.mail.waiting, enter_context(self)
-        if moment is not NEVER:
-            self._forget_reads()
+        self.moment, self.pending_at_start, token = moment, self.outbox.pending_count, enter_context(self)
+        if moment is not READ_MOMENT:
+            self._drop_values_cached_by_reads()
         try:
             yield
         finally:
             leave_context(token)
-            if moment is not NEVER:
-                self._note_cached()
+            if moment is not READ_MOMENT:
+                self._record_cached_properties()
 
-    def call_neighbour(self, name: str, origin: str, method: str, arguments: bytes) -> bytes:
+    def call_pool_member(self, name: str, origin: str, method: str, arguments: bytes) -> bytes:
         """Raise UsageError, because only pooled actors can call other actors from inside a method.
 
         Args:
@@ -164,78 +182,85 @@ class ObjectMachine:
         raise forbidden_call_error(self, "replicated actors")
 
     @property
-    def mails(self) -> dict[str, Mail]:
+    def outboxes(self) -> dict[str, Outbox]:
         """The outboxes by actor id, in the form that a pool has them. The only one here has the empty id."""
-        return {"": self.mail}
+        return {"": self.outbox}
 
     @property
-    def news(self) -> int:
+    def outbox_changes(self) -> int:
         """A counter that grows whenever the outbox has new work for the dispatcher; 0 while the outbox is empty."""
-        return self.mail.news if self.mail.waiting else 0
+        return self.outbox.change_count if self.outbox.pending_count else 0
 
-    def _call_mail(self, arguments: bytes, moment: Moment) -> bytes:
+    def _execute_outbox_command(self, arguments: bytes, moment: Moment) -> bytes:
         """Execute a command from an outbox dispatcher, which collects, delivers or acknowledges messages."""
         command = read_command(load(arguments)[0][0])
         result: Sequence[Message | Receipt] | None = ()
         if isinstance(command, Receive):
             # Give each message in the batch its own random seed, in a range that no command's seed reaches.
-            first = (1 << 72) + moment.seed * TOGETHER
-            moments = (msgspec.structs.replace(moment, seed=first + index) for index in range(TOGETHER))
+            first = (1 << 72) + moment.seed * MAX_MESSAGES_PER_DELIVERY
+            moments = (
+                msgspec.structs.replace(moment, seed=first + index) for index in range(MAX_MESSAGES_PER_DELIVERY)
+            )
             is_own = not command.sender
-            result = self.mail.receive(command, lambda message: self._receive(message, next(moments), is_own))
+            result = self.outbox.receive(command, lambda message: self._execute_message(message, next(moments), is_own))
         elif isinstance(command, Collect):
-            result = self.mail.collect(command, moment.time_ns)
+            result = self.outbox.collect(command, moment.time_ns)
         elif isinstance(command, Forget):
-            self.mail.forget(command)
+            self.outbox.forget(command)
         else:
-            self.mail.fall_due(moment.time_ns)
+            self.outbox.fire_due_timers(moment.time_ns)
         return dump(ENCODE(result), "the result")
 
-    def _receive(self, message: Message, moment: Moment, is_own: bool) -> Receipt:
+    def _execute_message(self, message: Message, moment: Moment, is_own: bool) -> Receipt:
         if is_own and not moment.legacy:
             message = for_current_version(message, type(self.value))
         arguments = message.arguments
         try:
             if message.answer:
-                arguments = with_answer(self._read(arguments, self.vetted), self._read(message.answer, self.vetted))
-        except OtherCode:
+                arguments = pack_with_result(
+                    self._load_arguments(arguments, self.arguments_checked),
+                    self._load_arguments(message.answer, self.arguments_checked),
+                )
+        except CodeUnavailable:
             raise
         except Exception as error:
-            result = raised(error)
+            result = pack_exception(error)
         else:
             result = self.call(message.method, arguments, moment)
         return Receipt(message.number, result if message.then else b"", error_in(result))
 
-    def _note_cached(self) -> None:
+    def _record_cached_properties(self) -> None:
         """Record which ``cached_property`` values are set after a command. All replicas have those values."""
-        self._cached = self._can_cache and self._can_cache & getattr(self.value, "__dict__", {}).keys()
+        self._cached_by_commands = (
+            self._cached_property_names and self._cached_property_names & getattr(self.value, "__dict__", {}).keys()
+        )
 
-    def _forget_reads(self) -> None:
+    def _drop_values_cached_by_reads(self) -> None:
         """Drop the ``cached_property`` values that reads have set since the last command.
 
         A read runs on one replica only, so a command that used such a value could diverge from the other replicas.
         """
-        for name in self._can_cache - self._cached:
+        for name in self._cached_property_names - self._cached_by_commands:
             getattr(self.value, "__dict__", {}).pop(name, None)
 
-    def carry_out(self, method: str, arguments: bytes) -> bytes:
+    def execute(self, method: str, arguments: bytes) -> bytes:
         """Call a method of the instance and return its packed result. Unlike `call`, let exceptions propagate."""
-        args, kwargs = self._read(arguments, self.vetted and self.moment is not NEVER)
-        if self.version and self.moment is NEVER:
+        args, kwargs = self._load_arguments(arguments, self.arguments_checked and self.moment is not READ_MOMENT)
+        if self.version and self.moment is READ_MOMENT:
             check_read_only(self.value, method)
-        return dump((self._methods.get(method) or self._find(method))(*args, **kwargs), "the result")
+        return dump((self._methods.get(method) or self._bind_method(method))(*args, **kwargs), "the result")
 
-    def _read(self, arguments: bytes, vetted: bool) -> Any:
+    def _load_arguments(self, arguments: bytes, vetted: bool) -> Any:
         try:
             return load(arguments)
         except Exception as error:
             # Other replicas execute this call, and its result may have been acknowledged, so we must not skip it.
-            if vetted and isinstance(error, LACKING):
-                raise OtherCode(
+            if vetted and isinstance(error, MISSING_CODE_ERRORS):
+                raise CodeUnavailable(
                     f"this process cannot load the arguments of a call that was already executed: {error}; "
                     "reinstall the missing module or class"
                 ) from None
-            raise unreadable(error)(
+            raise load_error_type(error)(
                 f"the call was not executed, because the replicas cannot load its arguments: {error}; import their "
                 "classes in the module that defines the actor's class, and upgrade the actor"
             ) from None
@@ -243,19 +268,19 @@ class ObjectMachine:
     def try_arguments(self, method: str, arguments: bytes) -> bytes:
         """Return a refusal if this process lacks a module or class that a call's arguments need, else empty bytes."""
         packed = [arguments]
-        if method.startswith(MAIL) and isinstance(command := read_command(load(arguments)[0][0]), Receive):
+        if method.startswith(OUTBOX_PREFIX) and isinstance(command := read_command(load(arguments)[0][0]), Receive):
             packed = [data for message in command.messages for data in (message.arguments, message.answer)]
         for data in filter(may_import, packed):
             try:
-                with self.inside(NEVER):
-                    self._read(data, vetted=False)
-            except LACKING as error:
+                with self.method_context(READ_MOMENT):
+                    self._load_arguments(data, vetted=False)
+            except MISSING_CODE_ERRORS as error:
                 return pack_refusal(error)
             except (Exception, SystemExit):
                 pass  # any other error occurs on every replica, and becomes the call's result
         return b""
 
-    def _find(self, method: str) -> Callable[..., Any]:
+    def _bind_method(self, method: str) -> Callable[..., Any]:
         if method in (UPGRADE, REFUSE, CLASS_VERSION):
             return self._upgrade if method == UPGRADE else unpack if method == REFUSE else lambda: self.version
         # Look the method up on the class, not on the instance. Methods are cached, so if the instance shadowed one
@@ -275,14 +300,14 @@ class ObjectMachine:
     def try_upgrade(self, arguments: bytes, moment: Moment) -> int | bytes:
         """Dry-run an `UPGRADE` command. Return the digest of the converted state, or a refusal if conversion fails."""
         self.moment = moment
-        self._forget_reads()
+        self._drop_values_cached_by_reads()
         token = enter_context(self)
         try:
             (version,), _ = load(arguments)
-            value = self._converted(version, trial=True)
-            self._tried = version, value
-            return digest(value) ^ self.mail.digest()
-        except OtherCode:  # only this process cannot load the code, which is no reason to refuse the upgrade
+            value = self._convert_state(version, trial=True)
+            self._prepared_upgrade = version, value
+            return digest(value) ^ self.outbox.digest()
+        except CodeUnavailable:  # only this process cannot load the code, which is no reason to refuse the upgrade
             raise
         except Exception as error:
             return pack_refusal(error)
@@ -290,26 +315,26 @@ class ObjectMachine:
             leave_context(token)
 
     def _upgrade(self, version: bytes) -> None:
-        tried_version, value = self._tried or (None, None)
+        tried_version, value = self._prepared_upgrade or (None, None)
         try:
-            value = value if tried_version == version else self._converted(version)
+            value = value if tried_version == version else self._convert_state(version)
         except Exception as error:
-            self.failure = f"{type(error).__name__}: {error}"
+            self.upgrade_error = f"{type(error).__name__}: {error}"
             raise
-        self._load(version)
-        self._become(value, version)
+        self._load_version(version)
+        self._set_state(value, version)
 
-    def _converted(self, version: bytes, trial: bool = False) -> Any:
+    def _convert_state(self, version: bytes, trial: bool = False) -> Any:
         """Return a copy of the state, converted to another class version.
 
         Args:
             trial: whether this is a dry run, which also checks that pending messages work with the new version.
         """
-        return convert_state(self, self._load, self.version, version, trial)
+        return convert_state(self, self._load_version, self.version, version, trial)
 
     def keep_alive_seconds(self, moment: Moment) -> float:
         """Return how long the actor must not expire: while messages are pending, and until its last lease ends."""
-        return math.inf if self.mail.waiting else lease_seconds_held(self.value, moment)
+        return math.inf if self.outbox.pending_count else lease_seconds_held(self.value, moment)
 
     def digest(self) -> int:
         """Return a 64-bit hash of the state and the outbox, which is equal on replicas whose states are equal.
@@ -318,23 +343,23 @@ class ObjectMachine:
             UsageError: a method has stored a value that cannot be copied. The message names the attribute.
         """
         try:
-            return digest(self.value) ^ self.mail.digest()
+            return digest(self.value) ^ self.outbox.digest()
         except Exception:
-            expect_copies(self.value)
+            check_copyable(self.value)
             raise
 
     def snapshot(self) -> bytes:
         """Return the class version, state and outbox, serialized. Raise UsageError if the state cannot be pickled."""
-        return join_snapshot(self.version, self.packed(), self.mail.snapshot())
+        return join_snapshot(self.version, self.pickled_state(), self.outbox.snapshot())
 
     def pieces(self) -> Sequence[bytes]:
         """Return the snapshot as consecutive pieces, without copying large ``bytes`` objects in the state."""
-        self._forget_reads()
-        return snapshot_pieces(self.version, self.value, self.mail.snapshot())
+        self._drop_values_cached_by_reads()
+        return snapshot_pieces(self.version, self.value, self.outbox.snapshot())
 
-    def packed(self) -> bytes:
+    def pickled_state(self) -> bytes:
         """Return the pickled state alone, without the class version and the outbox."""
-        self._forget_reads()
+        self._drop_values_cached_by_reads()
         return pickle_state(self.value)
 
     def restore(self, data: bytes) -> None:
@@ -347,9 +372,9 @@ class ObjectMachine:
         try:
             version, data, mail = split_snapshot(data)
             if version != self.version:
-                name = self._load(version).__name__
-            if len(data) > HUGE:
-                self._become(None, version)
+                name = self._load_version(version).__name__
+            if len(data) > HUGE_SNAPSHOT_BYTES:
+                self._set_state(None, version)
             value = load_snapshot(data)
         except Exception as error:
             raise UsageError(
@@ -358,8 +383,8 @@ class ObjectMachine:
         # Compare names, because a class that was pickled by value is a different object in each process.
         if type(value).__name__ != name:
             raise UsageError(f"the snapshot holds a {type(value).__name__}, not a {name}; use a snapshot of this actor")
-        self._become(value, version)
-        self.mail = Mail(mail)
+        self._set_state(value, version)
+        self.outbox = Outbox(mail)
 
 
 def lease_seconds_held(value: Any, moment: Moment) -> float:

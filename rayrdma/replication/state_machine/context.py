@@ -13,8 +13,8 @@ from time import time
 from typing import Any, Protocol
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import NEVER, Moment
-from rayrdma.replication.state_machine.outbox import Mail
+from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
+from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import Outgoing
 
 
@@ -23,23 +23,23 @@ class MethodContext(Protocol):
 
     Attributes:
         value: the instance of the user's class.
-        moment: the running command's log timestamp and seed, or `NEVER` during a read.
-        mail: the actor's outbox.
-        waiting: the number of messages that were in the outbox when the method started.
+        moment: the running command's log timestamp and seed, or `READ_MOMENT` during a read.
+        outbox: the actor's outbox.
+        pending_at_start: the number of messages that were in the outbox when the method started.
         outgoing: the messages that the method has sent or cancelled so far. They reach the outbox when it ends.
         generator: the generator that `random` returned last; None if there is none yet.
-        drawn_at: the moment that ``generator`` was seeded from.
+        seeded_at: the moment that ``generator`` was seeded from.
     """
 
     value: Any
     moment: Moment
-    mail: Mail
-    waiting: int
+    outbox: Outbox
+    pending_at_start: int
     outgoing: list[Outgoing]
     generator: Random | None
-    drawn_at: Moment | None
+    seeded_at: Moment | None
 
-    def call_neighbour(self, name: str, origin: str, method: str, arguments: bytes) -> bytes:
+    def call_pool_member(self, name: str, origin: str, method: str, arguments: bytes) -> bytes:
         """Call another actor of the same pool, given its full name and actor id, and return the packed result."""
 
 
@@ -54,7 +54,7 @@ leave_context = _CONTEXT.reset
 """Restore the context that was current before the `enter_context` call that returned the token."""
 
 
-def running(what: str) -> MethodContext | None:
+def command_context(what: str) -> MethodContext | None:
     """Return the context of the running command, or None outside a replicated method.
 
     Args:
@@ -64,7 +64,7 @@ def running(what: str) -> MethodContext | None:
         UsageError: the running method is read-only, so it has no log timestamp.
     """
     context = _CONTEXT.get(None)
-    if context is not None and context.moment is NEVER:
+    if context is not None and context.moment is READ_MOMENT:
         raise UsageError(f"a read-only method cannot call {what}; remove @rayrdma.read from the method")
     return context
 
@@ -77,7 +77,7 @@ def now() -> float:
     Raises:
         UsageError: called from a read-only method. Reads are not logged, so they have no log time.
     """
-    return time() if (context := running("now()")) is None else context.moment.time_ns / 1e9
+    return time() if (context := command_context("now()")) is None else context.moment.time_ns / 1e9
 
 
 def lease_seconds_left(until: float, seconds: float) -> float:
@@ -88,7 +88,7 @@ def lease_seconds_left(until: float, seconds: float) -> float:
     Raises:
         UsageError: called from a read-only method. Reads are not logged, so they have no log time.
     """
-    context = running("now()")
+    context = command_context("now()")
     return until - time() if context is None else context.moment.lease_seconds_left(until, seconds)
 
 
@@ -100,21 +100,21 @@ def random() -> Random:
     Raises:
         UsageError: called from a read-only method. Reads are not logged, so they have no seed.
     """
-    if (context := running("random()")) is None:
+    if (context := command_context("random()")) is None:
         return _SYSTEM_RANDOM
     moment = context.moment
-    if context.generator is None or context.drawn_at != moment:  # commands with equal moments continue one sequence
+    if context.generator is None or context.seeded_at != moment:  # commands with equal moments continue one sequence
         # Stored batches are replayed with this seed, so its text must never change.
-        context.drawn_at, context.generator = moment, Random(f"Moment(time_ns={moment.time_ns}, seed={moment.seed})")
+        context.seeded_at, context.generator = moment, Random(f"Moment(time_ns={moment.time_ns}, seed={moment.seed})")
     return context.generator
 
 
-def is_inside() -> bool:
+def in_replicated_method() -> bool:
     """Return whether this thread is running a replicated method."""
     return _CONTEXT.get(None) is not None
 
 
-def call_inside(name: str, origin: str, method: str, arguments: bytes) -> bytes:
+def call_within_pool(name: str, origin: str, method: str, arguments: bytes) -> bytes:
     """Call another actor from the running replicated method, and return the packed result.
 
     Args:
@@ -124,16 +124,16 @@ def call_inside(name: str, origin: str, method: str, arguments: bytes) -> bytes:
     Raises:
         UsageError: the two actors are not in the same pool.
     """
-    return _CONTEXT.get().call_neighbour(name, origin, method, arguments)
+    return _CONTEXT.get().call_pool_member(name, origin, method, arguments)
 
 
-def expect_outside(what: str = "replicated actors") -> None:
+def forbid_call_in_method(what: str = "replicated actors") -> None:
     """Raise UsageError inside a replicated method, where a call to ``what`` would be repeated by every replica."""
     if (context := _CONTEXT.get(None)) is not None:
         raise forbidden_call_error(context, what)
 
 
-def expect_no_step(what: str) -> None:
+def forbid_in_method(what: str) -> None:
     """Raise UsageError inside a replicated method, for an operation that is not allowed even within a pool.
 
     Args:

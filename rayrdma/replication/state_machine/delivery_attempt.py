@@ -22,7 +22,7 @@ from rayrdma.replication.state_machine.outbox_records import (
 
 
 class Outcome(Record, frozen=True):
-    """The result of delivering a `Receive`, which the dispatcher passes to `carry`.
+    """The result of delivering a `Receive`, which the dispatcher passes to `attempt_commands`.
 
     Attributes:
         receipts: a receipt for each message, or none at all if this attempt certainly completed none of them.
@@ -33,7 +33,7 @@ class Outcome(Record, frozen=True):
     last: bool = False
 
 
-def carry(
+def attempt_commands(
     sender: str, receiver: Receiver, attempt: int, limits: dict[str, int] | None = None, stored: bool = False
 ) -> Generator[Collect | Receive | Forget, Any, None]:
     """Yield the commands of one attempt to deliver the messages for a receiver.

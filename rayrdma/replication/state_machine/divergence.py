@@ -9,14 +9,15 @@ from rayrdma.replication.consensus.interface import Call
 from rayrdma.replication.serde.calls import Raised, error_class_name
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
-from rayrdma.replication.state_machine.outbox_records import MAIL
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX
 
 
-def retrace(machine: ObjectMachine, before: bytes, commands: Sequence[Call]) -> list[int]:
+def retrace(machine: ActorMachine, before: bytes, commands: Sequence[Call]) -> list[int]:
     """Replay commands on a copy of the actor, and return for each a digest of its result and of the state after it.
 
-    The copy starts from the snapshot ``before``. `blame` compares these lists to find the first command that differs.
+    The copy starts from the snapshot ``before``. `explain_divergence` compares these lists to find the first command
+    that differs.
     """
     machine = copy(machine)
     machine.restore(before)
@@ -26,11 +27,13 @@ def retrace(machine: ObjectMachine, before: bytes, commands: Sequence[Call]) -> 
         # Compare only the exception's class, because messages often contain memory addresses.
         if isinstance(result, Raised):
             result = error_class_name(result.text)
-        trace.append(digest((result, machine.value)) ^ machine.mail.digest())
+        trace.append(digest((result, machine.value)) ^ machine.outbox.digest())
     return trace
 
 
-def blame(machine: ObjectMachine, before: bytes, commands: Sequence[Call], theirs: Sequence[int] | None = None) -> str:
+def explain_divergence(
+    machine: ActorMachine, before: bytes, commands: Sequence[Call], theirs: Sequence[int] | None = None
+) -> str:
     """Return a one-line error that explains why replicas have diverged, and names the method if it can be found.
 
     Args:
@@ -58,5 +61,10 @@ def blame(machine: ObjectMachine, before: bytes, commands: Sequence[Call], their
 
 def _first_difference(commands: Sequence[Call], ours: Sequence[int], theirs: Sequence[int]) -> str | None:
     return next(
-        (command[0].removeprefix(MAIL) for command, a, b in zip(commands, ours, theirs, strict=True) if a != b), None
+        (
+            command[0].removeprefix(OUTBOX_PREFIX)
+            for command, a, b in zip(commands, ours, theirs, strict=True)
+            if a != b
+        ),
+        None,
     )

@@ -9,12 +9,12 @@ from copy import copy
 from typing import Any, Protocol
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.consensus.interface import NEVER, Call, StateMachine, StateTooLarge
-from rayrdma.replication.serde.calls import pack, raised, raised_in
-from rayrdma.replication.serde.class_state import expect_same, of_class
+from rayrdma.replication.consensus.interface import READ_MOMENT, Call, StateMachine, StateTooLarge
+from rayrdma.replication.serde.calls import pack, pack_exception, raised_in
+from rayrdma.replication.serde.class_state import check_class_attributes_unchanged, copy_class_attributes
 from rayrdma.replication.serde.digest import digest
-from rayrdma.replication.serde.values import load, parts
-from rayrdma.replication.state_machine.outbox_records import MAIL, read_command
+from rayrdma.replication.serde.values import load, named_parts
+from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, read_command
 
 MAX_REFUSAL_BYTES = 1_000
 """The size limit of an exception in a refusal. If an exception is larger, only the start of its message is logged."""
@@ -32,7 +32,7 @@ class CopyableMachine(StateMachine, Protocol):
 
 def pack_refusal(error: BaseException) -> bytes:
     """Return a refusal: the arguments of a ``REFUSE`` command that returns ``error`` to the caller of a failed call."""
-    return pack((raised(error, MAX_REFUSAL_BYTES),))
+    return pack((pack_exception(error, MAX_REFUSAL_BYTES),))
 
 
 def dry_run_command(machine: CopyableMachine, call: Call, max_bytes: int) -> int | bytes:
@@ -43,18 +43,18 @@ def dry_run_command(machine: CopyableMachine, call: Call, max_bytes: int) -> int
     """
     method, arguments, _ = call
     # Outbox bookkeeping runs no user code, and an actor at its size limit needs it to drain its outbox.
-    if method == MAIL:
+    if method == OUTBOX_PREFIX:
         return 0
-    if method.startswith(MAIL) and getattr(read_command(load(arguments)[0][0]), "sender", None) == "":
+    if method.startswith(OUTBOX_PREFIX) and getattr(read_command(load(arguments)[0][0]), "sender", None) == "":
         # Allow for the actor's messages to itself: they count towards its state now, but are about to be removed.
         max_bytes += len(arguments)
     shadow = copy(machine)
     try:
         shadow.restore(machine.snapshot())
         size_before = sum(map(len, shadow.pieces()))  # measure the copy: equal states may pickle to different sizes
-        class_attributes = of_class(type(shadow.value))
+        class_attributes = copy_class_attributes(type(shadow.value))
         result = shadow.call(*call)
-        expect_same(class_attributes)
+        check_class_attributes_unchanged(class_attributes)
         size_after = sum(map(len, shadow.pieces()))  # the host may lack the memory for a snapshot in one piece
     except UsageError as error:
         return pack_refusal(UsageError(f"{type(machine.value).__name__}.{method} was not executed, because {error}"))
@@ -74,13 +74,15 @@ def dry_run_read(machine: CopyableMachine, method: str, arguments: bytes) -> byt
         for fingerprint in shadow.snapshot, shadow.digest:
             shadow.restore(snapshot)
             before = fingerprint()
-            shadow.call(method, arguments, NEVER)
+            shadow.call(method, arguments, READ_MOMENT)
             if fingerprint() == before:
                 return b""
     except UsageError:  # the state cannot be copied; commands report that error, so let the read proceed
         return b""
     name = type(machine.value).__name__
-    original = dict(parts(name, machine.value))
-    changed = (part for part, value in parts(name, shadow.value) if digest(value) != digest(original.get(part, ...)))
+    original = dict(named_parts(name, machine.value))
+    changed = (
+        part for part, value in named_parts(name, shadow.value) if digest(value) != digest(original.get(part, ...))
+    )
     message = f"{name}.{method} is read-only but changes {next(changed, name)}; remove @rayrdma.read from it"
-    return pack((raised(UsageError(message)),))
+    return pack((pack_exception(UsageError(message)),))

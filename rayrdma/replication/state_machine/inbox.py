@@ -15,7 +15,7 @@ from rayrdma.replication.state_machine.outbox_records import (
     Message,
     Receipt,
     Receive,
-    failure,
+    failure_receipt,
 )
 
 MAX_IDLE_SENDERS = 1_000
@@ -52,7 +52,7 @@ class Inbox:
             kept = self.receipts[sender] = [receipt for receipt in kept if receipt.number >= first] + new
             self.idle.pop(sender, None)
         known = {receipt.number: receipt for receipt in kept}
-        return [known.get(message.number) or _forgotten(message) for message in command.messages]
+        return [known.get(message.number) or _substitute_receipt(message) for message in command.messages]
 
     def forget(self, command: Forget) -> None:
         """Drop a sender's receipts if no duplicate can arrive. A stored sender is only marked as idle."""
@@ -69,11 +69,13 @@ class Inbox:
             del self.idle[oldest], self.receipts[oldest]
 
 
-def _forgotten(message: Message) -> Receipt:
+def _substitute_receipt(message: Message) -> Receipt:
     """Return a substitute receipt for a duplicate message whose original receipt has been dropped.
 
     Such a duplicate comes from a late dispatcher, or from a sender that was restored from a backup.
     """
     if message.then is None:
         return Receipt(message.number)
-    return failure(message, EnvironmentProblem("the message was already executed, but its result is no longer kept"))
+    return failure_receipt(
+        message, EnvironmentProblem("the message was already executed, but its result is no longer kept")
+    )

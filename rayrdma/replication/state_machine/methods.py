@@ -9,13 +9,13 @@ from typing import Any
 from rayrdma.model.errors import RayrdmaError
 from rayrdma.replication.consensus.interface import CLASS_VERSION, REFUSE
 
-READS = "_rayrdma_reads"
+READ_ONLY_MARKER = "_rayrdma_reads"
 """The attribute that ``@rayrdma.read`` sets on a read-only method. Stored classes have it, so it must never change."""
-GIVES_WAY = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
+SUSPENDING_FUNCTION_TESTS = (inspect.iscoroutinefunction, inspect.isgeneratorfunction, inspect.isasyncgenfunction)
 """Tests for functions that can suspend. Those cannot be commands, because other commands would run before they end."""
 
 
-class NoRead(RayrdmaError, RuntimeError):
+class NoLongerReadOnly(RayrdmaError, RuntimeError):
     """A method was called as a read, but an upgrade has made it a command. It was not executed. Exit code 65."""
 
     exit_code = 65
@@ -26,7 +26,7 @@ class NoRead(RayrdmaError, RuntimeError):
 
 def is_command(member: Any) -> bool:
     """Return whether a class attribute can be replicated: it is a method, and neither async nor a generator."""
-    return inspect.isroutine(member) and not any(suspends(member) for suspends in GIVES_WAY)
+    return inspect.isroutine(member) and not any(suspends(member) for suspends in SUSPENDING_FUNCTION_TESTS)
 
 
 @lru_cache(maxsize=4096)
@@ -42,9 +42,11 @@ def find_method(cls: type, method: str) -> Any:
 
 
 def check_read_only(value: Any, method: str) -> None:
-    """Raise `NoRead` unless a method of ``value`` is read-only.
+    """Raise `NoLongerReadOnly` unless a method of ``value`` is read-only.
 
     A handle from before an upgrade may still call the method as a read, which would change the state outside the log.
     """
-    if method not in (CLASS_VERSION, REFUSE) and not getattr(inspect.getattr_static(value, method, None), READS, False):
-        raise NoRead(method)
+    if method not in (CLASS_VERSION, REFUSE) and not getattr(
+        inspect.getattr_static(value, method, None), READ_ONLY_MARKER, False
+    ):
+        raise NoLongerReadOnly(method)

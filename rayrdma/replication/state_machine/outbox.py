@@ -1,9 +1,9 @@
 """The outbox: messages, which are calls that a replicated method schedules on another actor or for a later time.
 
 Messages are part of the sender's state, so they survive every failure that the state survives. A *dispatcher* delivers
-them. It keeps no state of its own: it may die at any point, and several may run at once. One run of `carry` is an
-*attempt*. A message is a *timer* until its time comes, and is *due* from then on. The receiver returns a *receipt* for
-each message, which the sender *settles* by removing the message.
+them. It keeps no state of its own: it may die at any point, and several may run at once. One run of `attempt_commands`
+is an *attempt*. A message is a *timer* until its time comes, and is *due* from then on. The receiver returns a
+*receipt* for each message, which the sender *settles* by removing the message.
 
 This module is the sender's side. `inbox` is the receiver's, `delivery_attempt` is the dispatcher's, and
 `outbox_records` defines what they exchange.
@@ -12,7 +12,7 @@ Claims:
     E1  An actor executes each message at most once, and one sender's messages in the order in which they became due.
     E2  A message leaves its sender only if it was executed or cancelled, or its receiver is permanently gone.
     E3  The sender's ``then`` callback gets each result exactly once.
-    E4  If `Mail.cancel` returns True, no receiver completes the message. If it returns False, E1 to E3 still hold.
+    E4  If `Outbox.cancel` returns True, no receiver completes the message. If it returns False, E1 to E3 still hold.
     E5  A receiver keeps no state for a sender whose messages were all delivered without a failure.
 
 Rules:
@@ -56,13 +56,13 @@ from rayrdma.replication.state_machine.outbox_records import (
     Timer,
 )
 
-MOST = 100_000
+MAX_PENDING_MESSAGES = 100_000
 """The limit on pending messages per actor. Without it, messages that each send more could exhaust the node's memory."""
-TOGETHER = 100
+MAX_MESSAGES_PER_DELIVERY = 100
 """The maximum number of messages that a dispatcher takes at once. Replayed messages derive their seeds from it."""
-TOGETHER_BYTES = 1 << 15
+MAX_DELIVERY_BYTES = 1 << 15
 """The maximum total size of the messages that a dispatcher takes at once. A single message may be larger."""
-FAILURES = 5
+MAX_RECENT_FAILURES = 5
 """The number of recent delivery failures that are kept for ``status()``."""
 
 
@@ -85,7 +85,7 @@ def removed_positions(outgoing: Sequence[Outgoing]) -> tuple[int, ...]:
     return tuple(position for position, each in enumerate(outgoing) if type(each) is Cancellation and each.removed)
 
 
-class Mail:
+class Outbox:
     """One actor's pending messages and timers, and its receipts for the messages that it has received.
 
     Args:
@@ -93,25 +93,33 @@ class Mail:
     Attributes:
         due: the due messages for each receiver, in delivery order.
         timers: the messages that are not due yet, by name.
-        waiting: the total number of due messages and timers.
+        pending_count: the total number of due messages and timers.
         failed: the number of messages that raised an exception and had no ``then`` callback to receive it.
         failures: the error texts of the most recent of those failures.
-        news: a counter that grows whenever the dispatcher's work changes.
-        repeating: None, except while a rollback replays an earlier call. Then it holds that call's `removed_positions`,
-            so that `cancel` returns what it returned originally, although the outbox has changed since.
+        change_count: a counter that grows whenever the dispatcher's work changes.
+        replayed_cancellations: None, except while a rollback replays an earlier call. Then it holds that call's
+            `removed_positions`, so that `cancel` returns what it returned originally, although the outbox has changed
+            since.
     """
 
     def __init__(self, snapshot: bytes = b"") -> None:
         state = _decode(snapshot) if snapshot else _Snapshot()
-        self._last, self._sent, self.failed, self.failures = state.last, state.sent, state.failed, state.failures
+        self._last_number, self._sent_hash, self.failed, self.failures = (
+            state.last,
+            state.sent,
+            state.failed,
+            state.failures,
+        )
         self._inbox = Inbox(state.heard, state.pinned, state.idle)
         self.due = {receiver: deque(messages) for receiver, messages in state.due}
         self.timers = {timer.name: timer for timer in state.timers}
-        self.waiting = self.news = len(self.timers) + sum(map(len, self.due.values()))
-        self.repeating: Collection[int] | None = None
+        self.pending_count = self.change_count = len(self.timers) + sum(map(len, self.due.values()))
+        self.replayed_cancellations: Collection[int] | None = None
         # Format 3 did not record checkouts, so any due message may be in flight: treat all as in doubt.
         if state.checkouts is None:
-            self._checkouts = {receiver: Checkout(in_doubt=self._last) for receiver in self.due if receiver != ITSELF}
+            self._checkouts = {
+                receiver: Checkout(in_doubt=self._last_number) for receiver in self.due if receiver != ITSELF
+            }
             state.names = {timer.message.number: timer.name for timer in state.timers}
         else:
             self._checkouts = dict(state.checkouts)
@@ -120,26 +128,26 @@ class Mail:
         for receiver, messages in state.due:
             for message in messages:
                 if message.number in state.names:
-                    self._name(state.names[message.number], receiver, message.number)
-        self._running = 0  # the number of the message to the actor itself that is executing now; 0 if none is
+                    self._index_due_message(state.names[message.number], receiver, message.number)
+        self._executing_number = 0  # the number of the message to the actor itself that is executing now; 0 if none is
         self._staged = _Staged()
-        self._sort()
+        self._rebuild_timer_heap()
 
-    def _name(self, name: str, receiver: Receiver, number: int) -> None:
+    def _index_due_message(self, name: str, receiver: Receiver, number: int) -> None:
         self._names[number], self._due_by_name[name] = name, (receiver, number)
 
-    def _sort(self) -> None:
+    def _rebuild_timer_heap(self) -> None:
         # A heap of (due time, name). Entries of cancelled timers stay in it until they are popped or it is rebuilt.
-        self._times = [(timer.due, name) for name, timer in self.timers.items()]
-        heapify(self._times)
+        self._timer_heap = [(timer.due, name) for name, timer in self.timers.items()]
+        heapify(self._timer_heap)
 
     def cancel(self, name: str, outgoing: list[Outgoing]) -> bool:
         """Append a cancellation to the running method's ``outgoing`` list, and return whether it succeeds (E4).
 
         The cancellation takes effect in `post`, so a method that is rolled back cancels nothing.
         """
-        if self.repeating is not None:
-            removed = len(outgoing) in self.repeating
+        if self.replayed_cancellations is not None:
+            removed = len(outgoing) in self.replayed_cancellations
         elif (staged := self._staged.find(name, outgoing)) is not None:
             removed = isinstance(staged, Timer)
         elif name not in self._due_by_name:
@@ -155,13 +163,13 @@ class Mail:
     def _is_removable(self, receiver: Receiver, number: int) -> bool:
         """Return whether a due message is certain not to be executed if it is removed now."""
         if receiver == ITSELF:
-            return number > max(self._running, self._inbox.last_number(""))  # M6
+            return number > max(self._executing_number, self._inbox.last_number(""))  # M6
         checkout = self._checkouts.get(receiver)
         return checkout is None or number > max(checkout.held, checkout.in_doubt)  # M5
 
-    def _withdraw(self, name: str) -> None:
+    def _apply_cancellation(self, name: str) -> None:
         """Remove the timer with this name, and its due message if that is certain not to be executed."""
-        self.waiting -= self.timers.pop(name, None) is not None
+        self.pending_count -= self.timers.pop(name, None) is not None
         if name not in self._due_by_name:
             return
         receiver, number = self._due_by_name[name]
@@ -170,17 +178,17 @@ class Mail:
         if self._is_removable(receiver, number):
             self._remove(due, position)
             self._drop_if_empty(receiver)
-            self.news += 1
+            self.change_count += 1
         elif receiver.plain:
             due[position] = replace(due[position], cancelled=True)
-            self.news += 1
+            self.change_count += 1
 
     def _remove(self, due: deque[Message], position: int) -> Message:
         message = due[position]
         del due[position]
         if message.number in self._names:
             del self._due_by_name[self._names.pop(message.number)]
-        self.waiting -= 1
+        self.pending_count -= 1
         return message
 
     def _drop_if_empty(self, receiver: Receiver) -> None:
@@ -193,32 +201,32 @@ class Mail:
         self._staged.clear()
         for timer in outgoing:
             if isinstance(timer, Cancellation):
-                self._withdraw(timer.name)
+                self._apply_cancellation(timer.name)
                 continue
             if isinstance(timer, str):
-                self.waiting -= self.timers.pop(timer, None) is not None
+                self.pending_count -= self.timers.pop(timer, None) is not None
                 continue
-            self._sent = (31 * self._sent + timer.digest + timer.due) % (1 << 61)
+            self._sent_hash = (31 * self._sent_hash + timer.digest + timer.due) % (1 << 61)
             if timer.due <= time:
-                self._ring(timer, time)
+                self._fire_timer(timer, time)
             else:
-                self._set(timer)
-        if len(self._times) > 2 * len(self.timers):
-            self._sort()
+                self._add_timer(timer)
+        if len(self._timer_heap) > 2 * len(self.timers):
+            self._rebuild_timer_heap()
 
-    def _set(self, timer: Timer) -> None:
+    def _add_timer(self, timer: Timer) -> None:
         self.timers[timer.name] = timer
-        self.waiting += 1
-        heappush(self._times, (timer.due, timer.name))
-        self.news += self._times[0][1] == timer.name
+        self.pending_count += 1
+        heappush(self._timer_heap, (timer.due, timer.name))
+        self.change_count += self._timer_heap[0][1] == timer.name
 
     @property
-    def next_time(self) -> int | None:
+    def next_due_ns(self) -> int | None:
         """A lower bound on the log time at which the next timer is due, in nanoseconds; None if there are no timers."""
-        return self._times[0][0] if self._times else None
+        return self._timer_heap[0][0] if self._timer_heap else None
 
     @property
-    def next_to_itself(self) -> int:
+    def next_own_number(self) -> int:
         """The number of the first due message that the actor has sent to itself; 0 if there is none."""
         return self.due[ITSELF][0].number if ITSELF in self.due else 0
 
@@ -243,16 +251,16 @@ class Mail:
             if message.number not in answers and not message.cancelled:
                 yield receiver, message
             if message.then is not None:
-                yield ITSELF, Message(*message.then, answer=answers.get(message.number) or _UNKNOWN_ANSWER)
+                yield ITSELF, Message(*message.then, answer=answers.get(message.number) or _UNKNOWN_RESULT)
 
-    def fall_due(self, time: int) -> None:
+    def fire_due_timers(self, time: int) -> None:
         """Turn every timer that has expired by the log time ``time`` into a due message. This executes `FallDue`."""
-        while self._times and self._times[0][0] <= time:
-            if (timer := self.timers.pop(heappop(self._times)[1], None)) is not None:
-                self.waiting -= 1
-                self._ring(timer, time)
+        while self._timer_heap and self._timer_heap[0][0] <= time:
+            if (timer := self.timers.pop(heappop(self._timer_heap)[1], None)) is not None:
+                self.pending_count -= 1
+                self._fire_timer(timer, time)
 
-    def _ring(self, timer: Timer, time: int) -> None:
+    def _fire_timer(self, timer: Timer, time: int) -> None:
         """Enqueue a timer's message, and reschedule the timer if it repeats.
 
         A repeating timer skips missed periods, and enqueues nothing while its previous message is still undelivered.
@@ -260,18 +268,18 @@ class Mail:
         message, due = timer.message, self.due.get(timer.receiver)
         if not due or due[0].number > message.number:
             message = self._enqueue(timer.receiver, message, time)
-            self._name(timer.name, timer.receiver, message.number)
+            self._index_due_message(timer.name, timer.receiver, message.number)
         if timer.every:
-            self._set(replace(timer, due=time + timer.every - (time - timer.due) % timer.every, message=message))
+            self._add_timer(replace(timer, due=time + timer.every - (time - timer.due) % timer.every, message=message))
 
     def _enqueue(self, receiver: Receiver, message: Message, time: int) -> Message:
         # Number the message now that it is due (M1). Numbers follow the clock, so that they are not reused after the
         # sender is restored from an older backup.
-        self._last = max(self._last + 1, time // 1_000)
-        message = replace(message, number=self._last)
-        self.news += receiver not in self.due
+        self._last_number = max(self._last_number + 1, time // 1_000)
+        message = replace(message, number=self._last_number)
+        self.change_count += receiver not in self.due
         self.due.setdefault(receiver, deque()).append(message)
-        self.waiting += 1
+        self.pending_count += 1
         return message
 
     def collect(self, command: Collect, time: int) -> list[Message] | None:
@@ -304,7 +312,7 @@ class Mail:
             called = ".".join(filter(None, (receiver.name or "self", message.method)))
             self.failed += 1
             text = f"{called}: {receipt.error[:300]}"
-            self.failures = [*(other for other in self.failures if other != text), text][-FAILURES:]
+            self.failures = [*(other for other in self.failures if other != text), text][-MAX_RECENT_FAILURES:]
 
     def receive(self, command: Receive, call: Callable[[Message], Receipt]) -> list[Receipt]:
         """Execute `Receive`, and return a receipt for each of its messages. ``call`` executes one message."""
@@ -321,10 +329,10 @@ class Mail:
         try:
             for message in messages:
                 if self._is_due(message.number):
-                    self._running = message.number
+                    self._executing_number = message.number
                     receipts.append(call(message))
         finally:
-            self._running = 0
+            self._executing_number = 0
         return receipts
 
     def _is_due(self, number: int) -> bool:
@@ -339,17 +347,19 @@ class Mail:
     def snapshot(self) -> bytes:
         """Return the outbox and inbox, serialized; empty bytes if both are still unused."""
         receipts = self._inbox.receipts
-        if not (self._last or self._sent or self.timers or receipts):
+        if not (self._last_number or self._sent_hash or self.timers or receipts):
             return b""
         due = [(receiver, list(messages)) for receiver, messages in self.due.items()]
-        state = _Snapshot(self._last, self._sent, due, [*self.timers.values()], receipts, self.failed, self.failures)
+        state = _Snapshot(
+            self._last_number, self._sent_hash, due, [*self.timers.values()], receipts, self.failed, self.failures
+        )
         state.checkouts, state.names = [*self._checkouts.items()], self._names
         state.pinned, state.idle = [*self._inbox.pinned], [*self._inbox.idle]
         return ENCODE(state)
 
     def digest(self) -> int:
         """Return a hash that is equal on replicas that sent the same messages in the same order; 0 if none was sent."""
-        return self._sent + self._last + self.waiting
+        return self._sent_hash + self._last_number + self.pending_count
 
 
 class _Staged:
@@ -378,19 +388,23 @@ class _Staged:
 
 def _next_batch(due: deque[Message], command: Collect) -> list[Message]:
     """Return the first due messages, as many as may be delivered by one command."""
-    limit = TOGETHER if command.limits is None else min(TOGETHER, command.limits.get(due[0].method, 1))
+    limit = (
+        MAX_MESSAGES_PER_DELIVERY
+        if command.limits is None
+        else min(MAX_MESSAGES_PER_DELIVERY, command.limits.get(due[0].method, 1))
+    )
     batch: list[Message] = []
     size = 0
     for message in islice(due, limit):
         size += len(message.arguments) + len(message.answer) + len(message.callee)
-        if batch and (size > TOGETHER_BYTES or message.method != batch[0].method or command.receiver.plain):
+        if batch and (size > MAX_DELIVERY_BYTES or message.method != batch[0].method or command.receiver.plain):
             break
         batch.append(message)
     return batch
 
 
 class _Snapshot(msgspec.Struct, array_like=True):
-    """The stored form of `Mail`. In format 3 it ends after ``failures``.
+    """The stored form of `Outbox`. In format 3 it ends after ``failures``.
 
     Attributes:
         last: the highest message number assigned so far.
@@ -415,5 +429,5 @@ class _Snapshot(msgspec.Struct, array_like=True):
 
 
 _NUMBER = attrgetter("number")
-_UNKNOWN_ANSWER = ENCODE(None)
+_UNKNOWN_RESULT = ENCODE(None)
 _decode = msgspec.msgpack.Decoder(_Snapshot).decode

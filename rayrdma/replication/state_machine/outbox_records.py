@@ -13,9 +13,9 @@ from typing import TypeAlias
 import msgspec
 
 from rayrdma.model.regions import Record
-from rayrdma.replication.serde.calls import error_in, raised
+from rayrdma.replication.serde.calls import error_in, pack_exception
 
-MAIL = "the mail: "
+OUTBOX_PREFIX = "the mail: "
 """The prefix of the method name in every dispatcher command. Stored logs contain it, so it must never change."""
 
 
@@ -81,7 +81,7 @@ class Timer(Record, frozen=True):
 
 
 class Cancellation(Record, frozen=True):
-    """A record of one `Mail.cancel` call: the name of the message, and whether cancelling it succeeded."""
+    """A record of one `Outbox.cancel` call: the name of the message, and whether cancelling it succeeded."""
 
     name: str
     removed: bool
@@ -151,11 +151,11 @@ class Forget(Record, frozen=True):
     stored: bool
 
 
-MailCommand = FallDue | Collect | Receive | Forget
-read_command: Callable[[bytes], MailCommand] = msgspec.msgpack.Decoder(MailCommand).decode
+OutboxCommand = FallDue | Collect | Receive | Forget
+read_command: Callable[[bytes], OutboxCommand] = msgspec.msgpack.Decoder(OutboxCommand).decode
 
 
-def failure(message: Message, error: BaseException) -> Receipt:
+def failure_receipt(message: Message, error: BaseException) -> Receipt:
     """Return the receipt of a message that has failed with an exception."""
-    answer = raised(error)
+    answer = pack_exception(error)
     return Receipt(message.number, answer if message.then else b"", error_in(answer))

@@ -12,9 +12,9 @@ from msgspec.structs import replace
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.serde.calls import Raised, may_import
-from rayrdma.replication.serde.conversion import lacking_field, with_classes_of
-from rayrdma.replication.serde.values import CHANGEABLE, dump, load
-from rayrdma.replication.state_machine.outbox import Mail
+from rayrdma.replication.serde.conversion import missing_field_error, with_classes_of
+from rayrdma.replication.serde.values import WRITABLE_ARRAYS_PROTOCOL, dump, load
+from rayrdma.replication.state_machine.outbox import Outbox
 from rayrdma.replication.state_machine.outbox_records import ITSELF, Message, Receiver
 
 MAX_REASON_CHARS = 200
@@ -22,7 +22,9 @@ _CLASS_BY_VALUE = b"_make_skeleton_"
 """A marker in every pickle that contains a class by value, which is how cloudpickle writes a script's classes."""
 
 
-def check_waiting(mail: Mail, value: Any, use_new: Callable[[], object], use_old: Callable[[], object]) -> None:
+def check_pending_messages(
+    mail: Outbox, value: Any, use_new: Callable[[], object], use_old: Callable[[], object]
+) -> None:
     """Check that every pending message, timer and callback still works after an upgrade.
 
     A message that the old version cannot load either is ignored. So are messages to other replicated actors: their
@@ -36,8 +38,8 @@ def check_waiting(mail: Mail, value: Any, use_new: Callable[[], object], use_old
         UsageError: a pending call would fail with the new version.
     """
     use_new()
-    for receiver, message in _distinct(mail):
-        if not (reason := _problem(receiver, message, value)):
+    for receiver, message in _distinct_pending_calls(mail):
+        if not (reason := _incompatibility(receiver, message, value)):
             continue
         use_old()
         was_loadable = _is_loadable(message)
@@ -51,19 +53,19 @@ def check_waiting(mail: Mail, value: Any, use_new: Callable[[], object], use_old
             )
 
 
-def _distinct(mail: Mail) -> Iterator[tuple[Receiver, Message]]:
+def _distinct_pending_calls(mail: Outbox) -> Iterator[tuple[Receiver, Message]]:
     """Return the distinct pending calls that the sender loads itself: those to itself and to plain Ray receivers."""
     calls = ((receiver, replace(message, number=0, then=None)) for receiver, message in mail.pending_calls())
     return iter(dict.fromkeys(call for call in calls if call[0] == ITSELF or call[0].plain))
 
 
-def _problem(receiver: Receiver, message: Message, value: Any) -> str:
+def _incompatibility(receiver: Receiver, message: Message, value: Any) -> str:
     """Return why a message would fail with the upgraded state ``value``, or an empty string if it would work."""
     cls = type(value)
     if receiver == ITSELF and not inspect.isroutine(getattr(cls, message.method, None)):
         return "the new version has no such method"
     try:
-        args, kwargs = _arguments(message, cls if receiver == ITSELF else None)
+        args, kwargs = _load_call_arguments(message, cls if receiver == ITSELF else None)
     except Exception as error:
         return f"the new version cannot load it ({type(error).__name__}: {' '.join(str(error).split())})"
     if receiver == ITSELF:
@@ -72,7 +74,7 @@ def _problem(receiver: Receiver, message: Message, value: Any) -> str:
             _bind(method, args, kwargs)
         except TypeError as error:
             return f"its arguments do not fit the new signature ({error})"
-    return lacking_field((args, kwargs)) if may_import(message.arguments) or may_import(message.answer) else ""
+    return missing_field_error((args, kwargs)) if may_import(message.arguments) or may_import(message.answer) else ""
 
 
 def _bind(method: Any, args: list[Any], kwargs: dict[str, Any]) -> None:
@@ -84,7 +86,7 @@ def _bind(method: Any, args: list[Any], kwargs: dict[str, Any]) -> None:
         signature.bind(*args, **kwargs)
 
 
-def _arguments(message: Message, kind: type | None = None) -> tuple[list[Any], dict[str, Any]]:
+def _load_call_arguments(message: Message, kind: type | None = None) -> tuple[list[Any], dict[str, Any]]:
     """Load a message as its delivery would, and return the call's positional and keyword arguments.
 
     If the actor's class ``kind`` is given, classes that were pickled by value are replaced with those that it uses.
@@ -108,7 +110,7 @@ def _load(data: bytes, kind: type | None) -> Any:
 
 def _is_loadable(message: Message) -> bool:
     try:
-        _arguments(message)
+        _load_call_arguments(message)
     except Exception:
         return False
     return True
@@ -124,5 +126,7 @@ def for_current_version(message: Message, kind: type) -> Message:
         if _CLASS_BY_VALUE in (data := getattr(message, field)):
             # On failure, keep the original bytes. The call then uses the value as it was sent, or fails to load it.
             with suppress(Exception):
-                message = replace(message, **{field: dump(_load(data, kind), "a message", protocol=CHANGEABLE)})
+                message = replace(
+                    message, **{field: dump(_load(data, kind), "a message", protocol=WRITABLE_ARRAYS_PROTOCOL)}
+                )
     return message

@@ -15,11 +15,11 @@ from typing import Any
 import msgspec
 
 from rayrdma.legacy import MOVED_NAMES
-from rayrdma.replication.consensus.interface import UPGRADE, OtherCode
+from rayrdma.replication.consensus.interface import UPGRADE, CodeUnavailable
 from rayrdma.replication.serde.calls import error_class_name, error_in
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.serde.values import load
-from rayrdma.replication.state_machine.outbox_records import MAIL, Receipt
+from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Receipt
 from rayrdma.version import FORMAT
 
 MAX_RESULT_BYTES = 256
@@ -28,7 +28,7 @@ MAX_ERROR_CHARS = 200
 _CURRENT_NAMES = {old.partition(":")[2]: new.partition(":")[2] for old, new in MOVED_NAMES.items()}
 """The current name of each of rayrdma's classes that an earlier release stored under another name."""
 
-State = Callable[[], int]
+StateDigester = Callable[[], int]
 """A function that returns the digest of an actor's current state."""
 
 
@@ -51,7 +51,7 @@ class Outcome(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     format: int = 0
 
 
-class ReplayDiffers(OtherCode):
+class ReplayDiffers(CodeUnavailable):
     """A restore failed, because a replayed command of the actor ``name`` behaved differently than it did originally.
 
     Attributes:
@@ -61,13 +61,13 @@ class ReplayDiffers(OtherCode):
 
     def __init__(self, name: str, reason: str) -> None:
         self.reason, self.difference = reason, f"{name!r} was not restored: {reason}"
-        super().__init__(f"{self.difference}; {remedy(name)}")
+        super().__init__(f"{self.difference}; {replay_remedy(name)}")
 
 
 def outcome_of(method: str, result: bytes, state: int = 0) -> Outcome:
     """Return the outcome of a command, given its packed result and the digest of the state after it."""
     error = ", ".join(map(error_class_name, _errors(method, result)))
-    keeps = not error and len(result) <= MAX_RESULT_BYTES and not method.startswith(MAIL)
+    keeps = not error and len(result) <= MAX_RESULT_BYTES and not method.startswith(OUTBOX_PREFIX)
     return Outcome(result if keeps else b"", error, state, FORMAT if state else 0)
 
 
@@ -75,7 +75,7 @@ def _errors(method: str, result: bytes) -> list[str]:
     """Return the error texts in a command's result: its own exception, or those of the messages that it delivered."""
     if error := error_in(result):
         return [error]
-    if method.startswith(MAIL):
+    if method.startswith(OUTBOX_PREFIX):
         with suppress(msgspec.DecodeError, TypeError):  # this outbox command returns no receipts
             return [receipt.error for receipt in _read_receipts(load(result)) if receipt.error]
     return []
@@ -86,7 +86,7 @@ def first_error(method: str, result: bytes) -> str:
     return " ".join("".join(_errors(method, result)[:1]).split())[:MAX_ERROR_CHARS]
 
 
-class Comparison:
+class ReplayComparison:
     """Compares the replayed commands of one actor with their stored outcomes.
 
     If a state digest matches, earlier differences have not affected the actor's state, and are dropped. If the state
@@ -102,7 +102,9 @@ class Comparison:
         self._permanent = False
         self._varying: set[str] = set()  # the methods whose results vary and are no longer compared
 
-    def add(self, call: str, method: str, stored: Outcome, result: bytes, state: State, isolated: bool = True) -> None:
+    def add(
+        self, call: str, method: str, stored: Outcome, result: bytes, state: StateDigester, isolated: bool = True
+    ) -> None:
         """Compare the next replayed command with its stored outcome, and update `difference`.
 
         Args:
@@ -126,7 +128,7 @@ class Comparison:
             self._permanent |= not isolated
 
 
-def state_digest(state: State) -> int:
+def state_digest(state: StateDigester) -> int:
     """Return the digest of a state, or 0 if the state cannot be pickled."""
     try:
         return state()
@@ -139,8 +141,16 @@ def _compare_results(method: str, stored: Outcome, result: bytes) -> str:
     if same_errors and (not stored.result or _equal(stored.result, result)):
         return ""
     error = first_error(method, result)
-    now = f"raises {error}" if error else "succeeds" if method.startswith(MAIL) else f"returns {_shown(result)}"
-    then = f"raised {stored.error}" if stored.error else f"returned {_shown(stored.result)}" * bool(stored.result)
+    now = (
+        f"raises {error}"
+        if error
+        else "succeeds"
+        if method.startswith(OUTBOX_PREFIX)
+        else f"returns {_format_result(result)}"
+    )
+    then = (
+        f"raised {stored.error}" if stored.error else f"returned {_format_result(stored.result)}" * bool(stored.result)
+    )
     return f"{now}, but it {then or 'succeeded'} originally"
 
 
@@ -153,12 +163,12 @@ def _equal(stored: bytes, replayed: bytes) -> bool:
     if stored == replayed:
         return True
     try:
-        return digest(_unpacked(stored)) == digest(_unpacked(replayed))
+        return digest(_load_result(stored)) == digest(_load_result(replayed))
     except Exception:  # one result cannot be loaded in this process, so treat the two as different
         return False
 
 
-def _unpacked(result: bytes) -> Any:
+def _load_result(result: bytes) -> Any:
     """Load a packed result. If it is a transaction's list of packed results, load each of those too."""
     value = load(result)
     if type(value) is list and all(type(each) is bytes for each in value):
@@ -167,21 +177,21 @@ def _unpacked(result: bytes) -> Any:
     return value
 
 
-def _shown(result: bytes) -> str:
+def _format_result(result: bytes) -> str:
     with suppress(Exception):
-        return " ".join(reprlib.repr(_unpacked(result)).split())
+        return " ".join(reprlib.repr(_load_result(result)).split())
     return "a value"
 
 
 def call_name(kind: str, method: str) -> str:
     """Return the display name of a command, such as ``Ledger.add``, given the name of the actor's class."""
     kind = kind.rpartition(".")[2]
-    if method.startswith(MAIL):
-        return f"a message to {kind}.{method.removeprefix(MAIL)}".removesuffix(".")
+    if method.startswith(OUTBOX_PREFIX):
+        return f"a message to {kind}.{method.removeprefix(OUTBOX_PREFIX)}".removesuffix(".")
     return f"the upgrade of {kind}" if method == UPGRADE else f"{kind}.{method}"
 
 
-def remedy(name: str) -> str:
+def replay_remedy(name: str) -> str:
     """Return the advice at the end of a `ReplayDiffers` message for the actor ``name``."""
     accept = shlex.join(("rayrdma", "accept-replay", name))
     return (

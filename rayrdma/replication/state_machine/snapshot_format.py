@@ -15,9 +15,9 @@ import msgspec
 
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Pieces
-from rayrdma.replication.consensus.interface import HUGE
+from rayrdma.replication.consensus.interface import HUGE_SNAPSHOT_BYTES
 from rayrdma.replication.serde import pickling
-from rayrdma.replication.serde.values import check_loads, dump, expect_copies
+from rayrdma.replication.serde.values import check_copyable, check_loads, dump
 
 _TWO_PARTS_HEADER = ENCODE((b"", b""))[:1]
 _THREE_PARTS_HEADER = ENCODE((b"", b"", b""))[:1]
@@ -41,7 +41,7 @@ def pickle_state(value: Any) -> bytes:
     try:
         return dump(value, type(value).__name__)
     except UsageError:
-        expect_copies(value)
+        check_copyable(value)
         raise
 
 
@@ -62,7 +62,7 @@ def snapshot_pieces(version: bytes, value: Any, outbox: bytes) -> Sequence[bytes
         except Exception:
             continue
         if pickler is pickling.CloudPickler or all(piece.find(b"__main__") < 0 for piece in pieces):
-            if sum(map(len, pieces)) < HUGE:  # a larger state is checked when it is stored
+            if sum(map(len, pieces)) < HUGE_SNAPSHOT_BYTES:  # a larger state is checked when it is stored
                 check_loads(value, b"".join(pieces))
             if outbox:
                 return _THREE_PARTS_HEADER, ENCODE(version), *Pieces(pieces).encoded, ENCODE(outbox)

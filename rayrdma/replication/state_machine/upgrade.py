@@ -6,10 +6,10 @@ from collections.abc import Callable
 from typing import Any, TypeAlias
 
 from rayrdma.model.errors import UsageError
-from rayrdma.replication.serde.conversion import TakenApart
-from rayrdma.replication.serde.values import expect_copies
+from rayrdma.replication.serde.conversion import SerializedInstance
+from rayrdma.replication.serde.values import check_copyable
 from rayrdma.replication.state_machine.context import MethodContext
-from rayrdma.replication.state_machine.outbox_upgrade import check_waiting
+from rayrdma.replication.state_machine.outbox_upgrade import check_pending_messages
 
 VersionLoader: TypeAlias = Callable[[bytes], type]
 """A function that switches this process to a class version, including its modules, and returns the class.
@@ -38,12 +38,12 @@ def convert_state(actor: MethodContext, load: VersionLoader, old: bytes, new: by
     try:
         new_class = load(new)
         load(old)  # serializing the old state runs the old version's code, such as __getstate__
-        old_state = TakenApart(actor.value, new_class)
+        old_state = SerializedInstance(actor.value, new_class)
         load(new)
-        value = old_state.made_anew()
-        expect_copies(value)
+        value = old_state.rebuild()
+        check_copyable(value)
         if dry_run:
-            check_waiting(actor.mail, value, lambda: load(new), lambda: load(old))
+            check_pending_messages(actor.outbox, value, lambda: load(new), lambda: load(old))
         if actor.outgoing:
             raise UsageError("an upgrade cannot send or cancel messages; do that in a method after the upgrade")
         return value

@@ -6,25 +6,25 @@ from collections.abc import Iterator, Mapping, Sequence
 
 from rayrdma.checks.observation import Observation
 from rayrdma.inputs.scenario import Scenario
+from rayrdma.results.diagram.formatting import format_parties, format_trace_value
+from rayrdma.results.diagram.permissions import has_dynamic_permission
+from rayrdma.results.diagram.styles import DIAGRAM_CSS, SCRIPT
 from rayrdma.simulator.engine import Choices
 
 from .. import html
-from ..html import safe
-from ..quantities import seconds, tell_sizes
+from ..html import escape_text
+from ..quantities import format_party_counts, seconds
 from ..result import VIOLATED
-from .drawing import COLOURS, draw_arrow, draw_mark, draw_names, draw_run
-from .holders import dynamic
+from .drawing import PROCESS_COLOUR_COUNT, draw_arrow, draw_mark, draw_names, draw_run
 from .layout import lay_out
-from .look import LOOK, SCRIPT
-from .quorums import Deciding, Trace, disagreement, root
+from .quorums import DecisionQuorum, Trace, disagreement, original_decision
 from .shapes import Arrow, Layout, Mark
-from .slots import tell_slots, without_vain_looks
-from .timeline import aligned
+from .slots import describe_slots, without_idle_reads
+from .timeline import align_clocks
 from .walk import markup
 from .walk.steps import walk_of
-from .words import tell, tell_parties
 
-MOST_SENTENCES = 8
+MAX_SUMMARY_ITEMS = 8
 
 
 def page(
@@ -50,14 +50,14 @@ def page(
     if observation.trace is not None:
         events = observation.trace
     else:
-        events, corrected = aligned(observation.log)
+        events, corrected = align_clocks(observation.log)
     idle_reads, whole = 0, events
     if observation.protocol.clients:
-        events, idle_reads = without_vain_looks(events)
+        events, idle_reads = without_idle_reads(events)
     trace = Trace(events, live)
-    deciding = trace.deciding()
+    deciding = trace.decision_quorums()
     differing = disagreement(deciding)
-    roots = tuple(root(each, deciding) for each in differing) if differing else ()
+    roots = tuple(original_decision(each, deciding) for each in differing) if differing else ()
     both = [party for party in roots[0].parties if party in roots[1].parties] if roots else []
     layout = lay_out(observation, trace, deciding, max((each.position for each in roots), default=None))
     title = f"{observation.protocol.name}{f': {verdict}' if verdict else ''}"
@@ -65,51 +65,59 @@ def page(
     parts = [
         _head(observation, verdict, reason, faults, rounds),
         _quorums(deciding, roots, both),
-        *(f"<p>{safe(text)}</p>" for text in _limits(observation, layout, idle_reads, corrected if live else None)),
-        markup.around(f'<div class="spacetime">{draw_names(layout, both)}{draw_run(layout)}</div>', walk),
-        _key(live),
+        *(
+            f"<p>{escape_text(text)}</p>"
+            for text in _caveats(observation, layout, idle_reads, corrected if live else None)
+        ),
+        markup.wrap_diagram(f'<div class="spacetime">{draw_names(layout, both)}{draw_run(layout)}</div>', walk),
+        _legend(live),
         f'<div id="tip"></div>\n<script>{SCRIPT}{markup.SCRIPT}</script>',
     ]
-    return html.page(title, parts, LOOK + markup.LOOK)
+    return html.page(title, parts, DIAGRAM_CSS + markup.WALK_CSS)
 
 
 def _head(observation: Observation, verdict: str, reason: str, faults: Sequence[str], rounds: int) -> str:
     clients = observation.protocol.clients
-    inputs = ", ".join(f"p{id} {tell(value, 24)}" for id, value in enumerate(observation.inputs[:MOST_SENTENCES]))
-    more = len(observation.inputs) - MOST_SENTENCES
-    proposed = "" if clients else f" Proposed: {safe(inputs + (f' and {more} more' if more > 0 else ''))}."
+    inputs = ", ".join(
+        f"p{id} {format_trace_value(value, 24)}" for id, value in enumerate(observation.inputs[:MAX_SUMMARY_ITEMS])
+    )
+    more = len(observation.inputs) - MAX_SUMMARY_ITEMS
+    proposed = "" if clients else f" Proposed: {escape_text(inputs + (f' and {more} more' if more > 0 else ''))}."
     which = f" of the last of {rounds:,} rounds" if rounds > 1 else ""
-    outcome = f'<p class="verdict{" bad" if verdict == VIOLATED else ""}">{safe(f"{verdict}: {reason}")}</p>'
+    outcome = f'<p class="verdict{" bad" if verdict == VIOLATED else ""}">{escape_text(f"{verdict}: {reason}")}</p>'
     return (
-        f"<header><h1>{safe(observation.protocol.name)}<small>space-time diagram{which}</small></h1>"
-        f'<p class="lead">{tell_sizes(observation.n, clients, observation.memories)}.{proposed} '
-        f"Faults: {safe('; '.join(faults) or 'none')}.</p>{outcome if verdict else ''}</header>"
+        f"<header><h1>{escape_text(observation.protocol.name)}<small>space-time diagram{which}</small></h1>"
+        f'<p class="lead">{format_party_counts(observation.n, clients, observation.memories)}.{proposed} '
+        f"Faults: {escape_text('; '.join(faults) or 'none')}.</p>{outcome if verdict else ''}</header>"
     )
 
 
-def _quorums(deciding: Sequence[Deciding], differing: Sequence[Deciding], both: Sequence[str]) -> str:
+def _quorums(deciding: Sequence[DecisionQuorum], differing: Sequence[DecisionQuorum], both: Sequence[str]) -> str:
     of_a_log = any(each.decided.slot for each in deciding)
-    sentences = list(tell_slots(deciding)) if of_a_log else [(each.decided.process, str(each)) for each in deciding]
-    items = [f'<li class="c{process % COLOURS}">{safe(text)}</li>' for process, text in sentences[:MOST_SENTENCES]]
-    if len(sentences) > MOST_SENTENCES:
-        items.append(f"<li>{len(sentences) - MOST_SENTENCES} more decided.</li>")
+    sentences = list(describe_slots(deciding)) if of_a_log else [(each.decided.process, str(each)) for each in deciding]
+    items = [
+        f'<li class="c{process % PROCESS_COLOUR_COUNT}">{escape_text(text)}</li>'
+        for process, text in sentences[:MAX_SUMMARY_ITEMS]
+    ]
+    if len(sentences) > MAX_SUMMARY_ITEMS:
+        items.append(f"<li>{len(sentences) - MAX_SUMMARY_ITEMS} more decided.</li>")
     if differing:
-        items.append(f'<li class="meet">{safe(_tell_meeting(differing, both))}</li>')
+        items.append(f'<li class="meet">{escape_text(_describe_quorum_intersection(differing, both))}</li>')
     return f'<ul class="quorums">{"".join(items)}</ul>' if items else '<p class="quorums">No process decided.</p>'
 
 
-def _tell_meeting(roots: Sequence[Deciding], both: Sequence[str]) -> str:
+def _describe_quorum_intersection(roots: Sequence[DecisionQuorum], both: Sequence[str]) -> str:
     one, other = roots
     where = f" in slot {one.decided.slot}" if one.decided.slot else ""
-    who = [f"p{each.decided.process} decided {tell(each.decided.value, 60)}{where}" for each in roots]
+    who = [f"p{each.decided.process} decided {format_trace_value(each.decided.value, 60)}{where}" for each in roots]
     if not one.parties or not other.parties:
         return f"{who[0]}, but {who[1]}; at least one of their quorums is unknown."
     after = [f"{decision} after {', '.join(each.parties)}" for decision, each in zip(who, roots, strict=True)]
-    met = f"both counted {tell_parties(both)}" if both else "according to the trace, their quorums do not intersect"
+    met = f"both counted {format_parties(both)}" if both else "according to the trace, their quorums do not intersect"
     return f"{'; '.join(after)}; {met}."
 
 
-def _limits(
+def _caveats(
     observation: Observation, layout: Layout, idle_reads: int, corrected: Mapping[int, float] | None
 ) -> Iterator[str]:
     if idle_reads:
@@ -135,11 +143,11 @@ def _limits(
                 "The processes' clocks disagree. The diagram moves some of them forward, just enough that no "
                 f"message arrives before it was sent: {ahead}."
             )
-    elif observation.memories and not any(map(dynamic, observation.regions)):
+    elif observation.memories and not any(map(has_dynamic_permission, observation.regions)):
         yield "No region of this protocol can change its permission, so memories have no bands."
 
 
-def _key(live: bool) -> str:
+def _legend(live: bool) -> str:
     """Return the legend, which explains the diagram's symbols."""
 
     def mark(kind: str, y: float = 12) -> str:

@@ -5,21 +5,21 @@ from __future__ import annotations
 import math
 from collections.abc import Container, Iterator
 
-from ..html import element, safe, short
-from .shapes import BYZANTINE, LEFT, Arrow, Band, Label, Lane, Layout, Mark, Shade, Stroke
+from ..html import element, escape_text, format_pixels
+from .shapes import BYZANTINE, LEFT_MARGIN_PX, Arrow, Band, Label, Lane, Layout, Mark, Shade, Stroke
 
-NAMES_WIDTH = 118
-COLOURS = 6
+NAMES_WIDTH_PX = 118
+PROCESS_COLOUR_COUNT = 6
 """The number of process colours. Processes are also labelled by number, for colour-blind readers."""
-LONG_UNDER_WAY = 250
-TICK_ROOM = 7.0
+FAINT_ARROW_WIDTH_PX = 250
+TICK_CHARACTER_PX = 7.0
 """The width of one character of an axis label, in pixels."""
 
 
 def draw_names(layout: Layout, both: Container[str] = ()) -> str:
     """Draw the lane names. Parties in ``both``, the intersection of two conflicting quorums, are marked."""
     parts = [part for lane in layout.lanes for part in _name(lane, lane.party in both)]
-    return _svg("names", NAMES_WIDTH, layout.height, "Names of the lanes", parts)
+    return _svg("names", NAMES_WIDTH_PX, layout.height, "Names of the lanes", parts)
 
 
 def draw_run(layout: Layout) -> str:
@@ -31,14 +31,14 @@ def draw_run(layout: Layout) -> str:
         *(_lane(lane, layout.width) for lane in layout.lanes),
         *(_halo(stroke, stroke.counted_by) for stroke in layout.strokes if stroke.counted_by is not None),
         *map(_stroke, layout.strokes),
-        *(_pointed(_colour(mark.process), mark.tip, _walked(mark)) for mark in layout.marks),
+        *(_with_tooltip(_colour(mark.process), mark.tip, _draw_with_position(mark)) for mark in layout.marks),
         *map(_label, layout.labels),
     ]
     return _svg("run", layout.width, layout.height, "Space-time diagram of the run", parts)
 
 
 def _svg(kind: str, width: float, height: float, title: str, parts: list[str]) -> str:
-    size = f'style="width:{short(width)}px;height:{short(height)}px" viewBox="0 0 {short(width)} {short(height)}"'
+    size = f'style="width:{format_pixels(width)}px;height:{format_pixels(height)}px" viewBox="0 0 {format_pixels(width)} {format_pixels(height)}"'
     inside = "\n".join(filter(None, parts))
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" class="{kind}" {size} role="img" aria-label="{title}">\n'
@@ -47,15 +47,15 @@ def _svg(kind: str, width: float, height: float, title: str, parts: list[str]) -
 
 
 def _colour(process: int) -> str:
-    return f"c{process % COLOURS}" if process >= 0 else "c-none"
+    return f"c{process % PROCESS_COLOUR_COUNT}" if process >= 0 else "c-none"
 
 
-def _pointed(kind: str, tip: str, inside: str) -> str:
+def _with_tooltip(kind: str, tip: str, inside: str) -> str:
     """Wrap markup in a group that shows ``tip`` on hover."""
-    return element("g", f"t {kind}", f"<title>{safe(tip)}</title>{inside}")
+    return element("g", f"t {kind}", f"<title>{escape_text(tip)}</title>{inside}")
 
 
-def _walked(part: Arrow | Mark) -> str:
+def _draw_with_position(part: Arrow | Mark) -> str:
     """Draw an arrow or mark, tagged with its trace positions so that the step-through script can reveal it."""
     if isinstance(part, Arrow):
         return element("g", "", draw_arrow(part), data_at=part.at, data_arrives=part.arrives)
@@ -67,7 +67,7 @@ def _name(lane: Lane, both: bool) -> Iterator[str]:
     yield element("text", kind, lane.party + " ●" * both, x=6, y=lane.y + 5)
     for number, remark in enumerate(lane.remarks):
         kind = "remark lawless" if remark == BYZANTINE else "remark"
-        yield element("text", kind, safe(remark), x=6, y=lane.y + 22 + number * 17)
+        yield element("text", kind, escape_text(remark), x=6, y=lane.y + 22 + number * 17)
 
 
 def _axis(layout: Layout) -> Iterator[str]:
@@ -77,9 +77,9 @@ def _axis(layout: Layout) -> Iterator[str]:
         if tick.cut:
             yield element("text", "cut", "//", x=(before + tick.x) / 2, y=28, text_anchor="middle")
         if tick.x >= free:
-            x = max((tick.x + tick.right) / 2, len(tick.text) * TICK_ROOM / 2)
+            x = max((tick.x + tick.right) / 2, len(tick.text) * TICK_CHARACTER_PX / 2)
             yield element("text", "tick", tick.text, x=x, y=28, text_anchor="middle")
-            free = x + len(tick.text) * TICK_ROOM + 6
+            free = x + len(tick.text) * TICK_CHARACTER_PX + 6
         before = tick.right
     yield element("text", "unit", layout.unit, x=4, y=12)
 
@@ -91,7 +91,7 @@ def _shade(shade: Shade) -> str:
 
 def _lane(lane: Lane, width: float) -> str:
     line = element("line", f"lane {lane.what}", x1=lane.left, x2=lane.right, y1=lane.y, y2=lane.y)
-    gone = element("line", "gone", x1=lane.right, x2=width - LEFT / 2, y1=lane.y, y2=lane.y)
+    gone = element("line", "gone", x1=lane.right, x2=width - LEFT_MARGIN_PX / 2, y1=lane.y, y2=lane.y)
     return line + gone * lane.ended
 
 
@@ -99,28 +99,28 @@ def _band(band: Band) -> str:
     whose = _colour(band.writers[0]) if len(band.writers) == 1 else "c-none"
     who = ", ".join(f"p{writer}" for writer in band.writers) or "nobody"
     held = element("rect", x=band.left, y=band.y, width=band.right - band.left, height=14)
-    label = element("text", "holder", safe(band.label), x=band.left + 4, y=band.y + 10.5) if band.label else ""
+    label = element("text", "holder", escape_text(band.label), x=band.left + 4, y=band.y + 10.5) if band.label else ""
     since = element("g", "", held + label, data_at=band.at)
-    return _pointed(f"band {whose}", f"m{band.memory}, region {band.region}: {who} may write", since)
+    return _with_tooltip(f"band {whose}", f"m{band.memory}, region {band.region}: {who} may write", since)
 
 
 def _halo(stroke: Stroke, counted_by: int) -> str:
-    lines = "".join(_way((arrow.x1, arrow.y1), (arrow.x2, arrow.y2)) for arrow in stroke.arrows)
+    lines = "".join(_polyline((arrow.x1, arrow.y1), (arrow.x2, arrow.y2)) for arrow in stroke.arrows)
     rings = "".join(element("circle", cx=mark.x, cy=mark.y, r=9) for mark in stroke.marks)
     inside = (element("path", d=lines) if lines else "") + rings
     return element("g", f"halo {_colour(counted_by)}", inside, data_at=stroke.counted_at)
 
 
 def _stroke(stroke: Stroke) -> str:
-    parts = [*map(_walked, stroke.arrows), *map(_walked, stroke.marks)]
+    parts = [*map(_draw_with_position, stroke.arrows), *map(_draw_with_position, stroke.marks)]
     parts += [
         element("text", "naktext", "nak", x=mark.x - 9, y=mark.y - 9, data_at=mark.at)
         for mark in stroke.marks
         if mark.kind == "nak"
     ]
-    late = any(arrow.x2 - arrow.x1 > LONG_UNDER_WAY for arrow in stroke.arrows)
+    late = any(arrow.x2 - arrow.x1 > FAINT_ARROW_WIDTH_PX for arrow in stroke.arrows)
     counted = " counted" if stroke.counted_by is not None else " late" if late else ""
-    return _pointed(f"stroke {_colour(stroke.process)}{counted}", stroke.tip, "".join(parts))
+    return _with_tooltip(f"stroke {_colour(stroke.process)}{counted}", stroke.tip, "".join(parts))
 
 
 def draw_arrow(arrow: Arrow) -> str:
@@ -137,7 +137,7 @@ def draw_arrow(arrow: Arrow) -> str:
         (arrow.x2 - length * math.cos(angle + side), arrow.y2 - length * math.sin(angle + side))
         for side in (half, -half)
     )
-    head = _way(left, (arrow.x2, arrow.y2), right)
+    head = _polyline(left, (arrow.x2, arrow.y2), right)
     if answer:
         return line + element("path", f"answer{' refused' * arrow.nak}", d=head)
     return line + element("path", "head", d=f"{head}Z")
@@ -151,10 +151,12 @@ def draw_mark(mark: Mark) -> str:
         return element("circle", kind, cx=x, cy=y, r=r)
 
     def diamond(kind: str, r: float, y: float) -> str:
-        return element("path", kind, d=f"{_way((x, y - r), (x + r, y), (x, y + r), (x - r, y))}Z")
+        return element("path", kind, d=f"{_polyline((x, y - r), (x + r, y), (x, y + r), (x - r, y))}Z")
 
     def cross(kind: str, r: float) -> str:
-        return element("path", kind, d=_way((x - r, y - r), (x + r, y + r)) + _way((x - r, y + r), (x + r, y - r)))
+        return element(
+            "path", kind, d=_polyline((x - r, y - r), (x + r, y + r)) + _polyline((x - r, y + r), (x + r, y - r))
+        )
 
     match mark.kind:
         case "nak":
@@ -170,19 +172,24 @@ def draw_mark(mark: Mark) -> str:
         case "decision":
             return circle("decision", 7) + circle("bull", 3)
         case "leader":
-            return element("path", "leader", d=_way((x, y + 12), (x, y - 1), (x + 8, y + 3), (x, y + 7)))
+            return element("path", "leader", d=_polyline((x, y + 12), (x, y - 1), (x + 8, y + 3), (x, y + 7)))
         case "note":
-            return element("path", "note", d=f"{_way((x - 3, y + 5), (x + 5, y + 9), (x - 3, y + 13))}Z")
+            return element("path", "note", d=f"{_polyline((x - 3, y + 5), (x + 5, y + 9), (x - 3, y + 13))}Z")
         case _:
             return diamond(mark.kind, 4, y + 9)
 
 
-def _way(*points: tuple[float, float]) -> str:
+def _polyline(*points: tuple[float, float]) -> str:
     """Return SVG path data that joins the points with straight lines."""
-    return "M" + "L".join(f"{short(x)} {short(y)}" for x, y in points)
+    return "M" + "L".join(f"{format_pixels(x)} {format_pixels(y)}" for x, y in points)
 
 
 def _label(label: Label) -> str:
     return element(
-        "text", f"{label.kind} {_colour(label.process)}", safe(label.text), x=label.x, y=label.y, data_at=label.at
+        "text",
+        f"{label.kind} {_colour(label.process)}",
+        escape_text(label.text),
+        x=label.x,
+        y=label.y,
+        data_at=label.at,
     )

@@ -9,21 +9,35 @@ from rayrdma.checks.observation import Observation
 from rayrdma.model.operations import CHANGE_PERMISSION, COMPARE_AND_SWAP, WRITE
 from rayrdma.model.outcomes import NAK
 from rayrdma.model.trace import Crashed, Decided, Event, LeaderChanged, Noted, Paused, Refused, Restarted, Resumed
+from rayrdma.results.diagram.exchanges import (
+    Exchange,
+    Message,
+    describe_exchange,
+    describe_message,
+    describe_party_event,
+)
+from rayrdma.results.diagram.formatting import shorten
+from rayrdma.results.diagram.permissions import (
+    PermissionChange,
+    has_dynamic_permission,
+    memories_of,
+    permission_changes,
+    writer_labels,
+)
 
-from .holders import Change, changes, dynamic, memories_of, tell_writers
-from .labels import fitting, found_at, labels_of
-from .quorums import Deciding, Trace
+from .labels import first_fitting, labels_of, read_labels
+from .quorums import DecisionQuorum, Trace
 from .shapes import (
-    BAND,
+    BAND_HEIGHT_PX,
     BYZANTINE,
-    FOLDED,
-    LEFT,
-    LINE_OF_MEMORY,
-    LINE_OF_PROCESS,
-    MEMORY,
-    PROCESS,
-    RIGHT,
-    TOP,
+    COLLAPSED_LANE_PX,
+    LEFT_MARGIN_PX,
+    MEMORY_LANE_PX,
+    MEMORY_LINE_OFFSET_PX,
+    PROCESS_LANE_PX,
+    PROCESS_LINE_OFFSET_PX,
+    RIGHT_MARGIN_PX,
+    TOP_MARGIN_PX,
     Arrow,
     Band,
     Lane,
@@ -32,13 +46,11 @@ from .shapes import (
     Shade,
     Stroke,
 )
-from .story import Exchange, Message, tell_exchange, tell_happening, tell_message
-from .timeline import SLOT, Timeline, parties_of, party_of, place
-from .words import shorten
+from .timeline import SLOT_WIDTH_PX, Timeline, build_timeline, parties_of, party_of
 
-ALL_SHOWN = 16
+MAX_PARTIES_ALWAYS_SHOWN = 16
 """Up to this many parties (processes and memories) all get a lane. In a larger run, only active ones do."""
-SHORT_OF_THE_LANE, OPEN_RUN = 15, 40
+OPEN_ARROW_GAP_PX, OPEN_ARROW_WIDTH_PX = 15, 40
 """Pixel limits for an arrow that never arrives: its vertical gap to the target lane, and its maximum width."""
 
 MARKS: dict[type[Event], str] = {
@@ -54,14 +66,16 @@ MARKS: dict[type[Event], str] = {
 Legs = tuple[list[Arrow], list[Mark]]
 
 
-def lay_out(observation: Observation, trace: Trace, deciding: Sequence[Deciding], focus: int | None = None) -> Layout:
+def lay_out(
+    observation: Observation, trace: Trace, deciding: Sequence[DecisionQuorum], focus: int | None = None
+) -> Layout:
     """Return the layout of a run. A long run is cropped to end shortly after ``focus``, or after its last decision."""
-    timeline = place(trace.events, trace.live, focus)
+    timeline = build_timeline(trace.events, trace.live, focus)
     first = timeline.drawn[0][0] if timeline.drawn else 0
     last = first + len(timeline.drawn)
     layout = Layout(timeline.width, 0, timeline.unit, first, last, len(trace.events), timeline.ticks, timeline.x)
     layout.lanes, layout.height = _lanes(observation, timeline)
-    changed = [] if trace.live else changes(observation, trace.events[:last])
+    changed = [] if trace.live else permission_changes(observation, trace.events[:last])
     if not trace.live:
         layout.bands = _bands(observation, changed, timeline, layout.lanes)
     layout.strokes = _Strokes(trace, timeline, layout.lanes, changed).all(deciding)
@@ -71,7 +85,7 @@ def lay_out(observation: Observation, trace: Trace, deciding: Sequence[Deciding]
         if lane.what == "process":
             layout.labels += labels_of(lane, timeline, observation.n)
         else:
-            layout.labels += found_at(lane, timeline)
+            layout.labels += read_labels(lane, timeline)
     return layout
 
 
@@ -79,15 +93,19 @@ def _lanes(observation: Observation, timeline: Timeline) -> tuple[list[Lane], fl
     """Return the lanes and the diagram's total height. The lane of a party with no events is collapsed."""
     active = {party for _, event in timeline.drawn for party in parties_of(event)}
     did = {party_of(event) for _, event in timeline.drawn}
-    if observation.n + observation.memories <= ALL_SHOWN:
+    if observation.n + observation.memories <= MAX_PARTIES_ALWAYS_SHOWN:
         active |= {f"p{id}" for id in range(observation.n)} | {f"m{memory}" for memory in range(observation.memories)}
     crashes = {
         f"{event.what[0]}{event.number}": timeline.x[position]
         for position, event in timeline.drawn
         if isinstance(event, Crashed)
     }
-    right, y = timeline.width - RIGHT / 2, float(TOP)
-    regions = [] if timeline.live else [shorten(region.name, 15) for region in observation.regions if dynamic(region)]
+    right, y = timeline.width - RIGHT_MARGIN_PX / 2, float(TOP_MARGIN_PX)
+    regions = (
+        []
+        if timeline.live
+        else [shorten(region.name, 15) for region in observation.regions if has_dynamic_permission(region)]
+    )
     lanes = []
     for party in (
         *(f"p{id}" for id in range(observation.n)),
@@ -102,32 +120,36 @@ def _lanes(observation: Observation, timeline: Timeline) -> tuple[list[Lane], fl
             client = number >= observation.n - observation.protocol.clients
             remarks = ("client",) * client + (BYZANTINE,) * (number in observation.byzantine)
             remarks += ("left no trace",) * silent
-        height, line = (PROCESS, LINE_OF_PROCESS) if process else (MEMORY + len(remarks) * BAND, LINE_OF_MEMORY)
+        height, line = (
+            (PROCESS_LANE_PX, PROCESS_LINE_OFFSET_PX)
+            if process
+            else (MEMORY_LANE_PX + len(remarks) * BAND_HEIGHT_PX, MEMORY_LINE_OFFSET_PX)
+        )
         if not (party in did or remarks or timeline.live):
-            height, line = FOLDED, FOLDED // 2
+            height, line = COLLAPSED_LANE_PX, COLLAPSED_LANE_PX // 2
         end, what = crashes.get(party, right), "process" if process else "memory"
-        lanes.append(Lane(party, what, number, y + line, LEFT / 2, end, party in crashes, remarks))
+        lanes.append(Lane(party, what, number, y + line, LEFT_MARGIN_PX / 2, end, party in crashes, remarks))
         y += height
     return lanes, y + 12
 
 
 def _bands(
-    observation: Observation, changed: Sequence[Change], timeline: Timeline, lanes: Sequence[Lane]
+    observation: Observation, changed: Sequence[PermissionChange], timeline: Timeline, lanes: Sequence[Lane]
 ) -> list[Band]:
     memories = memories_of(observation)
     bands = []
     for lane in lanes:
         if lane.what == "process" or not lane.remarks:
             continue
-        for row, region in enumerate(filter(dynamic, observation.regions)):
+        for row, region in enumerate(filter(has_dynamic_permission, observation.regions)):
             permission, left, at = memories[lane.number].regions[region.name].permission, lane.left, 0
             own = [each for each in changed if (each.memory, each.region) == (lane.number, region.name)]
             for change in [each for each in own if each.before != each.after] + [None]:
                 x = lane.right if change is None else timeline.x.get(change.position, lane.left)
                 if x > left:
-                    label = fitting(tell_writers(permission, observation.n), x - left - 6)
+                    label = first_fitting(writer_labels(permission, observation.n), x - left - 6)
                     writers = tuple(sorted(permission.writers))
-                    y = lane.y + 10 + row * BAND
+                    y = lane.y + 10 + row * BAND_HEIGHT_PX
                     bands.append(Band(lane.number, region.name, left, x, y, writers, label, at))
                 if change is not None:
                     permission, left, at = change.after, x, change.position
@@ -137,13 +159,15 @@ def _bands(
 class _Strokes:
     """A builder for the arrows of operations and messages."""
 
-    def __init__(self, trace: Trace, timeline: Timeline, lanes: Sequence[Lane], changed: Sequence[Change]) -> None:
+    def __init__(
+        self, trace: Trace, timeline: Timeline, lanes: Sequence[Lane], changed: Sequence[PermissionChange]
+    ) -> None:
         self._trace = trace
         self._timeline = timeline
         self._y = {lane.party: lane.y for lane in lanes}
         self._changed = {change.position: change for change in changed}
 
-    def all(self, deciding: Sequence[Deciding]) -> list[Stroke]:
+    def all(self, deciding: Sequence[DecisionQuorum]) -> list[Stroke]:
         """Return a stroke for each visible operation and message, marking those that belong to a decision's quorum."""
         counted = {
             id(answer): (each.decided.process, each.position)
@@ -152,19 +176,19 @@ class _Strokes:
         }
         strokes = []
         for exchange in self._trace.exchanges:
-            arrows, marks = self._legs(exchange)
+            arrows, marks = self._operation_arrows(exchange)
             if arrows:
                 change = self._changed.get(exchange.effect if exchange.effect is not None else -1)
-                tip = tell_exchange(exchange, self._when, change)
+                tip = describe_exchange(exchange, self._when, change)
                 strokes.append(Stroke(exchange.process, tip, arrows, marks, *counted.get(id(exchange), (None, 0))))
         for message in self._trace.messages:
-            arrows, marks = self._way(message)
+            arrows, marks = self._message_arrows(message)
             if arrows or marks:
-                tip = tell_message(message, self._when)
+                tip = describe_message(message, self._when)
                 strokes.append(Stroke(message.sender, tip, arrows, marks, *counted.get(id(message), (None, 0))))
         return strokes
 
-    def _legs(self, exchange: Exchange) -> Legs:
+    def _operation_arrows(self, exchange: Exchange) -> Legs:
         """Return an operation's request and response arrows, and the mark where it takes effect.
 
         A run on Ray does not record when an operation takes effect, so the mark is placed halfway.
@@ -193,7 +217,7 @@ class _Strokes:
             return "permission" if change.before != change.after else "no-change"
         return "write" if exchange.operation in (WRITE, COMPARE_AND_SWAP) else "read"
 
-    def _way(self, message: Message) -> Legs:
+    def _message_arrows(self, message: Message) -> Legs:
         start, end = self._x(message.sent), self._x(message.delivered)
         if start is end is None:
             return [], []
@@ -216,17 +240,22 @@ class _Strokes:
         An arrow that never arrives stops short of its target. One that starts before the visible range is shortened.
         """
         if end is not None:
-            return [Arrow(kind, end - SLOT if start is None else start, y1, end, y2, begun=start is None, nak=nak)]
+            return [
+                Arrow(kind, end - SLOT_WIDTH_PX if start is None else start, y1, end, y2, begun=start is None, nak=nak)
+            ]
         if start is None:
             return []
-        x, y = min(start + OPEN_RUN, self._timeline.width - 12), y2 - math.copysign(SHORT_OF_THE_LANE, y2 - y1)
+        x, y = (
+            min(start + OPEN_ARROW_WIDTH_PX, self._timeline.width - 12),
+            y2 - math.copysign(OPEN_ARROW_GAP_PX, y2 - y1),
+        )
         return [Arrow(kind, start, y1, x, y, open=True, nak=nak)]
 
     def _x(self, position: int | None) -> float | None:
         return None if position is None else self._timeline.x.get(position)
 
     def _when(self, position: int) -> str:
-        return self._timeline.tell(self._trace.events[position].time) + (" µs" if self._trace.live else "")
+        return self._timeline.format_time(self._trace.events[position].time) + (" µs" if self._trace.live else "")
 
 
 def _marks(timeline: Timeline, lanes: Sequence[Lane]) -> list[Mark]:
@@ -236,7 +265,7 @@ def _marks(timeline: Timeline, lanes: Sequence[Lane]) -> list[Mark]:
         if kind := MARKS.get(type(event)):
             party = party_of(event)
             process = int(party[1:]) if party[0] == "p" else -1
-            marks.append(Mark(kind, timeline.x[position], y[party], process, tell_happening(event), position))
+            marks.append(Mark(kind, timeline.x[position], y[party], process, describe_party_event(event), position))
     return marks
 
 

@@ -28,19 +28,18 @@ from dataclasses import dataclass
 from typing import Any
 
 from rayrdma.model.cached import cached_property
-from rayrdma.model.operations import NAMES, READS, WRITE_RANGE
+from rayrdma.model.operations import OPERATION_NAMES, READ_KINDS, WRITE_RANGE
 from rayrdma.model.outcomes import ACK, NAK
 from rayrdma.model.regions import Record
 from rayrdma.model.signatures import Signed
 from rayrdma.model.trace import Decided, Delivered, Event, Issued, LeaderChanged, Responded, Resumed, Sent
 from rayrdma.replication.consensus.entries import Entry
-
-from .story import Exchange, Message, exchanges_of, messages_of
-from .words import tell, tell_parties, tell_place
+from rayrdma.results.diagram.exchanges import Exchange, Message, exchanges_of, messages_of
+from rayrdma.results.diagram.formatting import format_parties, format_target, format_trace_value
 
 
 @dataclass(frozen=True)
-class Deciding:
+class DecisionQuorum:
     """The inferred cause of one process's decision.
 
     Attributes:
@@ -72,29 +71,29 @@ class Deciding:
 
     def __str__(self) -> str:
         """Describe the decision and its quorum in one sentence."""
-        who = f"p{self.decided.process} decided {tell(self.decided.value, 60)}"
+        who = f"p{self.decided.process} decided {format_trace_value(self.decided.value, 60)}"
         if self.told_by is not None:
             return f"{who} because p{self.told_by}, which had decided, notified it."
         if self.unknown:
             return f"{who}; the trace does not show its quorum: {self.unknown}."
-        return f"{who} after {' and '.join(filter(None, (self._tell_exchanges(), self._tell_messages())))}."
+        return f"{who} after {' and '.join(filter(None, (self._describe_operations(), self._describe_messages())))}."
 
-    def _tell_exchanges(self) -> str:
+    def _describe_operations(self) -> str:
         if not self.exchanges:
             return ""
         one = self.exchanges[0]
-        what = f"{NAMES[one.operation]} of {tell_place(one.operation, one.region, one.register)}"
-        refused = f", {tell_parties(self.refusals)} with a nak," if self.refusals else ""
-        memories = tell_parties(party for party in self.parties if party[0] == "m")
+        what = f"{OPERATION_NAMES[one.operation]} of {format_target(one.operation, one.region, one.register)}"
+        refused = f", {format_parties(self.refusals)} with a nak," if self.refusals else ""
+        memories = format_parties(party for party in self.parties if party[0] == "m")
         return f"{memories} had answered its {what}{refused}".rstrip(",")
 
-    def _tell_messages(self) -> str:
+    def _describe_messages(self) -> str:
         if not self.messages:
             return ""
         one = self.messages[0].message
         equal = all(message.message == one for message in self.messages)
-        what = tell(one, 60) if equal else f"a {type(one).__name__} of the same phase"
-        return f"{tell_parties(party for party in self.parties if party[0] == 'p')} had sent it {what}"
+        what = format_trace_value(one, 60) if equal else f"a {type(one).__name__} of the same phase"
+        return f"{format_parties(party for party in self.parties if party[0] == 'p')} had sent it {what}"
 
 
 @dataclass(frozen=True)
@@ -118,15 +117,17 @@ class Trace:
         """All messages in the trace."""
         return messages_of(self.events)
 
-    def deciding(self) -> list[Deciding]:
+    def decision_quorums(self) -> list[DecisionQuorum]:
         """Return every decision with its inferred quorum, in trace order."""
         return [
-            self._deciding(position, event) for position, event in enumerate(self.events) if isinstance(event, Decided)
+            self._infer_quorum(position, event)
+            for position, event in enumerate(self.events)
+            if isinstance(event, Decided)
         ]
 
-    def _deciding(self, position: int, decided: Decided) -> Deciding:
+    def _infer_quorum(self, position: int, decided: Decided) -> DecisionQuorum:
         if decided.slot:
-            return Deciding(decided, position, tuple(self._written(position, decided)))
+            return DecisionQuorum(decided, position, tuple(self._acknowledged_writes(position, decided)))
         cause = next(
             (
                 (at, event)
@@ -136,66 +137,68 @@ class Trace:
             None,
         )
         if cause is None:
-            return Deciding(decided, position, unknown="it had received no response and no message")
+            return DecisionQuorum(decided, position, unknown="it had received no response and no message")
         at, event = cause
         if not self.live and event.time != decided.time:
-            return self._unlike(position, decided, "no response or message arrived at the time of the decision")
+            return self._explain_mismatch(
+                position, decided, "no response or message arrived at the time of the decision"
+            )
         if isinstance(event, Responded):
             return self._by_memories(position, decided, event.number)
         return self._by_messages(position, decided, at)
 
-    def _written(self, position: int, decided: Decided) -> Iterator[Exchange]:
+    def _acknowledged_writes(self, position: int, decided: Decided) -> Iterator[Exchange]:
         """Yield the decider's writes of the decided slot that were acknowledged before the decision."""
-        for exchange in self._own[decided.process].values():
+        for exchange in self._operations[decided.process].values():
             written = exchange.argument if exchange.operation is WRITE_RANGE else [exchange.argument]
             of_this = any(isinstance(entry, Entry) and entry.index == decided.slot for entry in written)
             if of_this and exchange.response is ACK and (exchange.responded or position) < position:
                 yield exchange
 
-    def _by_memories(self, position: int, decided: Decided, number: int) -> Deciding:
-        last = self._own[decided.process].get(number)
+    def _by_memories(self, position: int, decided: Decided, number: int) -> DecisionQuorum:
+        last = self._operations[decided.process].get(number)
         if last is None:
-            return Deciding(decided, position, unknown="the operation that was answered last is not in the trace")
-        alike = self._alike(last, position)
-        asked = self._last_asked(decided.process, position)
-        own = self._own[decided.process].values()
-        if any(self._asked_with(asked, exchange) for exchange in own if _same_phase(exchange, last)):
-            return Deciding(decided, position, tuple(alike), tuple(self._answers(asked, position)))
+            return DecisionQuorum(decided, position, unknown="the operation that was answered last is not in the trace")
+        alike = self._same_phase_operations(last, position)
+        asked = self._last_request(decided.process, position)
+        own = self._operations[decided.process].values()
+        if any(self._issued_with(asked, exchange) for exchange in own if _same_phase(exchange, last)):
+            return DecisionQuorum(decided, position, tuple(alike), tuple(self._replies(asked, position)))
         if max(exchange.depth for exchange in alike) != decided.depth:
-            return self._unlike(
+            return self._explain_mismatch(
                 position, decided, f"it is {decided.depth} delays deep, but the responses before it are not"
             )
-        return Deciding(decided, position, tuple(alike))
+        return DecisionQuorum(decided, position, tuple(alike))
 
-    def _by_messages(self, position: int, decided: Decided, at: int) -> Deciding:
+    def _by_messages(self, position: int, decided: Decided, at: int) -> DecisionQuorum:
         received = self._received[decided.process]
         last = received[at]
-        if self._told(last, decided):
-            return Deciding(decided, position, told_by=last.sender)
+        if self._is_notification(last, decided):
+            return DecisionQuorum(decided, position, told_by=last.sender)
         alike = [
             message
             for delivered, message in received.items()
             if delivered < position
             and type(message.message) is type(last.message)
-            and _content(message.message) == _content(last.message)
+            and _phase_key(message.message) == _phase_key(last.message)
         ]
-        asked = self._last_asked(decided.process, position)
-        issued = [each for each in self._own[decided.process].values() if self._asked_with(asked, each)]
-        exchanges = self._alike(issued[-1], position) if issued else []
-        return Deciding(decided, position, tuple(exchanges), tuple(alike))
+        asked = self._last_request(decided.process, position)
+        issued = [each for each in self._operations[decided.process].values() if self._issued_with(asked, each)]
+        exchanges = self._same_phase_operations(issued[-1], position) if issued else []
+        return DecisionQuorum(decided, position, tuple(exchanges), tuple(alike))
 
-    def _alike(self, last: Exchange, position: int) -> list[Exchange]:
+    def _same_phase_operations(self, last: Exchange, position: int) -> list[Exchange]:
         """Return the operations in the same phase as ``last`` that completed before ``position``, one per memory."""
         alike = [
             exchange
-            for exchange in self._own[last.process].values()
+            for exchange in self._operations[last.process].values()
             if exchange.responded is not None and exchange.responded < position and _same_phase(exchange, last)
         ]
         if len({exchange.memory for exchange in alike}) < len(alike):
             alike = [exchange for exchange in alike if exchange.depth == last.depth]
         return alike
 
-    def _answers(self, asked: Sequence[Message], position: int) -> list[Message]:
+    def _replies(self, asked: Sequence[Message], position: int) -> list[Message]:
         """Return the likely replies to the messages in ``asked``: the largest group of matching messages received
         since.
         """
@@ -203,32 +206,40 @@ class Trace:
         own = {message.delivered for message in asked}  # a broadcast also reaches its sender, which is not a reply
         for delivered, message in self._received[asked[0].sender].items():
             if (asked[0].sent or 0) < delivered < position and delivered not in own:
-                kinds[repr(_content(message.message))].append(message)
+                kinds[repr(_phase_key(message.message))].append(message)
         return max(kinds.values(), key=len, default=[])
 
-    def _asked_with(self, asked: Sequence[Message], exchange: Exchange) -> bool:
+    def _issued_with(self, asked: Sequence[Message], exchange: Exchange) -> bool:
         """Return whether the process issued the operation in the same step in which it sent one of ``asked``."""
         steps = self._steps[exchange.process]
         return any(steps[exchange.issued] == steps[message.sent] for message in asked if message.sent is not None)
 
-    def _unlike(self, position: int, decided: Decided, unknown: str) -> Deciding:
+    def _explain_mismatch(self, position: int, decided: Decided, unknown: str) -> DecisionQuorum:
         """Explain a decision that does not match the preceding event: by an earlier notification, or as unknown."""
         received = self._received[decided.process].items()
-        notifications = (message for at, message in received if at < position and self._told(message, decided))
+        notifications = (
+            message for at, message in received if at < position and self._is_notification(message, decided)
+        )
         by = next(notifications, None)
-        return Deciding(decided, position, told_by=by.sender) if by else Deciding(decided, position, unknown=unknown)
+        return (
+            DecisionQuorum(decided, position, told_by=by.sender)
+            if by
+            else DecisionQuorum(decided, position, unknown=unknown)
+        )
 
-    def _told(self, last: Message, decided: Decided) -> bool:
+    def _is_notification(self, last: Message, decided: Decided) -> bool:
         """Return whether ``last`` is a notification of the decision.
 
         A notification comes from a sender that decided the same value, and sent no message of this type before
         deciding.
         """
-        value, sent_types = self._when_deciding.get(last.sender, (None, frozenset()))
-        return last.sender in self._when_deciding and value == decided.value and type(last.message) not in sent_types
+        value, sent_types = self._state_at_decision.get(last.sender, (None, frozenset()))
+        return (
+            last.sender in self._state_at_decision and value == decided.value and type(last.message) not in sent_types
+        )
 
     @cached_property
-    def _own(self) -> dict[int, dict[int, Exchange]]:
+    def _operations(self) -> dict[int, dict[int, Exchange]]:
         """The operations of each process, keyed by process and then by operation number."""
         found: dict[int, dict[int, Exchange]] = defaultdict(dict)
         for exchange in self.exchanges:
@@ -258,13 +269,13 @@ class Trace:
                 began[event.process] = position
         return found
 
-    def _last_asked(self, process: int, position: int) -> list[Message]:
+    def _last_request(self, process: int, position: int) -> list[Message]:
         """Return the copies, one per receiver, of the last request message that a process sent before ``position``.
 
         A request message is one sent to several processes, or sent in a step that also issued memory operations.
         """
         steps = self._steps[process]
-        asking = {steps[exchange.issued] for exchange in self._own[process].values()}
+        asking = {steps[exchange.issued] for exchange in self._operations[process].values()}
         alike: dict[str, list[Message]] = {}
         for message in self.messages:
             if message.sender == process and message.sent is not None and message.sent < position:
@@ -277,7 +288,7 @@ class Trace:
         return max(asked, key=lambda messages: messages[-1].sent or 0, default=[])
 
     @cached_property
-    def _when_deciding(self) -> dict[int, tuple[Any, frozenset[type]]]:
+    def _state_at_decision(self) -> dict[int, tuple[Any, frozenset[type]]]:
         """For each process that decided, its value and the message types that it had sent before deciding."""
         sent_types: dict[int, set[type]] = defaultdict(set)
         found: dict[int, tuple[Any, frozenset[type]]] = {}
@@ -294,20 +305,20 @@ def _same_phase(one: Exchange, other: Exchange) -> bool:
     alike = one.operation, one.region, one.register
     if alike != (other.operation, other.region, other.register) or one.argument != other.argument:
         return False
-    return one.operation not in READS or one.overwritten == other.overwritten
+    return one.operation not in READ_KINDS or one.overwritten == other.overwritten
 
 
-def _content(message: Any) -> Any:
+def _phase_key(message: Any) -> Any:
     """Return a key that is equal for all messages of one phase. It ignores signers, acceptors and list contents."""
     if isinstance(message, Signed):
-        return message.role, _content(message.value)
+        return message.role, _phase_key(message.value)
     if isinstance(message, Record):
         fields = (getattr(message, field) for field in message.__struct_fields__ if field != "acceptor")
-        return type(message).__name__, *map(_content, fields)
+        return type(message).__name__, *map(_phase_key, fields)
     return "a list" if isinstance(message, tuple | list) else repr(message)
 
 
-def disagreement(deciding: Sequence[Deciding]) -> tuple[Deciding, Deciding] | None:
+def disagreement(deciding: Sequence[DecisionQuorum]) -> tuple[DecisionQuorum, DecisionQuorum] | None:
     """Return the first two decisions of the same slot that have different values, or None if all agree."""
     return next(
         (
@@ -320,7 +331,7 @@ def disagreement(deciding: Sequence[Deciding]) -> tuple[Deciding, Deciding] | No
     )
 
 
-def root(of: Deciding, deciding: Sequence[Deciding]) -> Deciding:
+def original_decision(of: DecisionQuorum, deciding: Sequence[DecisionQuorum]) -> DecisionQuorum:
     """Follow the chain of notifications back from the decision ``of``, and return the original decision."""
     seen = {of.decided.process}
     while of.told_by is not None and of.told_by not in seen:

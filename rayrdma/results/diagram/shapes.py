@@ -7,15 +7,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-LEFT, RIGHT, TOP = 26, 90, 54
+LEFT_MARGIN_PX, RIGHT_MARGIN_PX, TOP_MARGIN_PX = 26, 90, 54
 """The margins around the diagram's events, in pixels."""
-PROCESS, LINE_OF_PROCESS, ROWS_OF_LABELS = 82, 46, (17, 32)
-MEMORY, LINE_OF_MEMORY, BAND = 46, 24, 17
-FOLDED = 26
+PROCESS_LANE_PX, PROCESS_LINE_OFFSET_PX, LABEL_ROW_OFFSETS_PX = 82, 46, (17, 32)
+MEMORY_LANE_PX, MEMORY_LINE_OFFSET_PX, BAND_HEIGHT_PX = 46, 24, 17
+COLLAPSED_LANE_PX = 26
 """Lane geometry in pixels: the height of each kind of lane, and the offsets of its line, label rows and bands."""
 BYZANTINE = "Byzantine"
 """The remark shown below the name of a Byzantine process."""
-CHARACTER = 6.3
+LABEL_CHARACTER_PX = 6.3
 """The width allowed for one character of a label, in pixels. Common 11-pixel fonts are narrower on average."""
 
 
@@ -121,7 +121,7 @@ class Label:
     @property
     def right(self) -> float:
         """The estimated x coordinate of the label's right edge, as an upper bound."""
-        return self.x + len(self.text) * CHARACTER
+        return self.x + len(self.text) * LABEL_CHARACTER_PX
 
 
 @dataclass

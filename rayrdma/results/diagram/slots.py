@@ -8,14 +8,14 @@ from typing import Any
 from rayrdma.model.operations import READ, READ_REGION
 from rayrdma.model.trace import Event, Issued, Noted, Responded, TookEffect
 from rayrdma.replication.consensus.entries import NOTES
-from rayrdma.replication.harness.replicated_log import ASKED, EXECUTED, TOLD
+from rayrdma.replication.harness.replicated_log import EXECUTED, REQUEST_NOTE, RESULT_NOTE
+from rayrdma.results.diagram.exchanges import exchanges_of
+from rayrdma.results.diagram.formatting import format_parties, format_trace_value
 
-from .quorums import Deciding
-from .story import exchanges_of
-from .words import tell, tell_parties
+from .quorums import DecisionQuorum
 
 
-def without_vain_looks(events: Sequence[Event]) -> tuple[list[Event], int]:
+def without_idle_reads(events: Sequence[Event]) -> tuple[list[Event], int]:
     """Return the trace without reads that found nothing new, and the number of reads removed.
 
     Followers of a log poll continuously, and their reads would crowd out everything else.
@@ -35,22 +35,25 @@ def without_vain_looks(events: Sequence[Event]) -> tuple[list[Event], int]:
         for event in events
         if not (isinstance(event, Issued | TookEffect | Responded) and (event.process, event.number) in idle)
         # These notes repeat what the messages and decisions already show.
-        and not (isinstance(event, Noted) and event.what in (ASKED, TOLD, EXECUTED))
+        and not (isinstance(event, Noted) and event.what in (REQUEST_NOTE, RESULT_NOTE, EXECUTED))
     ]
     return kept, len(idle)
 
 
-def tell_slots(deciding: Sequence[Deciding]) -> Iterator[tuple[int, str]]:
+def describe_slots(deciding: Sequence[DecisionQuorum]) -> Iterator[tuple[int, str]]:
     """Yield, for each slot, the process that decided it first and a sentence that describes the slot."""
-    slots: dict[int, list[Deciding]] = {}
+    slots: dict[int, list[DecisionQuorum]] = {}
     for each in deciding:
         slots.setdefault(each.decided.slot, []).append(each)
     for slot, (first, *others) in sorted(slots.items()):
         who = f"p{first.decided.process}"
-        after = f" after {tell_parties(first.parties)} had acknowledged it" if first.parties else ""
+        after = f" after {format_parties(first.parties)} had acknowledged it" if first.parties else ""
         same = [f"p{other.decided.process}" for other in others if other.decided.value == first.decided.value]
-        followed = f"; {tell_parties(same)} followed" if same else ""
+        followed = f"; {format_parties(same)} followed" if same else ""
         for other in others:
             if other.decided.value != first.decided.value:
-                followed += f"; p{other.decided.process} decided {tell(other.decided.value, 60)}"
-        yield first.decided.process, f"Slot {slot}, {tell(first.decided.value, 60)}: {who} decided it{after}{followed}."
+                followed += f"; p{other.decided.process} decided {format_trace_value(other.decided.value, 60)}"
+        yield (
+            first.decided.process,
+            f"Slot {slot}, {format_trace_value(first.decided.value, 60)}: {who} decided it{after}{followed}.",
+        )

@@ -19,23 +19,23 @@ from typing import Any
 import msgspec
 
 from rayrdma.model.trace import Crashed, Decided, Delivered, Event, Issued, Noted, Refused, Responded, Sent, TookEffect
+from rayrdma.results.diagram.exchanges import messages_of
 
-from .shapes import LEFT, RIGHT, Tick
-from .story import messages_of
+from .shapes import LEFT_MARGIN_PX, RIGHT_MARGIN_PX, Tick
 
-MOST_EVENTS = 1000
+MAX_DRAWN_EVENTS = 1000
 """The maximum number of events drawn. A longer trace is cropped to the events around its decisions."""
-AFTERWARDS = 40
+EVENTS_AFTER_DECISION = 40
 """The number of events that a cropped diagram shows after the last decision, if the trace has that many."""
-WIDE, NARROWEST, WIDEST = 990, 44, 110
+PREFERRED_WIDTH_PX, MIN_DELAY_WIDTH_PX, MAX_DELAY_WIDTH_PX = 990, 44, 110
 """The preferred width of a diagram, and the minimum and maximum width of one delay, in pixels.
 
 A short run is scaled to the preferred width, so that it fits a 1,300-pixel window. A long run is wider.
 """
-SLOT = 15
-LONGEST_GAP = 4
+SLOT_WIDTH_PX = 15
+MAX_GAP_DELAYS = 4
 """The longest gap between events that is drawn to scale, in delays. A longer gap is shortened."""
-AT_LEAST = 1e-7
+MIN_MESSAGE_LATENCY_S = 1e-7
 """The minimum latency assumed for a message when aligning clocks, in seconds."""
 
 
@@ -63,12 +63,12 @@ class Timeline:
         """The unit of the time axis."""
         return "µs since the first event of the run" if self.live else "delays"
 
-    def tell(self, time: float) -> str:
+    def format_time(self, time: float) -> str:
         """Format a time in the unit of the axis."""
         return f"{(time - self.began) * 1e6:,.0f}" if self.live else f"{time:g}"
 
 
-def window(events: Sequence[Event], focus: int | None = None, most: int = MOST_EVENTS) -> tuple[int, int]:
+def window(events: Sequence[Event], focus: int | None = None, most: int = MAX_DRAWN_EVENTS) -> tuple[int, int]:
     """Return the half-open range of trace positions to draw: at most ``most`` events, ending shortly after ``focus``.
 
     ``focus`` defaults to the last decision, or to the end of the trace if there is no decision.
@@ -76,11 +76,11 @@ def window(events: Sequence[Event], focus: int | None = None, most: int = MOST_E
     if focus is None:
         decided = (at for at in range(len(events) - 1, -1, -1) if isinstance(events[at], Decided))
         focus = next(decided, len(events))
-    last = max(min(len(events), most), min(len(events), focus + 1 + AFTERWARDS))
+    last = max(min(len(events), most), min(len(events), focus + 1 + EVENTS_AFTER_DECISION))
     return (0, len(events)) if len(events) <= most else (last - most, last)
 
 
-def place(events: Sequence[Event], live: bool, focus: int | None = None) -> Timeline:
+def build_timeline(events: Sequence[Event], live: bool, focus: int | None = None) -> Timeline:
     """Select the events to draw, and return their `Timeline`."""
     first, last = window(events, focus)
     drawn = list(enumerate(events))[first:last]
@@ -90,18 +90,25 @@ def place(events: Sequence[Event], live: bool, focus: int | None = None) -> Time
         deepest[event.time] = max(deepest.get(event.time, 0), slots[position])
     times = sorted(deepest)
     gaps = [_gap(later - earlier, live) for earlier, later in itertools.pairwise(times)]
-    pixels = 1.0 if live else min(WIDEST, max(NARROWEST, (WIDE - sum(deepest.values()) * SLOT) / max(1.0, sum(gaps))))
+    pixels = (
+        1.0
+        if live
+        else min(
+            MAX_DELAY_WIDTH_PX,
+            max(MIN_DELAY_WIDTH_PX, (PREFERRED_WIDTH_PX - sum(deepest.values()) * SLOT_WIDTH_PX) / max(1.0, sum(gaps))),
+        )
+    )
     columns: dict[float, float] = {}
     timeline = Timeline(drawn, {}, [], 0, live, events[0].time if events else 0.0)
-    right, before = float(LEFT), None
+    right, before = float(LEFT_MARGIN_PX), None
     for time, gap in zip(times, (0.0, *gaps), strict=False):
         columns[time] = right + gap * pixels
-        right = columns[time] + deepest[time] * SLOT
-        cut = not live and before is not None and time - before > LONGEST_GAP
-        timeline.ticks.append(Tick(columns[time], right, timeline.tell(time), cut))
+        right = columns[time] + deepest[time] * SLOT_WIDTH_PX
+        cut = not live and before is not None and time - before > MAX_GAP_DELAYS
+        timeline.ticks.append(Tick(columns[time], right, timeline.format_time(time), cut))
         before = time
-    x = {position: columns[event.time] + slots[position] * SLOT for position, event in drawn}
-    return Timeline(drawn, x, timeline.ticks, right + RIGHT, live, timeline.began)
+    x = {position: columns[event.time] + slots[position] * SLOT_WIDTH_PX for position, event in drawn}
+    return Timeline(drawn, x, timeline.ticks, right + RIGHT_MARGIN_PX, live, timeline.began)
 
 
 def party_of(event: Event) -> str:
@@ -142,17 +149,17 @@ def _slots(drawn: Sequence[tuple[int, Event]]) -> dict[int, int]:
 
 def _gap(time: float, live: bool) -> float:
     """Return the drawn size of a time gap: in delays for a simulation, or in pixels on a log scale for a run on Ray."""
-    return 14 + 9 * math.log2(1 + time * 1e6) if live else min(time, LONGEST_GAP)
+    return 14 + 9 * math.log2(1 + time * 1e6) if live else min(time, MAX_GAP_DELAYS)
 
 
-def aligned(log: Sequence[Any]) -> tuple[list[Event], dict[int, float]]:
+def align_clocks(log: Sequence[Any]) -> tuple[list[Event], dict[int, float]]:
     """Return the log sorted by corrected time, and the seconds by which each corrected clock was moved forward.
 
     Each clock is moved by the smallest amount at which no message arrives before it was sent. Clocks that need no
     correction are left unchanged.
     """
     ahead: dict[int, float] = defaultdict(float)
-    ways = _ways(log)
+    ways = _min_latencies(log)
     # Relax the constraints as in Bellman-Ford: a longest causal path visits each process at most once.
     for _ in range(len({sender for sender, _ in ways}) + 1):
         for (sender, to), slack in ways.items():
@@ -167,11 +174,11 @@ def aligned(log: Sequence[Any]) -> tuple[list[Event], dict[int, float]]:
     return sorted(events, key=lambda event: event.time), corrected
 
 
-def _ways(log: Sequence[Event]) -> dict[tuple[int, int], float]:
-    """Return, for each (sender, receiver) pair, the smallest apparent message latency minus `AT_LEAST`."""
+def _min_latencies(log: Sequence[Event]) -> dict[tuple[int, int], float]:
+    """Return, for each (sender, receiver) pair, the smallest apparent message latency minus `MIN_MESSAGE_LATENCY_S`."""
     slack: dict[tuple[int, int], float] = defaultdict(lambda: math.inf)
     for message in messages_of(log):
         if message.sent is not None and message.delivered is not None and message.sender != message.to:
-            latency = log[message.delivered].time - log[message.sent].time - AT_LEAST
+            latency = log[message.delivered].time - log[message.sent].time - MIN_MESSAGE_LATENCY_S
             slack[message.sender, message.to] = min(latency, slack[message.sender, message.to])
     return slack

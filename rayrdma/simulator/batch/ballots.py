@@ -23,7 +23,7 @@ from .population import Population
 from .shard import rows_of, toss
 
 Processes = npt.NDArray[np.int32]
-ROUND_TRIP, TO_NEIGHBOURS = 2, 4
+ROUND_TRIP_DELAYS, NEIGHBOUR_ACCESS_DELAYS = 2, 4
 """Costs in delays: a message round trip, and the additional write and read on a neighbour's memory."""
 
 
@@ -64,8 +64,8 @@ def decide(population: Population, seed: int) -> BatchDecision:
         decision.accepted = int(accepted.sum())
     for phase in range(1 if population.alive[0] else 2):
         began = time.perf_counter()
-        speakers, acceptors = answers(population, seed, phase)
-        taken, decision.represented = hear(acceptors, n // 2 + 1)
+        speakers, acceptors = ordered_responses(population, seed, phase)
+        taken, decision.represented = responses_until_quorum(acceptors, n // 2 + 1)
         # The first phase collects promises, which report any previously accepted value.
         if phase == 0 and not population.alive[0]:
             decision.adopted = bool(accepted[acceptors[:taken]].any())
@@ -74,13 +74,15 @@ def decide(population: Population, seed: int) -> BatchDecision:
         decision.seconds.append(time.perf_counter() - began)
         if not taken:
             return decision
-        decision.delays += ROUND_TRIP if 2 * len(population.senders) > n else ROUND_TRIP + TO_NEIGHBOURS
+        decision.delays += (
+            ROUND_TRIP_DELAYS if 2 * len(population.senders) > n else ROUND_TRIP_DELAYS + NEIGHBOUR_ACCESS_DELAYS
+        )
     if 2 * decision.accepted > n and not decision.adopted:
         decision.violation = f"G2: {decision.accepted} of {n} memories had accepted a value, but another was decided"
     return decision
 
 
-def answers(population: Population, seed: int, phase: int) -> tuple[Processes, Processes]:
+def ordered_responses(population: Population, seed: int, phase: int) -> tuple[Processes, Processes]:
     """Return a phase's responses in arrival order, as two arrays: the sender, and the memory that it responds for."""
     senders = population.senders
     own = senders[_order(seed, phase, senders)]
@@ -94,7 +96,7 @@ def answers(population: Population, seed: int, phase: int) -> tuple[Processes, P
     return np.concatenate([own, speakers[others]]), np.concatenate([own, spoken[others]])
 
 
-def hear(acceptors: Processes, need: int) -> tuple[int, int]:
+def responses_until_quorum(acceptors: Processes, need: int) -> tuple[int, int]:
     """Return the responses needed to cover ``need`` distinct memories (0 if impossible), and the memories covered."""
     first = np.unique(acceptors, return_index=True)[1]
     taken = int(np.partition(first, need - 1)[need - 1]) + 1 if len(first) >= need else 0

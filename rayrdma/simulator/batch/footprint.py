@@ -8,12 +8,12 @@ from pathlib import Path
 
 from .population import Population
 
-BYTES_PER_ACTOR = 150 * 2**20
+IDLE_ACTOR_BYTES = 150 * 2**20
 """The RAM of an idle actor that has loaded numpy and the compiled kernels."""
-BYTES_PER_PROCESS = 64
-BYTES_PER_REACHED = 16
+PER_PROCESS_BYTES = 64
+PER_NEIGHBOUR_BYTES = 16
 """The driver's RAM per neighbourhood entry: the graph, plus temporary arrays while the neighbourhoods are built."""
-BYTES_PER_SPOKEN = 40
+PER_VOTE_BYTES = 40
 """A shard's peak RAM per vote in a phase's messages.
 
 The peak comes while the senders' rows are extracted from the graph, which takes three 64-bit positions per vote.
@@ -22,7 +22,7 @@ The peak comes while the senders' rows are extracted from the graph, which takes
 
 def published_bytes(population: Population) -> int:
     """Return the bytes that all shards publish in one phase: one per vote, agreed value and message entry."""
-    return len(population.senders) + population.n + population.spoken
+    return len(population.senders) + population.n + population.votes_per_phase
 
 
 def stored_bytes(population: Population) -> int:
@@ -31,15 +31,15 @@ def stored_bytes(population: Population) -> int:
     return sum(array.nbytes for array in arrays) + 2 * published_bytes(population)
 
 
-def here_bytes(population: Population, shards: int) -> int:
+def local_peak_bytes(population: Population, shards: int) -> int:
     """Estimate the peak RAM of one process that holds ``shards`` shards."""
-    shard = BYTES_PER_PROCESS * population.n + BYTES_PER_SPOKEN * population.spoken
-    return BYTES_PER_PROCESS * population.n + BYTES_PER_REACHED * len(population.indices) + shards * shard
+    shard = PER_PROCESS_BYTES * population.n + PER_VOTE_BYTES * population.votes_per_phase
+    return PER_PROCESS_BYTES * population.n + PER_NEIGHBOUR_BYTES * len(population.indices) + shards * shard
 
 
-def machine_bytes(population: Population, actors: int) -> int:
+def node_peak_bytes(population: Population, actors: int) -> int:
     """Estimate the peak RAM of a node that runs the driver and ``actors`` actors with one shard each."""
-    return here_bytes(population, actors) + actors * BYTES_PER_ACTOR + stored_bytes(population)
+    return local_peak_bytes(population, actors) + actors * IDLE_ACTOR_BYTES + stored_bytes(population)
 
 
 def peak_bytes() -> int:

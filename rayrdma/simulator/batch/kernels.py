@@ -23,7 +23,7 @@ import numpy.typing as npt
 
 UNSURE = 2
 """The paper's '?' vote, as in `protocols.ben_or`. A vote is 0, 1 or this value."""
-NOBODY = 3
+NO_VOTE = 3
 """The placeholder value of a consensus object that was never used, because no process with access to it is alive."""
 
 FIRST, ARRIVAL, COIN, COMMON_COIN, INPUT, SURVIVOR, REACHED = range(7)

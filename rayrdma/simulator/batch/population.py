@@ -40,12 +40,12 @@ class Population:
         return np.flatnonzero(self.alive).astype(np.int32)
 
     @cached_property
-    def spoken(self) -> int:
+    def votes_per_phase(self) -> int:
         """The total number of votes in all messages of a phase: the sum of the senders' neighbourhood sizes."""
         return int(np.diff(self.indptr)[self.senders].sum())
 
     @property
-    def remembered(self) -> npt.NDArray[np.bool_]:
+    def memory_available(self) -> npt.NDArray[np.bool_]:
         """For each process, whether its memory is still available."""
         return np.diff(self.indptr) > 0
 

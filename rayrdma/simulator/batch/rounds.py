@@ -53,7 +53,7 @@ class Shards(ABC):
         count: the number of shards at the start.
         population: the processes and memories that remain.
         spans: the range of process ids of each surviving shard.
-        told: the latest summary of each shard, including lost shards.
+        last_summaries: the latest summary of each shard, including lost shards.
         published: the total bytes that each shard has sent to all shards.
         places: the Ray node id and address of each shard that is or was an actor.
     """
@@ -61,7 +61,7 @@ class Shards(ABC):
     def __init__(self, shards: Sequence[Any], population: Population, spans: Sequence[Span]) -> None:
         self.shards, self.population, self.spans = list(shards), population, list(spans)
         self.count = len(self.shards)
-        self.told: dict[Span, Summary] = {}
+        self.last_summaries: dict[Span, Summary] = {}
         self.published: Counter[Span] = Counter()
         self.places: dict[Span, tuple[str, str]] = {}
         self._votes = self.call("inputs")
@@ -90,7 +90,7 @@ class Shards(ABC):
                 continue
             self._votes = [votes for votes, _ in heard]
             for span, (_, summary) in zip(self.spans, heard, strict=True):
-                self.told[span] = summary
+                self.last_summaries[span] = summary
                 self.published[span] += summary.published
             return [summary for _, summary in heard]
 
@@ -105,7 +105,7 @@ class Shards(ABC):
             self.lose(lost.positions)
 
 
-class Here(Shards):
+class LocalShards(Shards):
     """Shards that run in this process."""
 
     def __init__(self, setting: Setting, population: Population, count: int, kind: type[Shard] = Shard) -> None:

@@ -23,7 +23,7 @@ import numpy as np
 import numpy.typing as npt
 
 from . import kernels
-from .kernels import NOBODY, UNSURE
+from .kernels import NO_VOTE, UNSURE
 from .population import Population, Votes
 
 LOCAL, COMMON = COINS = "local", "common"
@@ -92,7 +92,7 @@ class Shard:
         own = slice(*np.searchsorted(senders, (first, last)))
         self.processes = senders[own]
         self._inputs = population.inputs[self.processes]
-        self._remembered = population.remembered
+        self._memory_available = population.memory_available
         # The processes that each sender's message votes for, and the slice of that array for this shard's senders.
         self._pointers, self._spoken = rows_of(senders, indptr, indices)
         self._own = slice(*self._pointers[[own.start, own.stop]].tolist())
@@ -108,7 +108,7 @@ class Shard:
         return self._inputs
 
     def agree(self, phase: int, *votes: Votes) -> Votes:
-        """Return the value of each of the shard's consensus objects, or `NOBODY` for one that has no live user."""
+        """Return the value of each of the shard's consensus objects, or `NO_VOTE` for one that has no live user."""
         agreed: Votes = kernels.agree(
             self.setting.seed, phase, self.first, self._member_pointers, self._members, np.concatenate(votes)
         )
@@ -116,15 +116,15 @@ class Shard:
 
     def speak(self, phase: int, *agreed: Votes) -> Votes:
         """Return the concatenated messages of the shard's live processes, given all shards' agreed values."""
-        values = np.full(self.n, NOBODY, np.int8)
-        values[self._remembered] = np.concatenate(agreed)
+        values = np.full(self.n, NO_VOTE, np.int8)
+        values[self._memory_available] = np.concatenate(agreed)
         return values[self._spoken[self._own]]
 
     def hear(self, phase: int, *said: Votes) -> tuple[Votes, Summary]:
         """Deliver all messages to the live processes. Return their next votes and a summary."""
         messages = np.concatenate(said)
         violations = self._find_violations(phase, messages)
-        taken, represented, counts = self._listen(phase, messages)
+        taken, represented, counts = self._receive(phase, messages)
         if (counts.sum(axis=1) != represented).any():
             violations.append("H4: a process received two different votes for the same process")
         votes = np.select([counts[:, 0] >= self.need, counts[:, 1] >= self.need], [0, 1], UNSURE).astype(np.int8)
@@ -142,7 +142,7 @@ class Shard:
 
     def _find_violations(self, phase: int, messages: Votes) -> list[str]:
         """Check the messages for H1 (one value per represented process) and H2 (one proposed value per round)."""
-        values = np.full(self.n, NOBODY, np.int8)
+        values = np.full(self.n, NO_VOTE, np.int8)
         values[self._spoken] = messages
         if (values[self._spoken] != messages).any():
             return ["H1: two different votes were sent on behalf of one process"]
@@ -150,7 +150,7 @@ class Shard:
             return ["H2: two values are proposed in one round"]
         return []
 
-    def _listen(self, phase: int, messages: Votes) -> tuple[npt.NDArray[np.int32], ...]:
+    def _receive(self, phase: int, messages: Votes) -> tuple[npt.NDArray[np.int32], ...]:
         """Return, per receiver: the messages taken, the processes represented, and the counts of 0, 1 and '?' votes."""
         words = -(-self.n // 64)
         codes = self._spoken + messages.astype(np.int32) * np.int32(64 * words)

@@ -1,4 +1,4 @@
-"""One explored run as plain data: its inputs (`Case`) and its result (`Course`)."""
+"""One explored run as plain data: its inputs (`Case`) and its result (`CaseResult`)."""
 
 from __future__ import annotations
 
@@ -6,53 +6,55 @@ from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass
 
-from rayrdma.checks.goals import met
+from rayrdma.checks.goals import goals_met
 from rayrdma.checks.observation import Observation, Violation
 from rayrdma.checks.registry import check, has_invariants
 from rayrdma.faults.misfit import BehaviourMisfit
 from rayrdma.faults.plan import Crash, LostCompletion
 from rayrdma.inputs.scenario import Scenario
 from rayrdma.model.errors import ProtocolError, ValueTooLarge
-from rayrdma.model.protocol import tolerated
+from rayrdma.model.protocol import tolerated_failures
 from rayrdma.model.trace import Event, encode_trace
-from rayrdma.simulator.engine import Choices, kernel_of
+from rayrdma.simulator.engine import Choices, create_kernel
 from rayrdma.simulator.process import SimulatedProcess
 from rayrdma.simulator.run import observe
 from rayrdma.simulator.schedule import OmegaOutput, Schedule
-from rayrdma.simulator.stepper import Chooser, Follow, Given, Stepper, first
+from rayrdma.simulator.stepper import Chooser, ReplayChoices, ScriptedOmega, Stepper, choose_first
 from rayrdma.simulator.watchdog import Watchdog
 
-EVENT_LIMIT = 20_000
+MAX_CASE_EVENTS = 20_000
 """The default event limit of a run. Far more than a normal run needs, but a protocol may retry forever."""
-MODEL_EVERY = 8
+SEEDS_PER_MODEL_CHECK = 8
 """One seed in this many is also checked against the model's rules. Those checks test the simulator, and are slow."""
-EARLY = 200
+MIN_SHORT_RUN_EVENTS = 200
 """The minimum number of events before a run of a protocol with invariants may stop at its last decision.
 
 An earlier decision often comes from a fast path, and the events after it still have to exercise the invariants.
 """
-PROTOCOL = "protocol"
+PROTOCOL_ERROR_CHECK = "protocol"
 """The check name of the violation that is reported when a protocol breaks a rule of the model, which ends its run."""
 
 
-class Watching:
+class TraceAwareChooser:
     """A base class for choosers that need the trace so far, as well as the pending events. `Case.run` sets it."""
 
     trace: Sequence[Event] = ()
 
 
-class _Short(Stepper):
+class _ShortRunStepper(Stepper):
     """A stepper that stops as soon as the last correct process decides.
 
     It keeps running if the decision is for a later slot of a log, or if the protocol has invariants and fewer than
-    `EARLY` events have happened.
+    `MIN_SHORT_RUN_EVENTS` events have happened.
     """
 
     all_decided = False
 
     def decided(self, process: SimulatedProcess) -> None:
         super().decided(process)
-        if not (process.slot or self.undecided()) and (len(self.numbers) >= EARLY or not has_invariants(self.protocol)):
+        if not (process.slot or self.undecided()) and (
+            len(self.numbers) >= MIN_SHORT_RUN_EVENTS or not has_invariants(self.protocol)
+        ):
             self.all_decided, self.event_limit = True, 0
 
 
@@ -69,11 +71,11 @@ class Case:
     scenario: Scenario
     leaderships: tuple[OmegaOutput, ...] = ()
     stabilises: int = 0
-    events: int = EVENT_LIMIT
+    events: int = MAX_CASE_EVENTS
 
     def run(
-        self, choose: Chooser = first, by: Schedule | None = None, trace: bool = True, short: bool = False
-    ) -> Course:
+        self, choose: Chooser = choose_first, by: Schedule | None = None, trace: bool = True, short: bool = False
+    ) -> CaseResult:
         """Run the case, check the run, and return the result.
 
         Args:
@@ -82,26 +84,26 @@ class Case:
             trace: whether to record a trace.
             short: whether the run may stop as soon as every correct process has decided.
         """
-        schedule = by or Given(self.leaderships, self.stabilises)
-        stepper = kernel_of(_Short if short else Stepper, self.scenario, schedule, trace=trace)
-        if isinstance(choose, Watching):
+        schedule = by or ScriptedOmega(self.leaderships, self.stabilises)
+        stepper = create_kernel(_ShortRunStepper if short else Stepper, self.scenario, schedule, trace=trace)
+        if isinstance(choose, TraceAwareChooser):
             choose.trace = stepper.trace if stepper.trace is not None else ()
         observation, goals, misfit = None, set[str](), None
         try:
             with Watchdog(), closing(stepper):
-                stepper.run_by(choose, self.events)
+                stepper.run_with_chooser(choose, self.events)
                 observation = observe(stepper)
-                goals = met(observation)
-                wrong = self._wrong(stepper, observation)
+                goals = goals_met(observation)
+                wrong = self._find_violations(stepper, observation)
         except BehaviourMisfit as error:
             wrong, misfit = [], error
         except (ProtocolError, ValueTooLarge) as error:
-            wrong = [Violation(PROTOCOL, str(error))]
-        ended = stepper.quiescent or (isinstance(stepper, _Short) and stepper.all_decided)
-        return Course(tuple(stepper.choices), stepper.numbers, observation, tuple(wrong), goals, ended, misfit)
+            wrong = [Violation(PROTOCOL_ERROR_CHECK, str(error))]
+        ended = stepper.quiescent or (isinstance(stepper, _ShortRunStepper) and stepper.all_decided)
+        return CaseResult(tuple(stepper.choices), stepper.numbers, observation, tuple(wrong), goals, ended, misfit)
 
-    def _wrong(self, stepper: Stepper, observation: Observation) -> list[Violation]:
-        wrong = check(observation, model=self.scenario.seed % MODEL_EVERY == 0)
+    def _find_violations(self, stepper: Stepper, observation: Observation) -> list[Violation]:
+        wrong = check(observation, model=self.scenario.seed % SEEDS_PER_MODEL_CHECK == 0)
         # Byzantine protocols are exempt from the check for undecided processes, because they promise no decision after
         # an adversarial schedule: their timeouts and broadcasts are bounded in number, and one process may stay a view
         # ahead of the others.
@@ -119,15 +121,15 @@ class Case:
     def _is_tolerated(self) -> bool:
         """Return whether the protocol claims to tolerate these failures. A hand-written schedule may exceed that."""
         scenario = self.scenario
-        tolerance = tolerated(scenario.protocol, scenario.n, scenario.memories)
+        tolerance = tolerated_failures(scenario.protocol, scenario.n, scenario.memories)
         failing = [fault for fault in scenario.faults if isinstance(fault, Crash | LostCompletion)]
         memories = {fault.memory for fault in failing if fault.memory is not None}
         processes = {fault.process for fault in failing if fault.memory is None}
         return len(processes) <= tolerance.processes and len(memories) <= tolerance.memories
 
-    def follow(self, choices: Sequence[int]) -> Course:
+    def follow(self, choices: Sequence[int]) -> CaseResult:
         """Run the case with the event choices of an earlier run."""
-        return self.run(Follow(choices))
+        return self.run(ReplayChoices(choices))
 
     def record(self, choices: Sequence[int]) -> Choices:
         """Return the choices in the form that a replay file stores."""
@@ -135,14 +137,14 @@ class Case:
             [],
             list(self.leaderships),
             self.stabilises,
-            Given.detection,
+            ScriptedOmega.detection,
             order=list(choices),
             events=self.events,
         )
 
 
 @dataclass(frozen=True)
-class Course:
+class CaseResult:
     """The result of running a `Case`.
 
     Attributes:

@@ -8,14 +8,14 @@ from typing import TypeVar
 
 from rayrdma.simulator.stepper import Chooser, Entry
 
-from .pending import TIMER, stabilises, way_of, what
+from .pending import TIMER, describe_pending, route_of, stabilises
 
 T = TypeVar("T")
-PROMPT = (0.03, 0.1, 0.3, 1.0)
+TIMER_PROBABILITIES = (0.03, 0.1, 0.3, 1.0)
 """The values from which each run draws its probability that timers may compete with other events at a step."""
 
 
-class Chaos:
+class AdversarialPrefix:
     """A chooser that delegates the first ``events`` choices to ``choose``, and then always picks the event due first.
 
     The protocol must decide in that final, calm period. Omega's stabilisation event is hidden from ``choose``, because
@@ -25,17 +25,17 @@ class Chaos:
     def __init__(self, choose: Chooser, events: int) -> None:
         self._choose = choose
         self._left = events
-        self._late: Entry | None = None  # Omega's stabilisation event, which is pending from the start
+        self._stabilisation: Entry | None = None  # Omega's stabilisation event, which is pending from the start
 
     def __call__(self, pending: Sequence[Entry]) -> int:
         if self._left == 0:
             return 0
         self._left -= 1
-        if self._late is None:
-            self._late = next(filter(stabilises, pending))
-        if len(pending) == 1 or self._late not in pending:
+        if self._stabilisation is None:
+            self._stabilisation = next(filter(stabilises, pending))
+        if len(pending) == 1 or self._stabilisation not in pending:
             return self._choose(pending)
-        late = pending.index(self._late)
+        late = pending.index(self._stabilisation)
         choice = self._choose([*pending[:late], *pending[late + 1 :]])
         return choice + (choice >= late)
 
@@ -51,7 +51,7 @@ def choose_among(pending: Sequence[Entry], offers: Callable[[Entry], bool], choo
     return offered[choose([pending[position] for position in offered])]
 
 
-def telling(choose: Chooser, names_of: Callable[[Sequence[Entry]], Sequence[T]], chosen: list[T]) -> Chooser:
+def record_chosen(choose: Chooser, names_of: Callable[[Sequence[Entry]], Sequence[T]], chosen: list[T]) -> Chooser:
     """Wrap ``choose`` so that the name of each chosen event, as ``names_of`` gives it, is appended to ``chosen``."""
 
     def chooses(pending: Sequence[Entry]) -> int:
@@ -72,7 +72,7 @@ class RandomWalk:
         return int(self._random() * len(pending))
 
 
-class Patience:
+class LateTimers:
     """A chooser that makes timers fire late, to a degree that varies from run to run.
 
     Without it, a uniform choice among few pending events would fire a timeout at about every second step.
@@ -84,16 +84,16 @@ class Patience:
     def __init__(self, choose: Chooser, seed: str) -> None:
         self._choose = choose
         rng = random.Random(seed)
-        self._prompt = rng.choice(PROMPT)
+        self._timer_probability = rng.choice(TIMER_PROBABILITIES)
         self._random = rng.random
 
     def __call__(self, pending: Sequence[Entry]) -> int:
-        if self._random() < self._prompt:
+        if self._random() < self._timer_probability:
             return self._choose(pending)
-        return choose_among(pending, lambda entry: what(entry)[0] != TIMER, self._choose)
+        return choose_among(pending, lambda entry: describe_pending(entry)[0] != TIMER, self._choose)
 
 
-class CutOff:
+class PartitionChooser:
     """A chooser that simulates a network partition for a range of events.
 
     It holds back the traffic that crosses the partition, and lets another chooser pick among the rest. Links are
@@ -124,7 +124,7 @@ class CutOff:
     def _passes(self, entry: Entry) -> bool:
         passes = self._passing.get(entry[1])
         if passes is None:
-            way = way_of(entry)
+            way = route_of(entry)
             sender, receiver = (party in self._side for party in way or ("", ""))
             passes = self._passing[entry[1]] = sender == receiver or not (sender or self._both)
         return passes

@@ -13,33 +13,48 @@ from rayrdma.faults.byzantine.twins import Twins
 from rayrdma.faults.plan import After, Byzantine, ClockSkew, Crash, Fault, LostCompletion, Pause, Restart
 from rayrdma.inputs.reference import resolve_behaviour
 from rayrdma.inputs.scenario import Scenario
-from rayrdma.model.graph import Graph, complete, joined
-from rayrdma.model.protocol import Failures, Protocol, tolerated
+from rayrdma.model.graph import Graph, complete, graph_from_edges
+from rayrdma.model.protocol import Failures, Protocol, tolerated_failures
 from rayrdma.simulator.schedule import Adversary, Jitter, OmegaOutput, Schedule, Storm
-from rayrdma.simulator.stepper import Chooser, first
+from rayrdma.simulator.stepper import Chooser, choose_first
 
-from .case import Case, Course
-from .choosers import Chaos, CutOff, Patience, RandomWalk
-from .reigns import Reigns, elections, reigns
-from .views import Views, common_case
+from .case import Case, CaseResult
+from .choosers import AdversarialPrefix, LateTimers, PartitionChooser, RandomWalk
+from .reigns import ReignChooser, draw_reigns, elections
+from .views import ViewChooser, common_case
 
 STRATEGIES = ("swarm", "random")
-WAYS = ("random", "adversary", "jitter", "reigns")
+SWARM_ORDERINGS = ("random", "adversary", "jitter", "reigns")
 """The ways in which the swarm strategy orders a run's events. Each finds some known bugs much sooner than the rest."""
-MOST_OFTEN, ONE_IN = "jitter", 5
-"""The way of ordering events that finds the most bugs, and its extra share: one seed in `ONE_IN` always uses it."""
-IN_VIEWS = 0.5
-"""The fraction of seeds that use the `Views` chooser, for protocols that change leaders only through timeouts."""
-AS_SILENT = (Silent, SelectiveSilence, Garbage, GrabPermissions, Equivocate)
-"""The Byzantine behaviours that `Twins` replaces in a `Views` run.
+PREFERRED_ORDERING, SEEDS_PER_PREFERRED_ORDERING = "jitter", 5
+"""The way of ordering events that finds the most bugs, and its extra share: one seed in `SEEDS_PER_PREFERRED_ORDERING`
+always uses it.
+"""
+VIEWS_PROBABILITY = 0.5
+"""The fraction of seeds that use the `ViewChooser` chooser, for protocols that change leaders only through timeouts."""
+REPLACED_BY_TWINS = (Silent, SelectiveSilence, Garbage, GrabPermissions, Equivocate)
+"""The Byzantine behaviours that `Twins` replaces in a `ViewChooser` run.
 
 They send little that matters, and the schedule can get the same effect by holding messages back.
 """
-UNDISTURBED = 0.75
-"""The probability that a `Reigns` run has no faults except restarts. Most crashes and pauses end a reign early."""
-AGAIN = 0.4
-"""The probability that, in a `Reigns` run, a leader can also be cut off when it repeats an earlier kind of step."""
-KINDS = ("crash", "memory-crash", "pause", "byzantine", "lost-completion", "clock-skew", "partition", "restart")
+FAULT_FREE_REIGNS_PROBABILITY = 0.75
+"""The probability that a `ReignChooser` run has no faults except restarts.
+
+Most crashes and pauses end a reign early.
+"""
+REPEATED_STEPS_PROBABILITY = 0.4
+"""The probability that, in a `ReignChooser` run, a leader can also be cut off when it repeats an earlier kind of step.
+"""
+EXPLORED_FAULT_KINDS = (
+    "crash",
+    "memory-crash",
+    "pause",
+    "byzantine",
+    "lost-completion",
+    "clock-skew",
+    "partition",
+    "restart",
+)
 """The kinds of faults that a search can inject.
 
 Delays and reordering are not listed because they come from the choice of events, and links do not duplicate messages
@@ -47,18 +62,18 @@ Delays and reordering are not listed because they come from the choice of events
 """
 BYZANTINE = "byzantine"
 PROCESS_OPERATIONS = ("operation", "read", "write", "permission", "swap", "send")
-CHAOS = 100
+MAX_FAULT_TIME_DELAYS = 100
 """The upper bound, in delays, of random times: when a fault starts, how long it lasts, and when Omega stabilises."""
-STEPS = 2_000
+MAX_RUN_EVENTS = 2_000
 """The maximum number of events in a run. Protocols with clients get ten times as many."""
-ODDS = {BYZANTINE: 0.75}
+FAULT_KIND_PROBABILITIES = {BYZANTINE: 0.75}
 """The probability that a kind of fault is enabled, where it is not 0.5. The many Byzantine behaviours need more runs.
 """
-DIRECTED = 0.75
+TARGETED_ATTACK_PROBABILITY = 0.75
 """The probability of picking a Byzantine behaviour that targets this protocol, instead of a generic one."""
-RATES = (0.25, 0.5, 2.0, 4.0)
+CLOCK_SKEW_RATES = (0.25, 0.5, 2.0, 4.0)
 """The possible rates of a skewed clock, relative to virtual time."""
-LENGTHS = (20, 60, 150)
+ADVERSARIAL_PREFIX_EVENTS = (20, 60, 150)
 """The possible lengths, in events, of the adversarial period at the start of a run. Events then happen when due."""
 
 
@@ -101,7 +116,7 @@ class Draw:
     by: Schedule | None
     kinds: tuple[str, ...] = ()
 
-    def run(self, short: bool = False) -> Course:
+    def run(self, short: bool = False) -> CaseResult:
         return self.case.run(self.choose, self.by, short=short)
 
 
@@ -109,7 +124,7 @@ def draw(
     protocol: type[Protocol],
     seed: int,
     strategy: str,
-    kinds: Sequence[str] = KINDS,
+    kinds: Sequence[str] = EXPLORED_FAULT_KINDS,
     shape: Shape | None = None,
     events: int | None = None,
 ) -> Draw:
@@ -119,19 +134,24 @@ def draw(
     always enabled hides the bugs that appear only without it.
     """
     rng = random.Random(f"{strategy}/{seed}")
-    how = rng.choice(WAYS) if strategy == "swarm" else strategy
-    if strategy == "swarm" and seed % ONE_IN == 0:
-        how = MOST_OFTEN
-    if strategy == "swarm" and goes_by_timers(protocol) and random.Random(f"how/{seed}").random() < IN_VIEWS:
+    how = rng.choice(SWARM_ORDERINGS) if strategy == "swarm" else strategy
+    if strategy == "swarm" and seed % SEEDS_PER_PREFERRED_ORDERING == 0:
+        how = PREFERRED_ORDERING
+    if (
+        strategy == "swarm"
+        and changes_leaders_by_timeout(protocol)
+        and random.Random(f"how/{seed}").random() < VIEWS_PROBABILITY
+    ):
         how = "views"
     shapes = shapes_of(protocol)
     shape = shape or (shapes[-1] if how in ("reigns", "views") else rng.choice(shapes))
     n, memories = shape.n - protocol.clients, shape.memories
-    tolerance = tolerated(protocol, shape.n, memories)
+    tolerance = tolerated_failures(protocol, shape.n, memories)
     enabled = tuple(
         kind
         for kind in kinds
-        if rng.random() < ODDS.get(kind.partition(":")[0], 0.5) and _makes_sense(kind, protocol, shape, tolerance)
+        if rng.random() < FAULT_KIND_PROBABILITIES.get(kind.partition(":")[0], 0.5)
+        and _fault_kind_applies(kind, protocol, shape, tolerance)
     )
     leaderships = list(_leaderships(rng, n) if protocol.elects else ())
     scenario = Scenario(
@@ -143,59 +163,69 @@ def draw(
         graph=_graph(rng, n) if protocol.needs_graph else None,
     )
     last = leaderships[-1].time if leaderships else 0
-    steps, longer = (10 * STEPS, 4) if protocol.clients else (STEPS, 1)
+    steps, longer = (10 * MAX_RUN_EVENTS, 4) if protocol.clients else (MAX_RUN_EVENTS, 1)
     case = Case(
-        scenario, tuple(leaderships), last + rng.randrange(1, CHAOS), steps if events is None else min(steps, events)
+        scenario,
+        tuple(leaderships),
+        last + rng.randrange(1, MAX_FAULT_TIME_DELAYS),
+        steps if events is None else min(steps, events),
     )
     if protocol.clients and strategy == "swarm":
         storm = Storm(seed, shape.n, memories, leaders=n)
-        faults = tuple(_all_along(rng, tolerance, n, memories, enabled, storm.stabilises))
-        return Draw(replace(case, scenario=replace(scenario, faults=faults)), first, storm, enabled)
-    length = longer * rng.choice(LENGTHS)
+        faults = tuple(_long_running_faults(rng, tolerance, n, memories, enabled, storm.stabilises))
+        return Draw(replace(case, scenario=replace(scenario, faults=faults)), choose_first, storm, enabled)
+    length = longer * rng.choice(ADVERSARIAL_PREFIX_EVENTS)
     match how:
         case "reigns":
-            drawn = reigns(rng, n, memories)
+            drawn = draw_reigns(rng, n, memories)
             named = tuple(elections(rng, drawn, n)) if protocol.elects else ()
             case = replace(case, leaderships=named, stabilises=len(drawn) + case.stabilises)
-            if not protocol.byzantine and rng.random() < UNDISTURBED:
+            if not protocol.byzantine and rng.random() < FAULT_FREE_REIGNS_PROBABILITY:
                 victim, count = rng.randrange(n), rng.randint(1, 2) if "restart" in enabled else 0
                 restarts = tuple(Restart(victim, rng.randint(1, len(drawn))) for _ in range(count))
                 case = replace(case, scenario=replace(scenario, faults=restarts))
-            return Draw(case, Reigns(drawn, random.Random(f"again/{seed}").random() < AGAIN), None, enabled)
+            return Draw(
+                case,
+                ReignChooser(drawn, random.Random(f"again/{seed}").random() < REPEATED_STEPS_PROBABILITY),
+                None,
+                enabled,
+            )
         case "views":
-            faults = tuple(_in_views(rng, scenario, enabled))
-            views = Views(f"views/{seed}", n, n - tolerance.processes, common_case(protocol, n))
+            faults = tuple(_faults_for_views(rng, scenario, enabled))
+            views = ViewChooser(f"views/{seed}", n, n - tolerance.processes, common_case(protocol, n))
             return Draw(replace(case, scenario=replace(scenario, faults=faults)), views, None, enabled)
         case "adversary":
-            return Draw(case, _partition(rng, first, shape, length, enabled), Adversary(seed, n, memories), enabled)
+            return Draw(
+                case, _partition(rng, choose_first, shape, length, enabled), Adversary(seed, n, memories), enabled
+            )
         case "jitter":
             schedule = Jitter(seed, n, contenders=n, until=60)
-            return Draw(case, _partition(rng, first, shape, length, enabled), schedule, enabled)
+            return Draw(case, _partition(rng, choose_first, shape, length, enabled), schedule, enabled)
     choose: Chooser = RandomWalk(f"walk/{seed}")
     # The "random" strategy must stay purely random, so only "swarm" delays timers.
     if strategy == "swarm" and not protocol.elects:
-        choose = Patience(choose, f"patience/{seed}")
-    return Draw(case, Chaos(_partition(rng, choose, shape, length, enabled), length), None, enabled)
+        choose = LateTimers(choose, f"patience/{seed}")
+    return Draw(case, AdversarialPrefix(_partition(rng, choose, shape, length, enabled), length), None, enabled)
 
 
-def goes_by_timers(protocol: type[Protocol]) -> bool:
+def changes_leaders_by_timeout(protocol: type[Protocol]) -> bool:
     """Return whether the protocol can change leaders only by timeouts: it has no Omega, memories, graph or clients."""
     return not (protocol.elects or protocol.needs_memories or protocol.needs_graph or protocol.clients)
 
 
-def _in_views(rng: random.Random, scenario: Scenario, kinds: Sequence[str]) -> Iterator[Fault]:
-    """Yield the faults to keep in a `Views` run, which are those that it cannot emulate by holding messages back.
+def _faults_for_views(rng: random.Random, scenario: Scenario, kinds: Sequence[str]) -> Iterator[Fault]:
+    """Yield the faults to keep in a `ViewChooser` run, which are those that it cannot emulate by holding messages back.
 
     These are Byzantine processes, and restarts, which are moved to the boundaries between views.
     """
     for fault in scenario.faults:
         if isinstance(fault, Byzantine):  # Behaviours that the user named ("byzantine:...") are never replaced.
-            yield Byzantine(fault.process, Twins) if BYZANTINE in kinds and fault.does in AS_SILENT else fault
+            yield Byzantine(fault.process, Twins) if BYZANTINE in kinds and fault.does in REPLACED_BY_TWINS else fault
         elif isinstance(fault, Restart):
             yield Restart(fault.process, rng.randint(1, 3))
 
 
-def _makes_sense(kind: str, protocol: type[Protocol], shape: Shape, tolerance: Failures) -> bool:
+def _fault_kind_applies(kind: str, protocol: type[Protocol], shape: Shape, tolerance: Failures) -> bool:
     """Return whether this kind of fault can affect the protocol and is within what the protocol tolerates."""
     match kind.partition(":")[0]:
         case "byzantine":
@@ -215,7 +245,7 @@ def _graph(rng: random.Random, n: int) -> Graph:
     """Return a random shared-memory graph: either complete, or with each edge present with probability 0.5."""
     if rng.random() < 0.5:
         return complete(n)
-    return joined(n, [(one, other) for one in range(n) for other in range(one) if rng.random() < 0.5])
+    return graph_from_edges(n, [(one, other) for one in range(n) for other in range(one) if rng.random() < 0.5])
 
 
 def _leaderships(rng: random.Random, n: int) -> Iterator[OmegaOutput]:
@@ -234,7 +264,7 @@ def _partition(rng: random.Random, choose: Chooser, shape: Shape, length: int, k
     parties = [*(f"p{process}" for process in range(shape.n)), *(f"m{memory}" for memory in range(shape.memories))]
     side = rng.sample(parties, rng.randrange(1, len(parties)))
     begins = rng.randrange(length // 2)
-    return CutOff(choose, side, rng.random() < 0.5, begins, rng.randrange(begins + 1, length))
+    return PartitionChooser(choose, side, rng.random() < 0.5, begins, rng.randrange(begins + 1, length))
 
 
 def _faults(
@@ -249,27 +279,27 @@ def _faults(
         )
     elif "restart" in kinds:
         for _ in range(rng.randint(1, 3)):
-            yield Restart(victim, rng.randrange(CHAOS))
+            yield Restart(victim, rng.randrange(MAX_FAULT_TIME_DELAYS))
     elif "crash" in kinds:
-        yield Crash(process=victim, at=_moment(rng))
+        yield Crash(process=victim, at=_crash_trigger(rng))
     failures = [kind for kind in ("memory-crash", "lost-completion") if kind in kinds]
     if failures:
         for memory in rng.sample(range(shape.memories), rng.randint(1, tolerance.memories)):
             if rng.choice(failures) == "memory-crash":
-                yield Crash(memory=memory, at=float(rng.randrange(CHAOS)))
+                yield Crash(memory=memory, at=float(rng.randrange(MAX_FAULT_TIME_DELAYS)))
             else:  # To each affected process, lost completions look like a crashed memory.
                 for process in rng.sample(range(shape.n), rng.randrange(1, shape.n + 1)):
                     yield LostCompletion(process, memory, After("operation", rng.randrange(1, 9)))
     if "pause" in kinds:
-        begins = rng.randrange(CHAOS)
-        yield Pause(rng.randrange(shape.n), begins, begins + rng.randrange(1, CHAOS))
+        begins = rng.randrange(MAX_FAULT_TIME_DELAYS)
+        yield Pause(rng.randrange(shape.n), begins, begins + rng.randrange(1, MAX_FAULT_TIME_DELAYS))
     if "clock-skew" in kinds:
-        until = rng.randrange(1, CHAOS)
+        until = rng.randrange(1, MAX_FAULT_TIME_DELAYS)
         for process in rng.sample(range(shape.n), rng.randrange(1, shape.n + 1)):
-            yield ClockSkew(process, rng.choice(RATES), until)
+            yield ClockSkew(process, rng.choice(CLOCK_SKEW_RATES), until)
 
 
-def _all_along(
+def _long_running_faults(
     rng: random.Random, tolerance: Failures, n: int, memories: int, kinds: Sequence[str], until: int
 ) -> Iterator[Fault]:
     """Yield faults for long-running agreement, such as a log: up to the tolerated number, at times before ``until``."""
@@ -291,9 +321,9 @@ def _all_along(
                 time += rng.randrange(1, until)
 
 
-def _moment(rng: random.Random) -> float | After:
+def _crash_trigger(rng: random.Random) -> float | After:
     if rng.random() < 0.5:
-        return float(rng.randrange(CHAOS))
+        return float(rng.randrange(MAX_FAULT_TIME_DELAYS))
     return After(rng.choice(PROCESS_OPERATIONS), rng.randrange(1, 12))
 
 
@@ -309,7 +339,7 @@ def behaviours_of(protocol: type[Protocol], kinds: Sequence[str]) -> Sequence[ty
 
 def _behaviour(rng: random.Random, behaviours: Sequence[type[Behaviour]]) -> type[Behaviour]:
     """Pick one of ``behaviours`` at random, preferring those that target this kind of protocol over generic ones."""
-    directed = rng.random() < DIRECTED
+    directed = rng.random() < TARGETED_ATTACK_PROBABILITY
     targeted, others = (
         [behaviour for behaviour in behaviours if bool(behaviour.attacks) == made] for made in (True, False)
     )

@@ -9,17 +9,18 @@ from dataclasses import dataclass, field, replace
 
 from rayrdma.checks.observation import Violation
 from rayrdma.model.protocol import Protocol
-from rayrdma.simulator.determinism import expect_same
-from rayrdma.simulator.stepper import Trail
+from rayrdma.simulator.determinism import check_deterministic
+from rayrdma.simulator.stepper import ReplayEventOrder
 from rayrdma.simulator.watchdog import Watchdog
 
-from .case import Case, Course
-from .draw import KINDS, Draw, Shape, draw
+from .case import Case, CaseResult
+from .draw import EXPLORED_FAULT_KINDS, Draw, Shape, draw
 
-EVERY = 100
+SEEDS_PER_DETERMINISM_CHECK = 100
 """One seed in this many is run twice to check determinism, even if it violates nothing."""
-WHOLE, WHOLE_OF = 5, 50
-"""Of every `WHOLE_OF` seeds of a Byzantine protocol, the first `WHOLE` run to the end. The rest stop at the decision.
+FULL_RUNS_PER_CYCLE, FULL_RUN_CYCLE_SEEDS = 5, 50
+"""Of every `FULL_RUN_CYCLE_SEEDS` seeds of a Byzantine protocol, the first `FULL_RUNS_PER_CYCLE` run to the end. The
+rest stop at the decision.
 
 The seeds are consecutive so that they cover every kind of run, which depends on the seed modulo 5.
 """
@@ -41,7 +42,7 @@ class Finding:
     events: int
 
     @classmethod
-    def of(cls, case: Case, course: Course) -> Finding:
+    def of(cls, case: Case, course: CaseResult) -> Finding:
         return cls(case, course.choices, course.wrong, len(course.numbers))
 
 
@@ -83,7 +84,7 @@ def hunt(
     protocol: type[Protocol],
     seeds: Iterable[int],
     strategy: str,
-    kinds: Sequence[str] = KINDS,
+    kinds: Sequence[str] = EXPLORED_FAULT_KINDS,
     shape: Shape | None = None,
     *,
     until: float = float("inf"),
@@ -109,16 +110,16 @@ def hunt(
     with Watchdog():  # one watchdog for all runs is cheaper than one for each
         for seed in seeds:
             drawn = draw(protocol, seed, strategy, kinds, shape, events)
-            short = ends_at_decisions and seed % WHOLE_OF >= WHOLE
+            short = ends_at_decisions and seed % FULL_RUN_CYCLE_SEEDS >= FULL_RUNS_PER_CYCLE
             course = drawn.run(short)
             # Confirm with a full run: a check may have failed only because the short run stopped early.
             if short and course.wrong:
                 drawn = draw(protocol, seed, strategy, kinds, shape, events)
                 course = drawn.run()
-            if course.wrong or seed % EVERY == 0:
+            if course.wrong or seed % SEEDS_PER_DETERMINISM_CHECK == 0:
                 # Choosers are stateful, so the second run needs a fresh draw.
                 again = draw(protocol, seed, strategy, kinds, shape, events).run()
-                expect_same(protocol, seed, course.lines(), again.lines())
+                check_deterministic(protocol, seed, course.lines(), again.lines())
             tally.schedules += 1
             tally.events += len(course.numbers)
             tally.ended += course.ended
@@ -126,7 +127,7 @@ def hunt(
             if course.misfit is not None:
                 tally.skipped.setdefault(course.misfit.behaviour, str(course.misfit))
             if course.wrong and (only is None or any(violation.check in only for violation in course.wrong)):
-                finding = tally.findings[seed] = by_choices(drawn, course)
+                finding = tally.findings[seed] = reproduce_from_choices(drawn, course)
                 if finding is None:
                     tally.untold[seed] = course.wrong
                 if len(tally.findings) >= enough:
@@ -136,7 +137,7 @@ def hunt(
     return tally
 
 
-def by_choices(drawn: Draw, course: Course) -> Finding | None:
+def reproduce_from_choices(drawn: Draw, course: CaseResult) -> Finding | None:
     """Return a finding that reproduces the run from event choices alone, without the schedule that timed it.
 
     Return None if the violation does not reproduce that way.
@@ -144,5 +145,5 @@ def by_choices(drawn: Draw, course: Course) -> Finding | None:
     if drawn.by is None:
         return Finding.of(drawn.case, course)
     case = replace(drawn.case, leaderships=tuple(drawn.by.leaderships()), stabilises=drawn.by.stabilises)
-    again = case.run(Trail(course.numbers))
+    again = case.run(ReplayEventOrder(course.numbers))
     return Finding.of(case, again) if again.wrong else None

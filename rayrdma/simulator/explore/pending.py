@@ -8,25 +8,25 @@ from rayrdma.simulator.stepper import Entry
 
 EFFECT, RESPONSE, DELIVERY, TIMER, CHANGED = "effect", "response", "delivery", "timer", "changed"
 ELECTED, RESTART = "elected", "restart"
-UNDER_WAY = (EFFECT, RESPONSE, DELIVERY, TIMER, CHANGED)
+IN_FLIGHT_KINDS = (EFFECT, RESPONSE, DELIVERY, TIMER, CHANGED)
 """The kinds of events that processes cause. All other kinds are faults or Omega's events."""
-NOBODY = -1
+NO_PROCESS = -1
 """The process id of an event that belongs to no process, such as a fault or Omega's stabilisation.
 
 The kind of such an event is the name of its handler, except for `RESTART`.
 """
 
-What = tuple[str, int, int, Any]
+EventDescription = tuple[str, int, int, Any]
 """The description of an event: (kind, process, other, about). A plain tuple, because a search creates very many.
 
 ``process`` issued the operation or receives the event. ``other`` is the memory, the message's sender, or the leader
 that Omega names. ``about`` is the operation, the message, the awaited completion, or the fault.
 """
-Way = tuple[str, str]
+EventRoute = tuple[str, str]
 """The (source, destination) of an event. ``p0`` is a process, and ``m0`` is a memory."""
 
 
-def what(entry: Entry) -> What:
+def describe_pending(entry: Entry) -> EventDescription:
     """Return the description of a pending event."""
     _, _, handler, argument = entry
     match handler.__name__:
@@ -40,20 +40,20 @@ def what(entry: Entry) -> What:
         case "_delivery":
             return DELIVERY, argument[1], argument[0], argument[2]
         case "_timer":
-            return TIMER, argument[0].id, NOBODY, argument[1]
+            return TIMER, argument[0].id, NO_PROCESS, argument[1]
         case "_changed":
-            return CHANGED, argument[0][0].id, NOBODY, argument[0][2]
+            return CHANGED, argument[0][0].id, NO_PROCESS, argument[0][2]
         case "elect":
             return ELECTED, argument[0], argument[1], None
         case "_restart":
-            return RESTART, NOBODY, NOBODY, argument
+            return RESTART, NO_PROCESS, NO_PROCESS, argument
         case kind:
-            return kind, NOBODY, NOBODY, argument
+            return kind, NO_PROCESS, NO_PROCESS, argument
 
 
-def way_of(entry: Entry) -> Way | None:
+def route_of(entry: Entry) -> EventRoute | None:
     """Return an event's (source, destination), or None if it is local to a process, a fault, or Omega's."""
-    kind, process, other, _ = what(entry)
+    kind, process, other, _ = describe_pending(entry)
     if kind == EFFECT:
         return f"p{process}", f"m{other}"
     if kind == RESPONSE:
@@ -68,12 +68,12 @@ def due(entry: Entry) -> int:
     return entry[0] >> 2
 
 
-def answer_of(entry: Entry) -> Any:
+def response_of(entry: Entry) -> Any:
     """Return the value that a pending response event carries."""
     return entry[3][1]
 
 
-def sort_of(event: What) -> object:
+def payload_type_of(event: EventDescription) -> object:
     """Return a message's type, an operation's (kind, region), or None for any other event."""
     kind, _, _, about = event
     if kind == DELIVERY:

@@ -42,26 +42,26 @@ from typing import Any
 import msgspec
 
 from rayrdma.faults.plan import After, Byzantine, Crash, Fault, Restart, parse_crashes
-from rayrdma.inputs.reference import parse_byzantine, refer, resolve
+from rayrdma.inputs.reference import parse_byzantine, reference_to, resolve
 from rayrdma.inputs.scenario import Scenario, check_size
 from rayrdma.model.errors import UsageError
-from rayrdma.model.graph import Graph, complete, joined
-from rayrdma.model.operations import NAMES
+from rayrdma.model.graph import Graph, complete, graph_from_edges
+from rayrdma.model.operations import OPERATION_NAMES
 from rayrdma.model.protocol import Protocol
 from rayrdma.simulator.schedule import OmegaOutput
-from rayrdma.simulator.stepper import Entry, Follow
+from rayrdma.simulator.stepper import Entry, ReplayChoices
 
-from .case import EVENT_LIMIT, Case, Course
-from .choosers import telling
+from .case import MAX_CASE_EVENTS, Case, CaseResult
+from .choosers import record_chosen
 from .hunt import Finding
-from .pending import CHANGED, DELIVERY, ELECTED, RESTART, TIMER, due, way_of, what
-from .reigns import FAR, Reign, Reigns
+from .pending import CHANGED, DELIVERY, ELECTED, RESTART, TIMER, describe_pending, due, route_of
+from .reigns import UNLIMITED_STEPS, Reign, ReignChooser
 
-GO_ON = "and so on"
-ACCURATE = "omega is accurate"
-NEVER = 1_000_000
+CONTINUE_LINE = "and so on"
+OMEGA_ACCURATE_LINE = "omega is accurate"
+OMEGA_STABILISATION_DELAYS = 1_000_000
 """The time at which Omega becomes accurate if no line says so: late enough that all other events come first."""
-MOST = 1_000
+MAX_PLAY_PROCESSES = 1_000
 """The maximum number of processes in a play."""
 EXAMPLES = "p0 -> m1: write slots; p0 crashes; omega names p1 to p0; p1 leads; and so on"
 HEADERS: dict[str, tuple[Any, str]] = {
@@ -90,13 +90,13 @@ class Play:
     lines: Sequence[tuple[int, str]]
     reigns: Mapping[int, Reign]
 
-    def run(self) -> Course:
+    def run(self) -> CaseResult:
         """Run the play and return the result.
 
         Raises:
             UsageError: a line's event cannot happen at that point, or a Byzantine behaviour does not fit the protocol.
         """
-        course = self.case.run(_Told(self.lines, self.reigns))
+        course = self.case.run(_PlayChooser(self.lines, self.reigns))
         if course.misfit is not None:
             raise course.misfit
         return course
@@ -116,8 +116,10 @@ def read_play(text: str, protocol: type[Protocol] | None = None) -> Play:
     for number, line in enumerate(text.splitlines(), 1):
         line = " ".join(line.partition("#")[0].split())
         header, _, value = line.partition(" ")
-        if lines and lines[-1][1] == GO_ON and line:
-            raise UsageError(f"line {lines[-1][0]}: nothing can follow {GO_ON!r}; move it to the end or remove it")
+        if lines and lines[-1][1] == CONTINUE_LINE and line:
+            raise UsageError(
+                f"line {lines[-1][0]}: nothing can follow {CONTINUE_LINE!r}; move it to the end or remove it"
+            )
         if header in HEADERS and not lines:
             if header in headers:
                 raise UsageError(f"line {number}: the {header} header appears twice; remove one")
@@ -129,8 +131,8 @@ def read_play(text: str, protocol: type[Protocol] | None = None) -> Play:
     protocol = protocol or resolve(headers["protocol"])
     inputs = tuple(headers.get("inputs", ["a", "b", "c"]))
     n = len(inputs)
-    if n > MOST:
-        raise UsageError(f"a play cannot have {n} processes; the maximum is {MOST}")
+    if n > MAX_PLAY_PROCESSES:
+        raise UsageError(f"a play cannot have {n} processes; the maximum is {MAX_PLAY_PROCESSES}")
     memories = headers.get("memories", n if protocol.needs_graph else 3 * protocol.needs_memories)
     check_size(n, memories)
     first = headers.get("leaders", [0] * n)
@@ -138,7 +140,7 @@ def read_play(text: str, protocol: type[Protocol] | None = None) -> Play:
         raise UsageError(f"leaders {first} is invalid; for {n} processes give {n} numbers below {n}")
     faults: list[Fault] = [*parse_byzantine(headers.get("byzantine", ""))]
     for crash in parse_crashes(headers.get("crash", "")):
-        if not (isinstance(crash, Crash) and has_no_line(crash)):
+        if not (isinstance(crash, Crash) and is_header_fault(crash)):
             raise UsageError(
                 f"crash {crash} is invalid in a play, which has no clock; write a header such as 'crash "
                 f"{HEADERS['crash'][1]}', or an event line such as 'p0 crashes'"
@@ -148,12 +150,12 @@ def read_play(text: str, protocol: type[Protocol] | None = None) -> Play:
     if "edges" in headers and not protocol.needs_graph:
         raise UsageError(f"{protocol.name} does not use a shared-memory graph; remove 'edges'")
     if protocol.needs_graph:
-        graph = joined(n, headers["edges"]) if "edges" in headers else complete(n)
+        graph = graph_from_edges(n, headers["edges"]) if "edges" in headers else complete(n)
     scenario = Scenario(protocol, inputs, memories, tuple(faults), headers.get("seed", 0), graph=graph)
     return play_of(scenario, first, lines)
 
 
-def has_no_line(fault: Fault) -> bool:
+def is_header_fault(fault: Fault) -> bool:
     """Return whether a play declares this fault in a header, because no event line can express it."""
     return isinstance(fault, Byzantine) or (isinstance(fault, Crash) and (isinstance(fault.at, After) or fault.at == 0))
 
@@ -166,7 +168,7 @@ def play_of(scenario: Scenario, first: Sequence[int], lines: Sequence[tuple[int,
     """
     protocol, n, memories, faults = scenario.protocol, scenario.n, scenario.memories, list(scenario.faults)
     leaderships = [OmegaOutput(0, process, leader) for process, leader in enumerate(first)]
-    accurate = NEVER
+    accurate = OMEGA_STABILISATION_DELAYS
     reigns: dict[int, Reign] = {}
     for time, (number, line) in enumerate(lines, 1):
         if crashes := re.fullmatch(r"([pm])(\d{1,6}) crashes", line):
@@ -194,28 +196,32 @@ def play_of(scenario: Scenario, first: Sequence[int], lines: Sequence[tuple[int,
                 f"line {number}: invalid 'leads' line; "
                 "for example: p0 leads, reaches p1 m0, cut off at step 2 that reaches m0"
             )
-        elif line == ACCURATE:
+        elif line == OMEGA_ACCURATE_LINE:
             accurate = time
-        elif not _KNOWN.fullmatch(line) and line != GO_ON:
+        elif not _EVENT_LINE.fullmatch(line) and line != CONTINUE_LINE:
             raise UsageError(f"line {number}: {line[:60]!r} is not a valid play line; for example: {EXAMPLES}")
     scenario = replace(scenario, faults=tuple(faults))
-    goes_on = bool(lines) and lines[-1][1] == GO_ON
-    case = Case(scenario, tuple(leaderships), accurate, EVENT_LIMIT if goes_on or reigns else len(lines))
+    goes_on = bool(lines) and lines[-1][1] == CONTINUE_LINE
+    case = Case(scenario, tuple(leaderships), accurate, MAX_CASE_EVENTS if goes_on or reigns else len(lines))
     if reigns and not goes_on:
-        chooses = _Told(lines, reigns)
+        chooses = _PlayChooser(lines, reigns)
         case.run(chooses)  # run once to count the events that the lines expand to
         case = replace(case, events=chooses.events)
     play = Play(case, lines[:-1] if goes_on else lines, reigns)
-    return _without_waiting(play) if goes_on and accurate == NEVER else play
+    return _stabilise_early(play) if goes_on and accurate == OMEGA_STABILISATION_DELAYS else play
 
 
-def _without_waiting(play: Play) -> Play:
+def _stabilise_early(play: Play) -> Play:
     """Return the play with Omega stabilising right after all other events, so that the trace's times stay small."""
     times: list[int] = []
-    play.case.run(telling(_Told(play.lines, play.reigns), lambda pending: [due(entry) for entry in pending], times))
-    if NEVER not in times:
+    play.case.run(
+        record_chosen(_PlayChooser(play.lines, play.reigns), lambda pending: [due(entry) for entry in pending], times)
+    )
+    if OMEGA_STABILISATION_DELAYS not in times:
         return play
-    return replace(play, case=replace(play.case, stabilises=max(times[: times.index(NEVER)], default=0) + 1))
+    return replace(
+        play, case=replace(play.case, stabilises=max(times[: times.index(OMEGA_STABILISATION_DELAYS)], default=0) + 1)
+    )
 
 
 def _crashes(faults: Sequence[Fault], process: int) -> bool:
@@ -230,7 +236,7 @@ def _reign(number: int, leads: re.Match[str], processes: Sequence[str], memories
     if unknown := sorted(named - parties):
         raise UsageError(f"line {number}: there is no {unknown[0]}, only {', '.join(sorted(parties))}")
     side = frozenset((f"p{leader}", *reaches.split())) if reaches else frozenset(parties)
-    return Reign(int(leader), side, int(step) if step else FAR, frozenset((last or "").split()), late=False)
+    return Reign(int(leader), side, int(step) if step else UNLIMITED_STEPS, frozenset((last or "").split()), late=False)
 
 
 def _value(number: int, header: str, text: str) -> Any:
@@ -244,26 +250,28 @@ def _value(number: int, header: str, text: str) -> Any:
 def write_play(finding: Finding) -> str | None:
     """Return the text of a play that reproduces a finding, or None if a play cannot express the finding's faults."""
     scenario, lines = finding.case.scenario, list[str]()
-    finding.case.run(telling(Follow(finding.choices), _say_all, lines))
+    finding.case.run(record_chosen(ReplayChoices(finding.choices), _play_lines, lines))
     # Anything that was crashed from the start becomes a "crashes" line before all other events: in the play it starts,
     # but crashes before anyone hears from it.
-    dead = [_crashing(fault) for fault in scenario.faults if isinstance(fault, Crash) and fault.at == 0]
+    dead = [_crash_line(fault) for fault in scenario.faults if isinstance(fault, Crash) and fault.at == 0]
     byzantine = tuple(fault for fault in scenario.faults if isinstance(fault, Byzantine))
     headers = write_headers(replace(scenario, faults=byzantine), finding.case.leaderships)
     text = "\n".join((*headers, "", *dead, *lines, ""))
-    return next((candidate for candidate in (text, f"{text}{GO_ON}\n") if _shows(candidate, finding)), None)
+    return next(
+        (candidate for candidate in (text, f"{text}{CONTINUE_LINE}\n") if _reproduces(candidate, finding)), None
+    )
 
 
 def write_headers(scenario: Scenario, leaderships: Sequence[OmegaOutput]) -> list[str]:
     """Return the header lines of a play for this scenario."""
-    byzantine = [f"p{process}:{refer(behaviour)}" for process, behaviour in scenario.byzantine().items()]
-    crashes = [str(fault) for fault in scenario.faults if isinstance(fault, Crash) and has_no_line(fault)]
+    byzantine = [f"p{process}:{reference_to(behaviour)}" for process, behaviour in scenario.byzantine().items()]
+    crashes = [str(fault) for fault in scenario.faults if isinstance(fault, Crash) and is_header_fault(fault)]
     # The parser strips comments and collapses whitespace, so escape the characters that it would alter.
     inputs = re.sub(
         r"#|[^\S ]| (?= )", lambda found: f"\\u{ord(found[0]):04x}", msgspec.json.encode(scenario.inputs).decode()
     )
     return [
-        f"protocol {refer(scenario.protocol)}",
+        f"protocol {reference_to(scenario.protocol)}",
         f"inputs {inputs}",
         f"memories {scenario.memories}",
         f"seed {scenario.seed}",
@@ -280,7 +288,7 @@ def first_leaders(leaderships: Sequence[OmegaOutput], n: int) -> list[int]:
     return [named.get(process, 0) for process in range(n)]
 
 
-def _shows(text: str, finding: Finding) -> bool:
+def _reproduces(text: str, finding: Finding) -> bool:
     """Return whether the play in ``text`` violates a check that ``finding`` violates."""
     try:
         course = read_play(text, finding.case.scenario.protocol).run()
@@ -293,7 +301,7 @@ def _edges(graph: Graph) -> list[list[int]]:
     return [[one, other] for one, those in enumerate(graph.neighbours) for other in those if one < other]
 
 
-class _Told:
+class _PlayChooser:
     """A chooser that follows a play line by line, and afterwards always picks the event that is due first.
 
     Attributes:
@@ -302,8 +310,8 @@ class _Told:
 
     def __init__(self, lines: Sequence[tuple[int, str]], reigns: Mapping[int, Reign]) -> None:
         self._lines = iter(enumerate(lines, 1))
-        self._reigns, self._leading = reigns, Reigns(())
-        self._told = 0, 0, ""
+        self._reigns, self._leading = reigns, ReignChooser(())
+        self._current_line = 0, 0, ""
         self.events = 0
 
     def __call__(self, pending: Sequence[Entry]) -> int:
@@ -312,7 +320,7 @@ class _Told:
             time, numbered_line = next(self._lines, (0, None))
             if numbered_line is None:
                 return 0
-            self._told = time, *numbered_line
+            self._current_line = time, *numbered_line
             self._leading.begin(time, self._reigns.get(time), pending if time == 1 else ())
             if time not in self._reigns:
                 choice = self._find(pending, *numbered_line)
@@ -322,24 +330,24 @@ class _Told:
 
     def _check_reign(self) -> None:
         """Raise UsageError if the previous line cuts a leader off at a step that the leader never reached."""
-        time, number, line = self._told
-        if time in self._reigns and self._leading.steps < self._reigns[time].steps < FAR:
+        time, number, line = self._current_line
+        if time in self._reigns and self._leading.steps < self._reigns[time].steps < UNLIMITED_STEPS:
             raise UsageError(f"line {number}: {line!r}: the leader takes only {self._leading.steps} steps here")
 
     def _find(self, pending: Sequence[Entry], number: int, line: str) -> int:
-        possible = _say_all(pending)
+        possible = _play_lines(pending)
         if line not in possible:
-            listed = "; ".join(one for one in possible if one != ACCURATE) or "nothing"
+            listed = "; ".join(one for one in possible if one != OMEGA_ACCURATE_LINE) or "nothing"
             raise UsageError(f"line {number}: {line!r} cannot happen here; possible events: {listed}")
         return possible.index(line)
 
 
-def _say_all(pending: Sequence[Entry]) -> list[str]:
+def _play_lines(pending: Sequence[Entry]) -> list[str]:
     """Return the play line of each pending event, in order. Duplicates get a suffix such as ``(2)``."""
     count: Counter[str] = Counter()
     lines = []
     for entry in pending:
-        line = say(entry)
+        line = play_line(entry)
         count[line] += 1
         lines.append(line if count[line] == 1 else f"{line} ({count[line]})")
     return lines
@@ -350,30 +358,30 @@ _LEADS = re.compile(
     rf"p(\d{{1,6}}) leads(?:, reaches {_PARTIES})?(?:, cut off at step ([1-9]\d?)(?: that reaches {_PARTIES})?)?"
 )
 _RESTARTS = re.compile(r"p(\d{1,6}) restarts(?: with (\d{1,6}) writes)?")
-_KNOWN = re.compile(r"[pm]\d+ -> [pm]\d+: .+|p\d+ (?:wakes|sees a change)(?: \(\d+\))?|omega looks who is up")
+_EVENT_LINE = re.compile(r"[pm]\d+ -> [pm]\d+: .+|p\d+ (?:wakes|sees a change)(?: \(\d+\))?|omega looks who is up")
 """The pattern of lines that select a pending event. Lines that `play_of` turns into faults or leaders are not here."""
 
 
-def _crashing(fault: Crash) -> str:
+def _crash_line(fault: Crash) -> str:
     return f"{fault}".partition("@")[0] + " crashes"
 
 
-def say(entry: Entry) -> str:
+def play_line(entry: Entry) -> str:
     """Return the play line for an event, without the suffix that distinguishes duplicates."""
-    kind, process, other, about = what(entry)
-    if (way := way_of(entry)) is not None:
-        label = type(about).__name__ if kind == DELIVERY else f"{NAMES[about.kind]} {about.region}"
+    kind, process, other, about = describe_pending(entry)
+    if (way := route_of(entry)) is not None:
+        label = type(about).__name__ if kind == DELIVERY else f"{OPERATION_NAMES[about.kind]} {about.region}"
         return f"{way[0]} -> {way[1]}: {label}"
     if kind == ELECTED:
         return f"omega names p{other} to p{process}"
     if kind == "crash":
-        return _crashing(about)
+        return _crash_line(about)
     if kind == RESTART:
         return f"p{about.process} restarts" + ("" if about.writes is None else f" with {about.writes} writes")
     own = {
         TIMER: f"p{process} wakes",
         CHANGED: f"p{process} sees a change",
-        "stabilise": ACCURATE,
+        "stabilise": OMEGA_ACCURATE_LINE,
         "_look": "omega looks who is up",
     }
     return own.get(kind, kind)

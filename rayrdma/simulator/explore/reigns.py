@@ -20,13 +20,24 @@ from dataclasses import dataclass
 from rayrdma.simulator.schedule import OmegaOutput
 from rayrdma.simulator.stepper import Entry
 
-from .pending import CHANGED, DELIVERY, ELECTED, RESTART, TIMER, Way, What, sort_of, way_of, what
+from .pending import (
+    CHANGED,
+    DELIVERY,
+    ELECTED,
+    RESTART,
+    TIMER,
+    EventDescription,
+    EventRoute,
+    describe_pending,
+    payload_type_of,
+    route_of,
+)
 
-MOST = 6
+MAX_REIGNS = 6
 """The maximum number of reigns in one run."""
-FAR = 100
+UNLIMITED_STEPS = 100
 """The step count that means "never cut this leader off". It is more steps than any leader takes."""
-STUCK = 60
+MAX_EVENTS_PER_REIGN = 60
 """The number of events after which a reign ends regardless, because its leader may repeat one step forever."""
 
 
@@ -48,25 +59,25 @@ class Reign:
     late: bool
 
 
-def reigns(rng: random.Random, n: int, memories: int) -> list[Reign]:
+def draw_reigns(rng: random.Random, n: int, memories: int) -> list[Reign]:
     """Draw a random series of reigns, often alternating between two leaders. The last leader is not cut off."""
     rivals = rng.sample(range(n), 2 if rng.random() < 0.7 else n) if n > 1 else [0]
     late = rng.choice((0.0, 0.0, 0.4))
     drawn: list[Reign] = []
-    count = rng.randint(2, MOST)
+    count = rng.randint(2, MAX_REIGNS)
     for number in range(1, count + 1):
         others = [rival for rival in rivals if not drawn or rival != drawn[-1].leader]
         leader = rng.choice(others or rivals)
         peers = [f"p{process}" for process in range(n) if process != leader]
-        near = _some(rng, [f"m{memory}" for memory in range(memories)], memories // 2 + 1)
-        side = {f"p{leader}", *_some(rng, peers, n // 2), *near}
+        near = _sample_parties(rng, [f"m{memory}" for memory in range(memories)], memories // 2 + 1)
+        side = {f"p{leader}", *_sample_parties(rng, peers, n // 2), *near}
         last = [party for party in sorted(side) if rng.random() < 0.5] if rng.random() < 0.4 else []
-        steps = FAR if number == count else rng.choice((1, 2, 2, 3, 3, 4, FAR))
+        steps = UNLIMITED_STEPS if number == count else rng.choice((1, 2, 2, 3, 3, 4, UNLIMITED_STEPS))
         drawn.append(Reign(leader, frozenset(side), steps, frozenset(last), rng.random() < late))
     return drawn
 
 
-def _some(rng: random.Random, parties: Sequence[str], enough: int) -> Sequence[str]:
+def _sample_parties(rng: random.Random, parties: Sequence[str], enough: int) -> Sequence[str]:
     """Return a random subset of ``parties``: usually ``enough`` for a quorum, sometimes all or a random number."""
     count = rng.choice((enough, enough, enough, len(parties), rng.randint(0, len(parties))))
     return rng.sample(parties, min(count, len(parties)))
@@ -79,7 +90,7 @@ def elections(rng: random.Random, drawn: Sequence[Reign], n: int) -> Iterator[Om
             yield OmegaOutput(time, process, reign.leader)
 
 
-class Reigns:
+class ReignChooser:
     """A chooser that picks the events of each reign in turn, and afterwards always the event that is due first.
 
     Args:
@@ -88,11 +99,11 @@ class Reigns:
     """
 
     def __init__(self, drawn: Sequence[Reign], again: bool = False) -> None:
-        self._again = again
+        self._count_repeats = again
         self._left = iter(enumerate(drawn, 1))
         self._newest = -1
         # The description and route of every event seen so far, by sequence number.
-        self._events: dict[int, tuple[What, Way | None]] = {}
+        self._events: dict[int, tuple[EventDescription, EventRoute | None]] = {}
         self.begin(*next(self._left, (0, None)))
 
     def begin(self, time: int, reign: Reign | None, sent: Sequence[Entry] = ()) -> None:
@@ -111,7 +122,7 @@ class Reigns:
         self._chosen = 0
         if sent:
             self._newest = -1
-            self._take(sent)
+            self._record_new_events(sent)
 
     @property
     def steps(self) -> int:
@@ -130,21 +141,25 @@ class Reigns:
         """Return the position of the current reign's next event, or None if the reign is over or there is no reign."""
         new = [entry for entry in pending if entry[1] > self._newest]
         if new:
-            self._take(new)
-        choice = self._choose(pending, self._reign) if self._reign is not None and self._chosen < STUCK else None
+            self._record_new_events(new)
+        choice = (
+            self._choose(pending, self._reign)
+            if self._reign is not None and self._chosen < MAX_EVENTS_PER_REIGN
+            else None
+        )
         self._chosen += choice is not None
         return choice
 
-    def _take(self, new: Sequence[Entry]) -> None:
+    def _record_new_events(self, new: Sequence[Entry]) -> None:
         """Record the events that the last handled event created, and count a step if the leader did something new."""
         before, self._newest = self._newest, max(entry[1] for entry in new)
         leader = f"p{self._reign.leader}" if self._reign is not None else None
         for entry in new:
-            event, way = self._events[entry[1]] = what(entry), way_of(entry)
+            event, way = self._events[entry[1]] = describe_pending(entry), route_of(entry)
             if way is not None and way[0] == leader != way[1]:
-                sort, to = sort_of(event), way[1]
+                sort, to = payload_type_of(event), way[1]
                 self._times[sort, to] += 1
-                step = sort, self._times[sort, to] if self._again else 1
+                step = sort, self._times[sort, to] if self._count_repeats else 1
                 if step not in self._steps:
                     self._steps.add(step)
                     self._step = range(before + 1, self._newest + 1)

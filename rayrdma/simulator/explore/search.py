@@ -8,27 +8,28 @@ from concurrent.futures import FIRST_COMPLETED, Future, wait
 from contextlib import suppress
 from dataclasses import dataclass
 
-from rayrdma.clusters.room import processors
+from rayrdma.clusters.capacity import processors
 from rayrdma.model.errors import NotGivingWay, UsageError
 from rayrdma.model.protocol import Protocol
-from rayrdma.simulator.determinism import Lines, expect_same
+from rayrdma.simulator.determinism import TraceLines, check_deterministic
 
-from .draw import KINDS, STRATEGIES, Shape, draw, shapes_of
+from .draw import EXPLORED_FAULT_KINDS, STRATEGIES, Shape, draw, shapes_of
 from .hunt import Finding, Tally, hunt
 from .shrink import end_early, shrink, size
-from .workers import Workers, cores
+from .workers import Workers, local_workers
 
-CHUNK_SECONDS = 0.5
+CHUNK_DURATION_S = 0.5
 """The time in seconds that a worker searches before it reports its results."""
-FOR_EVER = 2**62
-SMALLER, SMALLER_FINDINGS = 1_000, 3
+UNLIMITED = 2**62
+SHORTER_SEARCH_SCHEDULES, MAX_SHORTER_FINDINGS = 1_000, 3
 """Limits of the search for a shorter failure: the schedules to try for each system size, and how many of the shortest
 failures to keep for shrinking.
 """
-READABLE = 100
+MAX_READABLE_EVENTS = 100
 """The number of events up to which a failing run counts as readable.
 
-While the shortest known failure is longer, the search for a shorter one continues past `SMALLER` schedules.
+While the shortest known failure is longer, the search for a shorter one continues past `SHORTER_SEARCH_SCHEDULES`
+schedules.
 """
 
 Progress = Callable[[Tally, float], None]
@@ -40,7 +41,7 @@ class Budget:
     """The limit of a search: a time in seconds, or a number of schedules."""
 
     seconds: float = float("inf")
-    schedules: int = FOR_EVER
+    schedules: int = UNLIMITED
 
     @classmethod
     def parse(cls, text: str) -> Budget:
@@ -78,7 +79,7 @@ class Search:
 
     protocol: type[Protocol]
     strategy: str = "swarm"
-    kinds: Sequence[str] = KINDS
+    kinds: Sequence[str] = EXPLORED_FAULT_KINDS
     seed: int = 0
     jobs: int | None = None
     enough: int = 1
@@ -107,8 +108,8 @@ class Search:
         began = time.monotonic()
         seeds, end = range(self.seed, self.seed + budget.schedules), began + budget.seconds
         total = Tally()
-        first = self._first()
-        expect_same(self.protocol, self.seed, first, self._first())
+        first = self._first_seed_lines()
+        check_deterministic(self.protocol, self.seed, first, self._first_seed_lines())
         for tally in self._tallies(seeds, end, workers, first):
             total += tally
             progress(total, time.monotonic() - began)
@@ -116,24 +117,24 @@ class Search:
                 break
         return total
 
-    def _tallies(self, seeds: range, end: float, workers: Workers | None, first: Lines) -> Iterator[Tally]:
+    def _tallies(self, seeds: range, end: float, workers: Workers | None, first: TraceLines) -> Iterator[Tally]:
         jobs = self.jobs or processors()
         if workers is not None:
-            yield from self._together(seeds, end, workers, first)
+            yield from self._search_in_workers(seeds, end, workers, first)
         elif jobs == 1:
-            yield from self._alone(seeds, end)
+            yield from self._search_in_process(seeds, end)
         else:
-            with cores(jobs) as own:
-                yield from self._together(seeds, end, own, first)
+            with local_workers(jobs) as own:
+                yield from self._search_in_workers(seeds, end, own, first)
 
-    def _alone(self, seeds: range, end: float) -> Iterator[Tally]:
+    def _search_in_process(self, seeds: range, end: float) -> Iterator[Tally]:
         """Search in this process, and yield the tally of each chunk of seeds."""
         while seeds:
             tally = self._hunt(seeds, end)
             yield tally
             seeds = seeds[tally.schedules :]
 
-    def _together(self, seeds: range, end: float, workers: Workers, first: Lines) -> Iterator[Tally]:
+    def _search_in_workers(self, seeds: range, end: float, workers: Workers, first: TraceLines) -> Iterator[Tally]:
         """Split the seeds among the workers, and yield the tally of each chunk as it completes.
 
         The first seed is also run in a worker and compared with ``first``, this process's run of it. A worker iterates
@@ -144,9 +145,9 @@ class Search:
             seconds = max(0.0, end - time.monotonic())
             return workers.begin(_chunk, self.protocol, self.strategy, self.kinds, self.enough, part, seconds)
 
-        worker_run = workers.begin(_first_there, self.protocol, self.strategy, self.kinds, self.seed)
+        worker_run = workers.begin(_first_seed_lines_in_worker, self.protocol, self.strategy, self.kinds, self.seed)
         in_flight = {begin(part): part for job in range(workers.count) if (part := seeds[job :: workers.count])}
-        expect_same(self.protocol, self.seed, first, workers.result(worker_run))
+        check_deterministic(self.protocol, self.seed, first, workers.result(worker_run))
         while in_flight:
             done, _ = wait(in_flight, return_when=FIRST_COMPLETED)
             for future in done:
@@ -155,11 +156,11 @@ class Search:
                 if rest := part[tally.schedules :]:
                     in_flight[begin(rest)] = rest
 
-    def _first(self) -> Lines:
+    def _first_seed_lines(self) -> TraceLines:
         return draw(self.protocol, self.seed, self.strategy, self.kinds).run().lines()
 
     def _hunt(self, seeds: range, end: float) -> Tally:
-        deadline = min(end, time.monotonic() + CHUNK_SECONDS)
+        deadline = min(end, time.monotonic() + CHUNK_DURATION_S)
         return hunt(self.protocol, seeds, self.strategy, self.kinds, until=deadline, enough=self.enough)
 
     def smallest(self, finding: Finding, seconds: float) -> Finding:
@@ -176,22 +177,26 @@ class Search:
             found += self._shorter(found[0], shape, began + seconds / 2 * number / len(shapes))
         shrunk = [finding]
         # Each candidate gets half of the remaining time. Shorter ones go first, as they are likely to end up smallest.
-        for other in sorted(found, key=_extent):
+        for other in sorted(found, key=_reading_size):
             # The same bug may cause an endless loop in another run. Skip such a candidate.
             with suppress(NotGivingWay):
                 now = time.monotonic()
                 shrunk.append(shrink(other, now + (began + seconds - now) / 2))
-        return min(shrunk, key=_extent)
+        return min(shrunk, key=_reading_size)
 
     def _shorter(self, finding: Finding, shape: Shape, until: float) -> list[Finding]:
         """Return runs of this system size that violate the same check, each with fewer events than the one before."""
         shorter: list[Finding] = []
         seed, max_events = 0, finding.events
         with suppress(NotGivingWay):
-            while max_events >= 0 and (seed < SMALLER or max_events > READABLE) and time.monotonic() < until:
+            while (
+                max_events >= 0
+                and (seed < SHORTER_SEARCH_SCHEDULES or max_events > MAX_READABLE_EVENTS)
+                and time.monotonic() < until
+            ):
                 tally = hunt(
                     self.protocol,
-                    range(seed, seed + SMALLER),
+                    range(seed, seed + SHORTER_SEARCH_SCHEDULES),
                     self.strategy,
                     self.kinds,
                     shape,
@@ -203,17 +208,17 @@ class Search:
                 for other in filter(None, tally.findings.values()):
                     shorter.append(end_early(other))
                     max_events = shorter[-1].events - 1
-        return shorter[-SMALLER_FINDINGS:]
+        return shorter[-MAX_SHORTER_FINDINGS:]
 
 
 def check_kinds(kinds: Sequence[str]) -> None:
     """Raise UsageError if any of ``kinds`` is not a known kind of fault."""
     for kind in kinds:
-        if kind.partition(":")[0] not in KINDS:
-            raise UsageError(f"unknown kind of fault {kind!r}; choose from {', '.join(KINDS)}")
+        if kind.partition(":")[0] not in EXPLORED_FAULT_KINDS:
+            raise UsageError(f"unknown kind of fault {kind!r}; choose from {', '.join(EXPLORED_FAULT_KINDS)}")
 
 
-def _extent(finding: Finding) -> tuple[int, ...]:
+def _reading_size(finding: Finding) -> tuple[int, ...]:
     """Return a sort key for how much of a finding there is to read, with the most significant measure first."""
     scenario = finding.case.scenario
     return (finding.events, scenario.n, scenario.memories, *size(finding))
@@ -227,6 +232,6 @@ def _chunk(
     return search._hunt(seeds, time.monotonic() + seconds)
 
 
-def _first_there(protocol: type[Protocol], strategy: str, kinds: Sequence[str], seed: int) -> Lines:
+def _first_seed_lines_in_worker(protocol: type[Protocol], strategy: str, kinds: Sequence[str], seed: int) -> TraceLines:
     """Run one seed and return its trace lines, for the determinism check. Runs in a worker process."""
-    return Search(protocol, strategy, kinds, seed)._first()
+    return Search(protocol, strategy, kinds, seed)._first_seed_lines()

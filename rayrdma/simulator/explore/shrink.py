@@ -11,14 +11,14 @@ from contextlib import suppress
 from dataclasses import replace
 from operator import itemgetter
 
-from rayrdma.simulator.stepper import Chooser, Entry, Follow
+from rayrdma.simulator.stepper import Chooser, Entry, ReplayChoices
 from rayrdma.simulator.watchdog import Watchdog
 
 from .case import Case
 from .hunt import Finding
-from .pending import NOBODY, sort_of, what
+from .pending import NO_PROCESS, describe_pending, payload_type_of
 
-FEW = 8
+TRY_ALL_CHOICES_BELOW = 8
 """When a choice below this value is lowered, all smaller values are tried. For any other choice, only three are."""
 
 
@@ -29,16 +29,16 @@ def shrink(finding: Finding, until: float = math.inf) -> Finding:
     """
     shrinker = _Shrinker(finding, until)
     before = None
-    with suppress(_Over), Watchdog():  # one watchdog for all runs is cheaper than one for each
+    with suppress(_DeadlinePassed), Watchdog():  # one watchdog for all runs is cheaper than one for each
         while before != shrinker.best:
             before = shrinker.best
             shrinker.drop_faults()
-            shrinker.hear_less_of_omega()
+            shrinker.drop_leader_changes()
             shrinker.end_earlier()
-            shrinker.leave_out_events()
+            shrinker.drop_events()
             # This pass is the most expensive, so run it only when the others make no more progress.
             if before == shrinker.best:
-                shrinker.choose_less()
+                shrinker.lower_choices()
     return shrinker.best
 
 
@@ -61,7 +61,7 @@ def size(finding: Finding) -> tuple[int, ...]:
     )
 
 
-class _Names:
+class _EventNames:
     """Names for events that stay valid in a slightly different run, unlike sequence numbers.
 
     An event's name is what the event does, plus the number of earlier events that did the same.
@@ -81,19 +81,19 @@ class _Names:
         newest = self._newest
         for entry in sorted([entry for entry in pending if entry[1] > newest], key=itemgetter(1)):
             self._newest = entry[1]
-            kind, process, other, about = event = what(entry)
-            like = kind, process, other, str(about) if process == NOBODY else sort_of(event)
+            kind, process, other, about = event = describe_pending(entry)
+            like = kind, process, other, str(about) if process == NO_PROCESS else payload_type_of(event)
             name = self.by_number[entry[1]] = like, self._count[like]
             self.events[name] = entry
             self._count[like] += 1
 
 
-class Wanted:
-    """A chooser that picks the events with the given `_Names` names in order, and skips any that is not pending."""
+class NamedEventChooser:
+    """A chooser that picks the events with the given `_EventNames` names in order, and skips any that is not pending."""
 
     def __init__(self, names: Sequence[object]) -> None:
         self._wanted = iter(names)
-        self._names = _Names()
+        self._names = _EventNames()
 
     def __call__(self, pending: Sequence[Entry]) -> int:
         self._names.see(pending)
@@ -106,7 +106,7 @@ class Wanted:
         return 0
 
 
-class _Over(Exception):
+class _DeadlinePassed(Exception):
     """Raised to stop shrinking when the deadline has passed."""
 
 
@@ -116,26 +116,26 @@ class _Shrinker:
     def __init__(self, finding: Finding, until: float) -> None:
         self.best = finding
         self._until = until
-        self._wrong = finding.wrong[0].check
+        self._check_name = finding.wrong[0].check
 
-    def _take(self, case: Case, choose: Chooser) -> bool:
+    def _try_candidate(self, case: Case, choose: Chooser) -> bool:
         """Run a candidate. If it violates the same check and is smaller, make it the best finding and return True.
 
         Raises:
             _Over: the deadline has passed.
         """
         if time.monotonic() > self._until:
-            raise _Over
+            raise _DeadlinePassed
         course = case.run(choose)
         found = Finding.of(case, course)
-        if all(self._wrong != violation.check for violation in course.wrong) or size(found) >= size(self.best):
+        if all(self._check_name != violation.check for violation in course.wrong) or size(found) >= size(self.best):
             return False
         self.best = found
         return True
 
     def _names(self) -> list[object]:
         """Replay the best run, and return the names of its events in order."""
-        names, follow = _Names(), Follow(self.best.choices)
+        names, follow = _EventNames(), ReplayChoices(self.best.choices)
 
         def choose(pending: Sequence[Entry]) -> int:
             names.see(pending)
@@ -149,26 +149,28 @@ class _Shrinker:
         for fault in self.best.case.scenario.faults:
             scenario = self.best.case.scenario
             fewer = tuple(kept for kept in scenario.faults if kept is not fault)
-            self._take(replace(self.best.case, scenario=replace(scenario, faults=fewer)), Wanted(names))
+            self._try_candidate(
+                replace(self.best.case, scenario=replace(scenario, faults=fewer)), NamedEventChooser(names)
+            )
 
-    def hear_less_of_omega(self) -> None:
+    def drop_leader_changes(self) -> None:
         """Try removing each change of Omega's output, keeping the order of the other events."""
         names = self._names()
         for output in self.best.case.leaderships:
             less = tuple(kept for kept in self.best.case.leaderships if kept is not output)
-            self._take(replace(self.best.case, leaderships=less), Wanted(names))
+            self._try_candidate(replace(self.best.case, leaderships=less), NamedEventChooser(names))
 
     def end_earlier(self) -> None:
         """Truncate the run right after its violation, by binary search on the event limit."""
         low, high = 0, self.best.events
         while low < high:
             middle = (low + high) // 2
-            if self._take(replace(self.best.case, events=middle), Follow(self.best.choices)):
+            if self._try_candidate(replace(self.best.case, events=middle), ReplayChoices(self.best.choices)):
                 high = self.best.events
             else:
                 low = middle + 1
 
-    def leave_out_events(self) -> None:
+    def drop_events(self) -> None:
         """Try removing ever smaller blocks of events. A removed event stays pending or is never created."""
         names = self._names()
         length = len(names)
@@ -176,13 +178,13 @@ class _Shrinker:
             start = 0
             while start < len(names):
                 fewer = [*names[:start], *names[start + length :]]
-                if self._take(replace(self.best.case, events=len(fewer)), Wanted(fewer)):
+                if self._try_candidate(replace(self.best.case, events=len(fewer)), NamedEventChooser(fewer)):
                     names = fewer
                 else:
                     start += length
             length //= 2
 
-    def choose_less(self) -> None:
+    def lower_choices(self) -> None:
         """Try removing or zeroing ever smaller blocks of choices. Then try lowering each choice."""
         length = max(1, len(self.best.choices))
         while length:
@@ -192,14 +194,16 @@ class _Shrinker:
                 left_out = (*choices[:start], *choices[end:])
                 zeros = (*choices[:start], *(0 for _ in choices[start:end]), *choices[end:])
                 if not (
-                    self._take(self.best.case, Follow(left_out))
-                    or (any(choices[start:end]) and self._take(self.best.case, Follow(zeros)))
+                    self._try_candidate(self.best.case, ReplayChoices(left_out))
+                    or (any(choices[start:end]) and self._try_candidate(self.best.case, ReplayChoices(zeros)))
                 ):
                     start += length
             length //= 2
         for position in range(len(self.best.choices)):
             choice = self.best.choices[position] if position < len(self.best.choices) else 0
-            for lower in range(choice) if choice < FEW else (0, choice // 2, choice - 1):
+            for lower in range(choice) if choice < TRY_ALL_CHOICES_BELOW else (0, choice // 2, choice - 1):
                 choices = self.best.choices
-                if self._take(self.best.case, Follow((*choices[:position], lower, *choices[position + 1 :]))):
+                if self._try_candidate(
+                    self.best.case, ReplayChoices((*choices[:position], lower, *choices[position + 1 :]))
+                ):
                     break

@@ -17,16 +17,16 @@ from rayrdma.inputs.scenario import Scenario
 from rayrdma.simulator.schedule import OmegaOutput
 from rayrdma.simulator.stepper import Entry
 
-from .case import Case, Course
-from .pending import DELIVERY, EFFECT, NOBODY, what
+from .case import Case, CaseResult
+from .pending import DELIVERY, EFFECT, NO_PROCESS, describe_pending
 
-SECOND = 1
-LATE = 10**6
+SECOND_LEADER = 1
+OMEGA_STABILISATION_DELAYS = 10**6
 """The time at which Omega becomes accurate, chosen to be after the end of every run."""
 
 
 @dataclass(frozen=True)
-class Held:
+class HoldBackRun:
     """One schedule of the adversary, and its result.
 
     Attributes:
@@ -37,7 +37,7 @@ class Held:
     steps: int
     landed: frozenset[int]
     case: Case
-    course: Course
+    course: CaseResult
 
 
 class HoldBack:
@@ -45,12 +45,12 @@ class HoldBack:
 
     Attributes:
         taken: the number of steps that process 0 took alone.
-        under_way: the memories at which process 0 had an operation in flight when it was suspended.
+        in_flight: the memories at which process 0 had an operation in flight when it was suspended.
     """
 
     def __init__(self, steps: int, landed: frozenset[int]) -> None:
         self.taken = 0
-        self.under_way: frozenset[int] = frozenset()
+        self.in_flight: frozenset[int] = frozenset()
         self._steps = steps
         self._landed = set(landed)
         self._held = False
@@ -61,9 +61,9 @@ class HoldBack:
             if self.taken < self._steps and own:
                 self.taken += 1
                 return own[0]
-            events = {position: what(pending[position]) for position in own}
+            events = {position: describe_pending(pending[position]) for position in own}
             effects = {memory: position for position, (kind, _, memory, _) in events.items() if kind == EFFECT}
-            self.under_way |= frozenset(effects)
+            self.in_flight |= frozenset(effects)
             for memory in self._landed & effects.keys():
                 self._landed.discard(memory)
                 return effects[memory]
@@ -74,25 +74,25 @@ class HoldBack:
         return next(others, next((position for position in own if _parties(pending[position]) == {0}), 0))
 
 
-def hold_back(scenario: Scenario) -> Iterator[Held]:
+def hold_back(scenario: Scenario) -> Iterator[HoldBackRun]:
     """Run every schedule of the adversary, and yield each with its result."""
-    leads = tuple(OmegaOutput(1, process, SECOND) for process in range(1, scenario.n))
-    case = Case(scenario, leads, LATE)
+    leads = tuple(OmegaOutput(1, process, SECOND_LEADER) for process in range(1, scenario.n))
+    case = Case(scenario, leads, OMEGA_STABILISATION_DELAYS)
     steps = 0
     while True:
         alone = HoldBack(steps, frozenset())
-        yield Held(steps, frozenset(), case, case.run(alone))
+        yield HoldBackRun(steps, frozenset(), case, case.run(alone))
         if alone.taken < steps:
             return
         sets = chain.from_iterable(
-            combinations(sorted(alone.under_way), size + 1) for size in range(len(alone.under_way))
+            combinations(sorted(alone.in_flight), size + 1) for size in range(len(alone.in_flight))
         )
         for landed in map(frozenset, sets):
-            yield Held(steps, landed, case, case.run(HoldBack(steps, landed)))
+            yield HoldBackRun(steps, landed, case, case.run(HoldBack(steps, landed)))
         steps += 1
 
 
 def _parties(entry: Entry) -> set[int]:
     """Return the processes that an event involves: both ends of a message, or else the event's own process, if any."""
-    kind, process, sender, _ = what(entry)
-    return {process, sender} if kind == DELIVERY else {process} - {NOBODY}
+    kind, process, sender, _ = describe_pending(entry)
+    return {process, sender} if kind == DELIVERY else {process} - {NO_PROCESS}

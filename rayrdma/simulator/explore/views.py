@@ -1,8 +1,8 @@
 """A search strategy for view-change bugs: each view is cut off when only a few processes know how far it got.
 
 In a protocol with rotating leaders, a new view needs a quorum whose timers fire together, followed by several phases in
-which no timer fires. Random schedules rarely produce that twice, and in the `Reigns` strategy only the leader's timers
-fire.
+which no timer fires. Random schedules rarely produce that twice, and in the `ReignChooser` strategy only the leader's
+timers fire.
 
 So this strategy fires timers in their normal order and delivers messages phase by phase, in each view either within one
 quorum or among all processes. A view is cut off when a process decides, when it notes a lock, or after a random number
@@ -26,28 +26,28 @@ from rayrdma.model.protocol import Protocol
 from rayrdma.model.trace import Decided, Delivered, Noted, Sent
 from rayrdma.simulator.stepper import Entry
 
-from .case import Case, Watching
-from .pending import DELIVERY, RESTART, TIMER, due, what
+from .case import Case, TraceAwareChooser
+from .pending import DELIVERY, RESTART, TIMER, describe_pending, due
 
 LOCK = "lock"
 """The key of the note that a process records when it adopts a value that it must report in later views."""
-MOST = 8
+MAX_VIEWS = 8
 """The maximum number of views in one run."""
-WHOLE, WHOLE_AFTER = 0.2, 0.8
+FULL_VIEW_PROBABILITY, FULL_VIEW_AFTER_DECISION_PROBABILITY = 0.2, 0.8
 """The probability that a view continues until a process decides: before any decision, and after the first."""
-AT_LOCK = 0.7
+CUT_AT_LOCK_PROBABILITY = 0.7
 """The probability that a view that is cut off early ends at a lock, if the protocol notes locks."""
-EVERYBODY = 0.4
+ALL_CONNECTED_PROBABILITY = 0.4
 """The probability that all processes can communicate in a view, and not only one quorum."""
-HIDDEN = 0.85
+HEARD_LAST_PROBABILITY = 0.85
 """The probability that the process that took the last step is heard last. It applies to decided processes too."""
-IN_TURN = 0.7
+SORTED_DELIVERY_PROBABILITY = 0.7
 """The probability that a view delivers each phase's messages sorted by receiver and sender, and not at random."""
-LATE = (0.0, 0.2, 0.4)
+LATE_DELIVERY_PROBABILITIES = (0.0, 0.2, 0.4)
 """The values from which each run draws its probability that a view delivers the messages held back earlier."""
-STUCK = 40
+MAX_PHASES_PER_VIEW = 40
 """The number of phases and timeouts after which a view ends regardless."""
-COMMON_EVENTS = 1_000
+MAX_COMMON_CASE_EVENTS = 1_000
 """The maximum number of events in the fault-free run that `common_case` profiles."""
 
 
@@ -73,10 +73,10 @@ def common_case(protocol: type[Protocol], n: int) -> CommonCase:
     kinds: set[str] = set()
 
     def choose(pending: Sequence[Entry]) -> int:
-        kinds.update(what(entry)[0] for entry in pending)
+        kinds.update(describe_pending(entry)[0] for entry in pending)
         return 0
 
-    observation = Case(Scenario(protocol, inputs, 0), events=COMMON_EVENTS).run(choose).observation
+    observation = Case(Scenario(protocol, inputs, 0), events=MAX_COMMON_CASE_EVENTS).run(choose).observation
     trace = observation.trace if observation is not None else None
     steps, locks, before = 0, False, None
     for event in trace or ():
@@ -90,7 +90,7 @@ def common_case(protocol: type[Protocol], n: int) -> CommonCase:
     return CommonCase(steps, locks, TIMER in kinds)
 
 
-class Views(Watching):
+class ViewChooser(TraceAwareChooser):
     """A chooser that picks the events of each view in turn. After two decisions, it picks the event due first.
 
     Args:
@@ -112,9 +112,11 @@ class Views(Watching):
 
     def _views(self) -> Iterator[Entry]:
         """Yield the events of all views. A restart that is planned for time k happens after the k-th view."""
-        late = self._rng.choice(LATE)
-        for number in range(MOST):
-            yield from [entry for entry in self._pending if due(entry) == number and what(entry)[0] == RESTART]
+        late = self._rng.choice(LATE_DELIVERY_PROBABILITIES)
+        for number in range(MAX_VIEWS):
+            yield from [
+                entry for entry in self._pending if due(entry) == number and describe_pending(entry)[0] == RESTART
+            ]
             held = max(entry[1] for entry in self._pending) if number and self._rng.random() >= late else 0
             yield from self._cut_off(self._phases(self._side(), held))
             if len(self._decided) > 1:
@@ -125,23 +127,23 @@ class Views(Watching):
         rng = self._rng
         order = rng.sample(range(self._n), self._n)
         for knowing in ([self._last], self._decided):
-            if rng.random() < HIDDEN:
+            if rng.random() < HEARD_LAST_PROBABILITY:
                 order.sort(key=knowing.__contains__)
-        return order if rng.random() < EVERYBODY else order[: self._quorum]
+        return order if rng.random() < ALL_CONNECTED_PROBABILITY else order[: self._quorum]
 
     def _cut_off(self, events: Iterator[Entry]) -> Iterator[Entry]:
         """Yield a view's events until a process decides, or until a randomly drawn number of locks or steps."""
         rng = self._rng
         steps = locks = -1  # countdowns to the cut-off; -1 never reaches 0, so it means no limit
-        if rng.random() >= (WHOLE_AFTER if self._decided else WHOLE):
-            if self._common.locks and rng.random() < AT_LOCK:
+        if rng.random() >= (FULL_VIEW_AFTER_DECISION_PROBABILITY if self._decided else FULL_VIEW_PROBABILITY):
+            if self._common.locks and rng.random() < CUT_AT_LOCK_PROBABILITY:
                 locks = rng.choice((1, rng.randint(1, self._quorum)))
             else:
                 steps = rng.randint(1, max(1, self._common.steps))
         for entry in events:
             seen = len(self.trace)
             yield entry
-            kind, process, _, _ = what(entry)
+            kind, process, _, _ = describe_pending(entry)
             new = self.trace[seen:]
             decided = any(type(event) is Decided for event in new)
             steps -= kind == DELIVERY and any(type(event) is Sent for event in new)
@@ -159,13 +161,13 @@ class Views(Watching):
             held: messages with sequence numbers up to this one are held back until no timer is left.
         """
         rng = self._rng
-        in_turn = rng.random() < IN_TURN
+        in_turn = rng.random() < SORTED_DELIVERY_PROBABILITY
         rank = {process: index * in_turn for index, process in enumerate(side)}
-        for _ in range(STUCK):
+        for _ in range(MAX_PHASES_PER_VIEW):
             phase: list[tuple[int, int, float, Entry]] = []
             timer = None
             for entry in self._pending:
-                kind, receiver, sender, _ = what(entry)
+                kind, receiver, sender, _ = describe_pending(entry)
                 if kind == DELIVERY and entry[1] > held and receiver in rank and sender in rank:
                     phase.append((rank[receiver], rank[sender], rng.random(), entry))
                 elif kind == TIMER and timer is None:

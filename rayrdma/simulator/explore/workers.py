@@ -13,7 +13,7 @@ from contextlib import contextmanager
 from multiprocessing import get_context, parent_process
 from typing import Any
 
-from rayrdma.inputs.reference import refer, resolve
+from rayrdma.inputs.reference import reference_to, resolve
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.protocol import Protocol
 
@@ -32,7 +32,7 @@ class Workers(typing.Protocol):
         """Wait for a submitted call and return its result, in which the protocol is the caller's own class object."""
 
 
-class Cores:
+class LocalWorkers:
     """Workers that are processes on this host."""
 
     def __init__(self, pool: ProcessPoolExecutor, count: int) -> None:
@@ -40,21 +40,21 @@ class Cores:
         self._pool = pool
 
     def begin(self, call: Callable[..., Any], protocol: type[Protocol], *arguments: Any) -> Future[Any]:
-        return self._pool.submit(_call, call, refer(protocol), arguments)
+        return self._pool.submit(_call, call, reference_to(protocol), arguments)
 
     def result(self, begun: Future[Any]) -> Any:
         return begun.result()
 
 
 @contextmanager
-def processes(count: int | None = None) -> Iterator[ProcessPoolExecutor]:
+def local_process_pool(count: int | None = None) -> Iterator[ProcessPoolExecutor]:
     """Provide a pool of ``count`` local processes (default: one per core), and shut it down on exit.
 
     Raises:
         EnvironmentProblem: a worker process died.
     """
     context = get_context("forkserver")  # Unlike fork, this starts workers safely even if this process has threads.
-    with ProcessPoolExecutor(count, context, live_no_longer_than_parent) as pool:
+    with ProcessPoolExecutor(count, context, exit_with_parent) as pool:
         try:
             yield pool
         except BrokenProcessPool as error:
@@ -65,10 +65,10 @@ def processes(count: int | None = None) -> Iterator[ProcessPoolExecutor]:
 
 
 @contextmanager
-def cores(count: int) -> Iterator[Cores]:
+def local_workers(count: int) -> Iterator[LocalWorkers]:
     """Provide ``count`` workers on this host, and shut them down on exit."""
-    with processes(count) as pool:
-        yield Cores(pool, count)
+    with local_process_pool(count) as pool:
+        yield LocalWorkers(pool, count)
 
 
 def _call(call: Callable[..., T], reference: str, arguments: tuple[Any, ...]) -> T:
@@ -76,7 +76,7 @@ def _call(call: Callable[..., T], reference: str, arguments: tuple[Any, ...]) ->
     return call(resolve(reference), *arguments)
 
 
-def live_no_longer_than_parent() -> None:
+def exit_with_parent() -> None:
     """Make this worker ignore Ctrl-C, which its parent handles, and exit when the parent exits for any reason."""
     signal.signal(signal.SIGINT, signal.SIG_IGN)
     parent = parent_process()

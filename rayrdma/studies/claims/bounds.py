@@ -44,8 +44,8 @@ from rayrdma.simulator.engine import simulate
 from rayrdma.simulator.schedule import Schedule
 
 AT, PAST = "at", "past"
-LONG = 5
-LATEST_CRASH = 60
+SLOW_RUN_STRIDE = 5
+LATEST_CRASH_DELAYS = 60
 """Timed crashes happen within this many delays, because most adversarial runs have decided by then."""
 
 
@@ -180,7 +180,7 @@ class Bound:
                 return 0.0
             if rng.random() < by_count:  # crash between two operations of one step, which a timed crash cannot do
                 return After(operation, rng.randrange(1, 9))
-            return float(rng.randrange(LATEST_CRASH))
+            return float(rng.randrange(LATEST_CRASH_DELAYS))
 
         failing = rng.sample(range(self.processes), self.crashed_processes + self.byzantine)
         processes, byzantine_ids = sorted(failing[: self.crashed_processes]), sorted(failing[self.crashed_processes :])
@@ -246,13 +246,13 @@ def _byzantine_disks() -> Iterator[Bound]:
 def _byzantine_memories() -> Iterator[Bound]:
     attacks = attacks_on(FastAndRobust)
     for f in (1, 2):
-        one_in = 1 if f == 1 else LONG
+        one_in = 1 if f == 1 else SLOW_RUN_STRIDE
         yield Bound(FastAndRobust, AT, 2 * f + 1, 3, 0, 1, DECIDED, byzantine=f, behaviours=attacks, one_in=one_in)
     for f in (2, 3):
         yield Bound(FastAndRobustPastItsBound, PAST, 2 * f, 3, 0, 0, BLOCKED, byzantine=f, behaviours=(Silent,))
     yield Bound(
         ForcedBackup, PAST, 4, 3, 0, 0, VIOLATED, "jitter",
-        byzantine=2, behaviours=(TwoWorlds,), lawless=(0, 1), asleep=(Pause(3, 0, 1000),), one_in=LONG,
+        byzantine=2, behaviours=(TwoWorlds,), lawless=(0, 1), asleep=(Pause(3, 0, 1000),), one_in=SLOW_RUN_STRIDE,
     )  # fmt: skip
 
 
@@ -332,7 +332,7 @@ def measure(bound: Bound, seeds: Sequence[int], progress: Callable[[], None] = l
         struck = sum(isinstance(event, Crashed) for event in observation.trace or ())
         all_crashed += struck == bound.crashed_processes + bound.crashed_memories
         if first_failure is None and verdict != DECIDED and (disagreed or bound.expected != VIOLATED):
-            why = tell_quorums(observation) if disagreed else reason
+            why = explain_disagreement(observation) if disagreed else reason
             first_failure = seed, why, [str(fault) for fault in scenario.faults]
         progress()
     seed, why, faults = first_failure or (seeds[0], "", [])
@@ -357,7 +357,7 @@ def measure(bound: Bound, seeds: Sequence[int], progress: Callable[[], None] = l
     )
 
 
-def tell_quorums(observation: Observation) -> str:
+def explain_disagreement(observation: Observation) -> str:
     """Explain a disagreement by naming the two Paxos quorums that failed to intersect.
 
     If the trace contains no such pair, list the conflicting decisions instead.

@@ -5,7 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
-from rayrdma.results.html import element, safe
+from rayrdma.results.html import element, escape_text
 from rayrdma.results.quantities import seconds
 
 from .live import Kill, Latency
@@ -27,7 +27,7 @@ def draw_latencies(latencies: Sequence[Latency], kills: Sequence[Kill]) -> str:
         return round(LEFT + (math.log10(value) - low) / max(1, high - low) * (WIDTH - LEFT - RIGHT), 1)
 
     def words(text: str, x: float, y: float, kind: str = "quiet") -> str:
-        return element("text", kind, safe(text), x=x, y=y, text_anchor="middle" if kind == "quiet" else "start")
+        return element("text", kind, escape_text(text), x=x, y=y, text_anchor="middle" if kind == "quiet" else "start")
 
     parts = []
     for power in range(low, high + 1):

@@ -9,12 +9,12 @@ import msgspec
 
 from rayrdma.experiment import Experiment
 from rayrdma.faults.plan import Crash, Fault
-from rayrdma.model.operations import NAMES
+from rayrdma.model.operations import OPERATION_NAMES
 from rayrdma.model.trace import Decided, Event, Issued, Sent
 from rayrdma.protocols import PROTOCOLS
 from rayrdma.simulator.engine import simulate
 
-CLAIMED = {
+CLAIMED_DELAYS = {
     "paxos": (2, 4),
     "paxos-two-phase": (4, 4),
     "fast-paxos": (2, 4),
@@ -63,8 +63,8 @@ class DelaysMeasured(msgspec.Struct, frozen=True):
 
 
 def measure_delays() -> Iterator[DelaysMeasured]:
-    """Yield the measured delays of every protocol in `CLAIMED`."""
-    for protocol, (claimed, claimed_take_over) in CLAIMED.items():
+    """Yield the measured delays of every protocol in `CLAIMED_DELAYS`."""
+    for protocol, (claimed, claimed_take_over) in CLAIMED_DELAYS.items():
         common_case, operations = _first_decision(protocol)
         take_over, _ = _first_decision(protocol, Crash(process=0))
         holds = (common_case, take_over) == (claimed, claimed_take_over)
@@ -85,7 +85,7 @@ def _first_decision(protocol: str, *faults: Fault) -> tuple[int | None, dict[str
 
 def _operations_of(process: int, trace: list[Event]) -> dict[str, int]:
     issued = Counter(
-        NAMES[event.operation] if isinstance(event, Issued) else "message"
+        OPERATION_NAMES[event.operation] if isinstance(event, Issued) else "message"
         for event in trace
         if isinstance(event, Issued | Sent) and event.process == process
     )

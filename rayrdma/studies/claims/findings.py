@@ -26,12 +26,12 @@ def crash(found: Measurements, system: System) -> Iterator[Finding]:
     """Yield the findings on process crashes: simulated at and past the bound, and with a leader killed on Ray."""
     messages = system is MESSAGE_PASSING
     at, past = _sides(found, system.protocol)
-    yield from _ended(f"at the bound, n = {'2f' if messages else 'f'}+1", at)
+    yield from _verdict_finding(f"at the bound, n = {'2f' if messages else 'f'}+1", at)
     if at:
         crashed = [bound for bound in reversed(past) if bound.crashed_processes]
-        yield from _ended(f"one past it, n = {'2f' if messages else 'f'}", crashed)
+        yield from _verdict_finding(f"one past it, n = {'2f' if messages else 'f'}", crashed)
         if messages:
-            yield from _disagreed("with quorums of n-f", found, ForcedPaxos)
+            yield from _disagreement_finding("with quorums of n-f", found, ForcedPaxos)
         yield from _kills(found, system)
 
 
@@ -41,7 +41,7 @@ def _sides(found: Measurements, protocol: str) -> tuple[list[BoundMeasured], lis
     return [bound for bound in measured if bound.side == AT], [bound for bound in measured if bound.side == PAST]
 
 
-def _ended(what: str, bounds: Sequence[BoundMeasured]) -> Iterator[Finding]:
+def _verdict_finding(what: str, bounds: Sequence[BoundMeasured]) -> Iterator[Finding]:
     """Yield one finding that counts the schedules that decided or, past a bound, that blocked and why."""
     if bounds:
         past = bounds[0].side == PAST
@@ -51,7 +51,9 @@ def _ended(what: str, bounds: Sequence[BoundMeasured]) -> Iterator[Finding]:
         yield Finding(what, text, all(bound.holds for bound in bounds))
 
 
-def _disagreed(what: str, found: Measurements, forced: type[Protocol], why: bool = False) -> Iterator[Finding]:
+def _disagreement_finding(
+    what: str, found: Measurements, forced: type[Protocol], why: bool = False
+) -> Iterator[Finding]:
     """Yield one finding that counts the disagreements of ``forced``, a deliberately unsafe protocol variant."""
     if bounds := [bound for bound in found.bounds if bound.protocol == forced.name]:
         disagreements, of = sum(bound.disagreements for bound in bounds), sum(bound.schedules for bound in bounds)
@@ -62,12 +64,12 @@ def _disagreed(what: str, found: Measurements, forced: type[Protocol], why: bool
 def _kills(found: Measurements, system: System) -> Iterator[Finding]:
     for kill in found.kills:
         if kill.protocol == system.protocol:
-            yield Finding("leader killed with -9 on Ray", tell_kill(kill), kill.holds)
+            yield Finding("leader killed with -9 on Ray", format_kill(kill), kill.holds)
 
 
 def without_permissions(found: Measurements) -> Iterator[Finding]:
     """Return the finding for the plain disk model, where one Byzantine process can overwrite every block."""
-    return _disagreed("one process that overwrites blocks", found, DisksAlone, why=True)
+    return _disagreement_finding("one process that overwrites blocks", found, DisksAlone, why=True)
 
 
 def byzantine(
@@ -83,9 +85,9 @@ def byzantine(
     ``protocol`` must decide under every attack at the bound. Past the bound, ``past_its_bound`` must block, and
     ``forced``, which has undersized quorums, must decide two different values.
     """
-    yield from _ended(f"{protocol.name} at the bound, {bound}+1", _sides(found, protocol.name)[0])
-    yield from _ended(f"one past it, {bound}", _sides(found, past_its_bound.name)[1])
-    yield from _disagreed(with_quorums, found, forced, why=True)
+    yield from _verdict_finding(f"{protocol.name} at the bound, {bound}+1", _sides(found, protocol.name)[0])
+    yield from _verdict_finding(f"one past it, {bound}", _sides(found, past_its_bound.name)[1])
+    yield from _disagreement_finding(with_quorums, found, forced, why=True)
 
 
 def crash_on_graphs(found: Measurements) -> Iterator[Finding]:
@@ -100,10 +102,12 @@ def crash_on_graphs(found: Measurements) -> Iterator[Finding]:
         for bound in at:
             x = bound.processes - 1 - bound.crashed_processes
             lost = f"{bound.crashed_processes} of {bound.processes} crashed, x = {x}"
-            yield from _ended(f"{bound.topology}{what}: {lost}", [bound])
-            yield from _ended("one more", [one_more for one_more in past if one_more.topology == bound.topology])
+            yield from _verdict_finding(f"{bound.topology}{what}: {lost}", [bound])
+            yield from _verdict_finding(
+                "one more", [one_more for one_more in past if one_more.topology == bound.topology]
+            )
     for graph in {bound.topology for bound in found.bounds if bound.protocol == ForcedHybridBenOr.name}:
-        yield from _disagreed(f"{graph}, partitioned, with quorums of half", found, ForcedHybridBenOr)
+        yield from _disagreement_finding(f"{graph}, partitioned, with quorums of half", found, ForcedHybridBenOr)
     if any(bound.topology for bound in found.bounds):
         yield from _kills(found, RDMA_SCALE)
 
@@ -138,11 +142,11 @@ def scalability(found: Measurements, system: System) -> Iterator[Finding]:
 def memories(found: Measurements, system: System) -> Iterator[Finding]:
     """Yield the findings on memory crashes, at and past the bound."""
     at, past = _sides(found, system.protocol)
-    yield from _ended("at the bound, f of 2f+1", at)
-    yield from _ended("one past it, f+1 of 2f+1", [bound for bound in past if bound.crashed_memories])
+    yield from _verdict_finding("at the bound, f of 2f+1", at)
+    yield from _verdict_finding("one past it, f+1 of 2f+1", [bound for bound in past if bound.crashed_memories])
 
 
-def together(found: Measurements) -> Iterator[Finding]:
+def combined_crashes(found: Measurements) -> Iterator[Finding]:
     """Yield the findings on combined process and memory crashes in Aligned Paxos.
 
     If Protected Memory Paxos was run with the same crashes, its result follows for comparison.
@@ -153,15 +157,17 @@ def together(found: Measurements) -> Iterator[Finding]:
             shapes.setdefault((bound.processes, bound.memories, bound.side), []).append(bound)
     for (n, m, _), bounds in shapes.items():
         crashed = bounds[0].crashed_processes + bounds[0].crashed_memories
-        yield from _ended(f"Aligned Paxos, n = {n}, m = {m}, {crashed} of {n + m} crashed", bounds)
-        same = [other for other in found.bounds if other.protocol == RDMA_FULL.protocol and _places(other, bounds)]
+        yield from _verdict_finding(f"Aligned Paxos, n = {n}, m = {m}, {crashed} of {n + m} crashed", bounds)
+        same = [
+            other for other in found.bounds if other.protocol == RDMA_FULL.protocol and _same_failures(other, bounds)
+        ]
         if same:
             lost = ((same[0].crashed_processes, "processes"), (same[0].crashed_memories, "memories"))
             gone = " and ".join(f"{count} {what}" for count, what in lost if count)
-            yield from _ended(f"Protected Memory Paxos instead, without {gone}", same)
+            yield from _verdict_finding(f"Protected Memory Paxos instead, without {gone}", same)
 
 
-def _places(other: BoundMeasured, bounds: list[BoundMeasured]) -> bool:
+def _same_failures(other: BoundMeasured, bounds: list[BoundMeasured]) -> bool:
     """Return True if ``other`` has the same system size and crash counts as one of ``bounds``."""
     shape = (other.processes, other.memories, other.crashed_processes, other.crashed_memories)
     return shape in [(b.processes, b.memories, b.crashed_processes, b.crashed_memories) for b in bounds]
@@ -184,7 +190,7 @@ def best_case(found: Measurements, system: System) -> Iterator[Finding]:
             yield Finding(what, _trips(measured.take_over), measured.take_over == measured.claimed_take_over)
     for latency in found.latencies:
         if latency.protocol == system.protocol:
-            yield Finding("on Ray", tell_latency(latency), latency.holds)
+            yield Finding("on Ray", format_latency(latency), latency.holds)
 
 
 def _trips(delays: int | None) -> str:
@@ -197,7 +203,7 @@ def explain(bound: BoundMeasured) -> str:
     return lacking[0] if lacking else bound.why
 
 
-def tell_latency(latency: Latency) -> str:
+def format_latency(latency: Latency) -> str:
     """Summarise one protocol's latency on Ray in one line."""
     if latency.p50 is None or latency.p99 is None:
         return f"{latency.verdict}: {latency.reason}"
@@ -205,7 +211,7 @@ def tell_latency(latency: Latency) -> str:
     return f"{counted} delays, p50 {seconds(latency.p50)}, p99 {seconds(latency.p99)} over {latency.rounds} rounds"
 
 
-def tell_kill(kill: Kill) -> str:
+def format_kill(kill: Kill) -> str:
     """Summarise in one line what the survivors decided after their leader was killed."""
     if kill.first_decider is None or kill.seconds is None:
         return f"{kill.verdict}: {kill.reason}"
@@ -213,7 +219,7 @@ def tell_kill(kill: Kill) -> str:
     return f"{' and '.join(kill.decisions)} decided {value}, p{kill.first_decider} first, after {seconds(kill.seconds)}"
 
 
-def broken(found: Measurements) -> str:
+def disk_tolerance_summary(found: Measurements) -> str:
     """Return the Byzantine processes that plain disks tolerate, such as ``0 of 3``; empty if it was not measured.
 
     The count is 0 if one process that overwrites blocks caused a disagreement.
@@ -224,7 +230,7 @@ def broken(found: Measurements) -> str:
     return ""
 
 
-def survived(found: Measurements, protocol: type[Protocol], who: str = PROCESSES) -> str:
+def tolerance_summary(found: Measurements, protocol: type[Protocol], who: str = PROCESSES) -> str:
     """Return the highest proportion of failures tested at the protocol's bound, such as ``4 of 5``.
 
     ``who`` selects whether processes, memories or both are counted. The result is empty if nothing was measured.
@@ -241,7 +247,7 @@ def survived(found: Measurements, protocol: type[Protocol], who: str = PROCESSES
     return "{} of {}".format(*max(shapes, key=lambda shape: (shape[0] / shape[1], shape[1]))) if shapes else ""
 
 
-def counted(found: Measurements, system: System) -> str:
+def speed_summary(found: Measurements, system: System) -> str:
     """Return the cell text for best-case speed: the round trips to the first decision, and the median time on Ray."""
     delays = [each.common_case for each in found.delays if each.protocol == system.protocol]
     times = [each.p50 for each in found.latencies if each.protocol == system.protocol]
@@ -250,6 +256,6 @@ def counted(found: Measurements, system: System) -> str:
     return "; ".join([text, *(f"{count / 2:g} beyond the talk" for count in beyond if count)])
 
 
-def connected(found: Measurements, system: System) -> str:
+def connections_summary(found: Measurements, system: System) -> str:
     """Return the cell text for scalability: the connections per NIC at the largest measured size."""
     return f"{found.scales[-1].connections[system.protocol]:,} per NIC" if found.scales else ""

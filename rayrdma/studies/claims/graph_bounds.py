@@ -23,11 +23,11 @@ from rayrdma.protocols.hybrid_ben_or import HybridBenOr
 from rayrdma.protocols.mixed_consensus import MixedConsensus
 from rayrdma.protocols.mm_paxos import MMPaxos, MMPaxosOptimal
 from rayrdma.results.result import BLOCKED, DECIDED, VIOLATED
-from rayrdma.simulator.schedule import Apart, Schedule
+from rayrdma.simulator.schedule import Schedule, SplitJitter
 
-from .bounds import AT, LATEST_CRASH, PAST, Bound
+from .bounds import AT, LATEST_CRASH_DELAYS, PAST, Bound
 
-HELD_BACK = 1_000
+CUT_HOLD_DELAYS = 1_000
 """The time, in delays, until which messages across a cut are held back: longer than either side needs to decide."""
 
 
@@ -55,7 +55,7 @@ class GraphBound(Bound):
     divided: tuple[int, ...] = field(kw_only=True, default=())
 
     def schedule_of(self, seed: int) -> Schedule | None:
-        return Apart(seed, self.divided, until=HELD_BACK) if self.divided else None
+        return SplitJitter(seed, self.divided, until=CUT_HOLD_DELAYS) if self.divided else None
 
     def scenario(self, seed: int) -> Scenario:
         """Build the scenario for one seed. Crashes happen at random moments at the bound, and at time 0 past it."""
@@ -66,7 +66,9 @@ class GraphBound(Bound):
             if self.side == PAST or early:
                 return 0.0
             return (
-                After("operation", rng.randrange(1, 20)) if rng.random() < 0.5 else float(rng.randrange(LATEST_CRASH))
+                After("operation", rng.randrange(1, 20))
+                if rng.random() < 0.5
+                else float(rng.randrange(LATEST_CRASH_DELAYS))
             )
 
         n = self.processes

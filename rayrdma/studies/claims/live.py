@@ -17,7 +17,7 @@ from rayrdma.results.quantities import percentile
 from rayrdma.results.recording import Recording
 from rayrdma.results.result import DECIDED, Result
 
-from .delays import CLAIMED
+from .delays import CLAIMED_DELAYS
 
 INPUTS = ("lock=ana", "lock=ben", "lock=cleo")
 """The values that the three processes propose. Each requests the same lock for a different owner."""
@@ -115,7 +115,7 @@ def _latency(protocol: str, result: Result) -> Latency:
         seconds=seconds,
         p50=percentile(seconds, 50) if seconds else None,
         p99=percentile(seconds, 99) if seconds else None,
-        holds=result.verdict == DECIDED and usual == str(CLAIMED[protocol][0]),
+        holds=result.verdict == DECIDED and usual == str(CLAIMED_DELAYS[protocol][0]),
     )
 
 

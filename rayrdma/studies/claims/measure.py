@@ -14,17 +14,17 @@ from typing import Any, NamedTuple
 import msgspec
 
 from rayrdma.clusters.nic import NicCache
-from rayrdma.inputs.scenario import choose
+from rayrdma.inputs.scenario import check_choice
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.protocols import PROTOCOLS
 from rayrdma.protocols.fast_and_robust import FastAndRobust
 from rayrdma.results.folder import RunFolder
-from rayrdma.simulator.explore.workers import processes
-from rayrdma.studies.tradeoff.sweep import look_at
+from rayrdma.simulator.explore.workers import local_process_pool
+from rayrdma.studies.tradeoff.sweep import analyse_graph
 
 from .bounds import GROUPS, measure
 from .cells import ENGINES, SYSTEMS, Measurements
-from .delays import CLAIMED, measure_delays
+from .delays import CLAIMED_DELAYS, measure_delays
 from .graph_bounds import graph_bounds
 from .live import ROUNDS, measure_live
 from .page import render
@@ -33,10 +33,10 @@ from .table import Table, assemble
 
 SIMULATING = "simulating crashes and attacks on every protocol"
 LIVE = "timing real processes on Ray, and killing their leaders"
-SCHEDULES, THOROUGH = 200, 1000
-PICTURED = 100
+DEFAULT_SCHEDULES, THOROUGH_SCHEDULES = 200, 1000
+CHART_PROCESSES = 100
 """The number of processes in the graphs of the tolerance chart."""
-DEGREES = (0, 4, 8, 16, 32, PICTURED - 1)
+DEGREES = (0, 4, 8, 16, 32, CHART_PROCESSES - 1)
 
 Progress = Callable[[str, int, int], None]
 """A callback that receives (description of the current stage, steps done, total steps)."""
@@ -77,8 +77,8 @@ def measure_table(
         UsageError: the engine is unknown.
         EnvironmentProblem: Ray cannot be started or reached. The results so far are still written.
     """
-    choose("engine", engine, ENGINES)
-    schedules = schedules or (THOROUGH if thorough else SCHEDULES)
+    check_choice("engine", engine, ENGINES)
+    schedules = schedules or (THOROUGH_SCHEDULES if thorough else DEFAULT_SCHEDULES)
     found = Measurements()
     began = time.monotonic()
     folder = RunFolder(storage, "table") if storage is not None else None
@@ -95,7 +95,7 @@ def measure_table(
         if folder is not None:
             folder.write("table.json", msgspec.json.format(msgspec.json.encode(table)))
             folder.write("table.html", render(table).encode())
-            folder.become_latest()
+            folder.mark_latest()
         return table
 
     try:
@@ -141,14 +141,14 @@ def _parts(seeds: range, sizes: Sequence[int]) -> list[Part]:
         for group in (*GROUPS, graph_bounds())
     ]
     scales = Part("scales", [partial(measure_scale, n) for n in sizes])
-    graphs = [partial(look_at, PICTURED, degree, 0, NicCache()) for degree in DEGREES]
+    graphs = [partial(analyse_graph, CHART_PROCESSES, degree, 0, NicCache()) for degree in DEGREES]
     return [*bounds[:3], scales, *bounds[3:], Part("points", graphs)]
 
 
 @contextmanager
 def _all_cores(parts: Sequence[Part]) -> Iterator[Iterator[tuple[int, list[Any]]]]:
     """Submit all parts to a process pool, and provide an iterator of (part index, results) in order of completion."""
-    with processes() as pool:
+    with local_process_pool() as pool:
         begun = {number: [pool.submit(call) for call in part.calls] for number, part in enumerate(parts)}
 
         def whole() -> Iterator[tuple[int, list[Any]]]:
@@ -170,7 +170,9 @@ def _measure_live(found: Measurements, rounds: int, thorough: bool, tell: Progre
     systems = [system.protocol for system in SYSTEMS]
     # Fast & Robust, the subject of the talk, is the only Byzantine protocol timed on Ray. The others are only
     # simulated.
-    others = [name for name in CLAIMED if name not in systems and not PROTOCOLS[name].byzantine] if thorough else []
+    others = (
+        [name for name in CLAIMED_DELAYS if name not in systems and not PROTOCOLS[name].byzantine] if thorough else []
+    )
     timed = [*systems, FastAndRobust.name, *others]
     tell(LIVE, 0, len(timed))
     for done, protocol in enumerate(timed, 1):

@@ -6,17 +6,17 @@ from collections.abc import Callable, Iterable
 
 from rayrdma.clusters.nic import NicCache
 from rayrdma.results.html import Cell as Told
-from rayrdma.results.html import figure, folded, grid, page, reproduce, safe, tell_verdict
-from rayrdma.results.quantities import round_trips, seconds, tell_count
+from rayrdma.results.html import collapsible, escape_text, figure, grid, page, reproduction_section, verdict_paragraph
+from rayrdma.results.quantities import format_count, round_trips, seconds
 from rayrdma.results.result import BLOCKED, DECIDED, VIOLATED
 from rayrdma.studies.tradeoff.drawing import draw, inline
-from rayrdma.studies.tradeoff.sweep import MOST_ASYNCHRONOUS
+from rayrdma.studies.tradeoff.sweep import MAX_ASYNCHRONOUS_PROCESSES
 
 from .bounds import BoundMeasured
 from .cells import MEASURED, RDMA_FULL, RDMA_SCALE, Cell, Row
 from .chart import draw_latencies
 from .findings import explain
-from .table import Table, tell_size
+from .table import Table, format_run_counts
 
 TALK = "RDMA: Provably More Powerful Communication"
 
@@ -39,11 +39,11 @@ def render(table: Table) -> str:
 
 def _head(table: Table) -> str:
     if table.unfinished is not None:
-        verdict = tell_verdict(f"Unfinished: {table.unfinished}", False)
+        verdict = verdict_paragraph(f"Unfinished: {table.unfinished}", False)
     elif table.holds:
-        verdict = tell_verdict(f"All measurements match the claims: {tell_size(table)}.", True)
+        verdict = verdict_paragraph(f"All measurements match the claims: {format_run_counts(table)}.", True)
     else:
-        verdict = tell_verdict("Some measurements do not match the claims: see the crosses.", False)
+        verdict = verdict_paragraph("Some measurements do not match the claims: see the crosses.", False)
     return (
         f"<header><h1>{TALK}, measured</h1>"
         '<p class="lead">The comparison table of the talk. Each cell has its claim and, below it, what running the '
@@ -58,7 +58,7 @@ def _comparison(table: Table) -> str:
 
     def tell(cell: Cell) -> str:
         kind = _mark(cell.holds) if cell.status == MEASURED else "pending"
-        return f'<span class="{kind}">{safe(cell.measured)}</span>'
+        return f'<span class="{kind}">{escape_text(cell.measured)}</span>'
 
     shown = _compare(table, [row for row in table.rows if not row.beyond], tell)
     return (
@@ -70,11 +70,13 @@ def _comparison(table: Table) -> str:
 
 
 def _compare(table: Table, rows: Iterable[Row], tell: Callable[[Cell], str]) -> str:
-    heads = "".join(f"<th>{safe(system.name)}<small>{safe(system.algorithm)}</small></th>" for system in table.columns)
+    heads = "".join(
+        f"<th>{escape_text(system.name)}<small>{escape_text(system.algorithm)}</small></th>" for system in table.columns
+    )
     body = "".join(
-        f"<tr><th>{safe(row.name)}<small>{safe(row.measured)}</small></th>"
+        f"<tr><th>{escape_text(row.name)}<small>{escape_text(row.measured)}</small></th>"
         + "".join(
-            f'<td data-system="{safe(system.name)}"><span class="claim">{safe(cell.claim).replace("-", "&ndash;")}'
+            f'<td data-system="{escape_text(system.name)}"><span class="claim">{escape_text(cell.claim).replace("-", "&ndash;")}'
             f"</span>{tell(cell)}</td>"
             for system, cell in zip(table.columns, row.cells, strict=True)
         )
@@ -110,7 +112,7 @@ def _findings(table: Table) -> str:
         return (
             '<ul class="findings">'
             + "".join(
-                f'<li class="{_mark(finding.holds)}"><b>{safe(finding.what)}</b>{safe(finding.found)}</li>'
+                f'<li class="{_mark(finding.holds)}"><b>{escape_text(finding.what)}</b>{escape_text(finding.found)}</li>'
                 for finding in cell.findings
             )
             + "</ul>"
@@ -118,7 +120,7 @@ def _findings(table: Table) -> str:
 
     broken = any(cell.holds is False for row in table.rows for cell in row.cells)
     compared = _compare(table, table.rows, tell)
-    return folded("Findings for each cell, and rows beyond the talk", compared, open=broken)
+    return collapsible("Findings for each cell, and rows beyond the talk", compared, open=broken)
 
 
 def _bounds(table: Table) -> str:
@@ -130,7 +132,7 @@ def _bounds(table: Table) -> str:
     for protocol in dict.fromkeys(bound.protocol for bound in table.bounds):
         rows.append(f"`{protocol}")
         rows.extend(_bound(bound) for bound in table.bounds if bound.protocol == protocol)
-    return folded(
+    return collapsible(
         "At the bound, and one past it",
         f"<p>{table.schedules:,} seeded schedules each, or a fifth of that for slow runs. At the bound, crashes "
         "happen at any moment, even between the operations of one step. Past the bound, they happen at the start. "
@@ -188,11 +190,11 @@ def _scales(table: Table) -> str:
         ]
         for scale in table.scales
     ]
-    return folded(
+    return collapsible(
         "How many processes fit",
         "<p>The state that one memory's NIC must hold, with all-to-all sharing and on a random regular graph. Each "
         "row also has a run of Hybrid Ben-Or on that graph, with a common coin and all crashes before the start. "
-        f"Every survivor has its own input and, for n up to {MOST_ASYNCHRONOUS:,}, its own message order. The run "
+        f"Every survivor has its own input and, for n up to {MAX_ASYNCHRONOUS_PROCESSES:,}, its own message order. The run "
         "used one OS process; <code>rayrdma scale</code> distributes it over a cluster.</p>",
         grid(heads, rows),
     )
@@ -206,12 +208,12 @@ def _delays(table: Table) -> str:
             measured.protocol,
             *_trips(measured.claimed, measured.common_case),
             *_trips(measured.claimed_take_over, measured.take_over),
-            ", ".join(tell_count(count, kind) for kind, count in measured.operations.items()),
+            ", ".join(format_count(count, kind) for kind, count in measured.operations.items()),
         ]
         for measured in table.delays
     ]
     heads = ["`protocol", ">claimed", ">counted", ">round trips", ">failover, claimed", ">counted", ">round trips"]
-    return folded(
+    return collapsible(
         "Delays to the first decision",
         "<p>Three processes and three memories; each one-way trip takes one delay. The first columns show the best "
         "case. The failover columns show what a new leader needs after a crash, counted from its election.</p>",
@@ -252,7 +254,7 @@ def _live(table: Table) -> str:
         "Time to the first decision, on a logarithmic axis. The dot is p50 and the bar p99. The cross is the round "
         "in which the leader was killed, including the heartbeat timeout."
     )
-    return folded(
+    return collapsible(
         "On Ray, with real processes",
         f"<p>Three process actors and three memory actors on this host, {table.latencies[0].rounds} rounds on "
         "the same actors; times run from the call of the protocol to the decision, in the first process to decide.</p>",
@@ -273,11 +275,11 @@ def _reproduce(table: Table) -> str:
             f"rayrdma run {blocked.protocol} --processes {blocked.processes} --memories {blocked.memories} "
             f"--schedule adversary --seed {blocked.seed} --crash {','.join(blocked.faults)}\n"
         )
-    return folded(
+    return collapsible(
         "Reproduce these results",
         "<p>The simulated runs are deterministic and give the same results everywhere. "
         "The times on Ray depend on the host.</p>",
-        reproduce(
+        reproduction_section(
             command,
             table.machine,
             table.elapsed,

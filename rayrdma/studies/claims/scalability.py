@@ -19,7 +19,7 @@ from rayrdma.results.result import DECIDED
 
 SIZES = (10, 100, 1_000, 10_000, 100_000)
 DEGREE = 16
-CRASHED = 0.7
+CRASHED_FRACTION = 0.7
 
 
 class ScaleMeasured(msgspec.Struct, frozen=True):
@@ -60,12 +60,12 @@ def measure_scale(n: int) -> ScaleMeasured:
     # These imports load compiled kernels, so defer them until they are needed.
     from rayrdma.simulator.batch.shard import ASYNCHRONOUS, SYNCHRONOUS
     from rayrdma.studies.scale.run import ScaleConfig, run_scale
-    from rayrdma.studies.tradeoff.sweep import MOST_ASYNCHRONOUS
+    from rayrdma.studies.tradeoff.sweep import MAX_ASYNCHRONOUS_PROCESSES
 
     degree = min(DEGREE, n // 2 - 1)  # keep small graphs sparse: ten processes get degree 4
     topology = make_topology("random-regular", processes=n, degree=degree)
-    arrival = ASYNCHRONOUS if n <= MOST_ASYNCHRONOUS else SYNCHRONOUS
-    result = run_scale(ScaleConfig(topology, "random", CRASHED, coin="common", arrival=arrival, engine="sim"))
+    arrival = ASYNCHRONOUS if n <= MAX_ASYNCHRONOUS_PROCESSES else SYNCHRONOUS
+    result = run_scale(ScaleConfig(topology, "random", CRASHED_FRACTION, coin="common", arrival=arrival, engine="sim"))
     # With all-to-all sharing, a memory has n users. On a graph, its users are its owner and the owner's neighbours.
     users: dict[type[Protocol], int] = {DiskPaxos: n, Paxos: 0, ProtectedMemoryPaxos: n, HybridBenOr: degree + 1}
     connections = {protocol.name: max(0, count - 1) for protocol, count in users.items()}

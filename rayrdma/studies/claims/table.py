@@ -9,7 +9,7 @@ import platform
 
 import msgspec
 
-from rayrdma.clusters.room import processors
+from rayrdma.clusters.capacity import processors
 from rayrdma.protocols.aligned_paxos import AlignedPaxos
 from rayrdma.protocols.disk_paxos import DiskPaxos
 from rayrdma.protocols.fast_and_robust import FastAndRobust
@@ -45,16 +45,16 @@ from .findings import (
     BOTH,
     MEMORIES,
     best_case,
-    broken,
     byzantine,
-    connected,
-    counted,
+    combined_crashes,
+    connections_summary,
     crash,
     crash_on_graphs,
+    disk_tolerance_summary,
     memories,
     scalability,
-    survived,
-    together,
+    speed_summary,
+    tolerance_summary,
     without_permissions,
 )
 from .live import Kill, Latency
@@ -125,37 +125,39 @@ def assemble(
 
 def _rows(found: Measurements) -> list[Row]:
     crashes = [
-        cell_of("n > f", survived(found, DiskPaxos), crash(found, SHARED_MEMORY)),
-        cell_of("n > 2f", survived(found, Paxos), crash(found, MESSAGE_PASSING)),
-        cell_of("n > f", survived(found, ProtectedMemoryPaxos), crash(found, RDMA_FULL)),
-        cell_of("n > f + x", survived(found, HybridBenOr), crash_on_graphs(found)),
+        cell_of("n > f", tolerance_summary(found, DiskPaxos), crash(found, SHARED_MEMORY)),
+        cell_of("n > 2f", tolerance_summary(found, Paxos), crash(found, MESSAGE_PASSING)),
+        cell_of("n > f", tolerance_summary(found, ProtectedMemoryPaxos), crash(found, RDMA_FULL)),
+        cell_of("n > f + x", tolerance_summary(found, HybridBenOr), crash_on_graphs(found)),
     ]
     of_messages = byzantine(found, PBFT, PBFTPastItsBound, ForcedPBFT, "n = 3f", "with quorums of 2f")
     of_memories = byzantine(
         found, FastAndRobust, FastAndRobustPastItsBound, ForcedBackup, "n = 2f", "with quorums of f"
     )
     byzantine_cells = [
-        cell_of("N/A", broken(found), without_permissions(found)),
-        cell_of("n > 3f", survived(found, PBFT), of_messages),
-        cell_of("n > 2f", survived(found, FastAndRobust), of_memories),
+        cell_of("N/A", disk_tolerance_summary(found), without_permissions(found)),
+        cell_of("n > 3f", tolerance_summary(found, PBFT), of_messages),
+        cell_of("n > 2f", tolerance_summary(found, FastAndRobust), of_memories),
         Cell("-", NOT_CLAIMED, NOT_CLAIMED, []),
     ]
     best = [
-        cell_of(claim, counted(found, system), best_case(found, system))
+        cell_of(claim, speed_summary(found, system), best_case(found, system))
         for claim, system in zip(("2", "1", "1", "-"), SYSTEMS, strict=True)
     ]
     sizes = [
-        cell_of(claim, connected(found, system), scalability(found, system))
+        cell_of(claim, connections_summary(found, system), scalability(found, system))
         for claim, system in zip(("10-100", "10,000-100,000", "10-100", "10-100,000"), SYSTEMS, strict=True)
     ]
     failing = [
-        cell_of("m > 2f", survived(found, DiskPaxos, MEMORIES), memories(found, SHARED_MEMORY)),
+        cell_of("m > 2f", tolerance_summary(found, DiskPaxos, MEMORIES), memories(found, SHARED_MEMORY)),
         Cell("none", NOT_CLAIMED, "runs without memories", []),
-        cell_of("m > 2f", survived(found, ProtectedMemoryPaxos, MEMORIES), memories(found, RDMA_FULL)),
+        cell_of("m > 2f", tolerance_summary(found, ProtectedMemoryPaxos, MEMORIES), memories(found, RDMA_FULL)),
         Cell("none fails", NOT_CLAIMED, "memories outlive their owners here", []),
     ]
     combined = [Cell("-", NOT_CLAIMED, NOT_CLAIMED, []) for _ in SYSTEMS]
-    combined[SYSTEMS.index(RDMA_FULL)] = cell_of("n + m > 2f", survived(found, AlignedPaxos, BOTH), together(found))
+    combined[SYSTEMS.index(RDMA_FULL)] = cell_of(
+        "n + m > 2f", tolerance_summary(found, AlignedPaxos, BOTH), combined_crashes(found)
+    )
     largest = f" at n = {found.scales[-1].processes:,}" if found.scales else ""
     return [
         Row("Crash tolerance", "crashes survived", crashes),
@@ -167,7 +169,7 @@ def _rows(found: Measurements) -> list[Row]:
     ]
 
 
-def tell_size(table: Table) -> str:
+def format_run_counts(table: Table) -> str:
     """Summarise how much was run: the number of simulated runs, and of rounds and leader kills on Ray."""
     simulated = sum(bound.schedules for bound in table.bounds) + 2 * len(table.delays)
     rounds = sum(latency.rounds for latency in table.latencies)

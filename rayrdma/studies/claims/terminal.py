@@ -11,10 +11,10 @@ from rayrdma.results.terminal import grid, print_indented
 from rayrdma.studies.tradeoff.points import RDMA_SCALE, Point, percent
 
 from .cells import MEASURED, Cell
-from .table import Table, tell_size
+from .table import Table, format_run_counts
 
-BAR = 40
-NAMES = 24
+BAR_WIDTH = 40
+ROW_NAME_WIDTH = 24
 
 
 def show_table(console: Console, table: Table) -> None:
@@ -29,7 +29,7 @@ def show_table(console: Console, table: Table) -> None:
                     what = f"{system.name}, {row.name.lower()}, {finding.what}: {finding.found}"
                     print_indented(console, Text("✗ ", "red"), what)
     if table.holds:
-        console.print(Text(f"all measurements match the claims: {tell_size(table)}", "bold green"))
+        console.print(Text(f"all measurements match the claims: {format_run_counts(table)}", "bold green"))
     else:
         console.print(Text("some measurements do not match the claims", "bold red"))
     schedules = f"{table.schedules:,} schedules per bound, seeds from {table.seed}"
@@ -41,7 +41,7 @@ def show_table(console: Console, table: Table) -> None:
 def draw_table(table: Table) -> Grid:
     """Build the terminal table for the talk's rows. Each cell has the claim and, below it, the result so far."""
     result = grid("", *(system.name for system in table.columns))
-    result.columns[0].max_width = NAMES
+    result.columns[0].max_width = ROW_NAME_WIDTH
     for column in result.columns[1:]:
         column.min_width = len("10,000-100,000")
     for row in table.rows:
@@ -65,6 +65,6 @@ def _tolerance(points: list[Point]) -> Grid:
         grid.add_column(head, justify="right" if head else "left", header_style="dim", no_wrap=True)
     for point in points:
         colour = "blue" if point.system == RDMA_SCALE else "dim"
-        bar = Text("█" * round(point.share * BAR), colour)
+        bar = Text("█" * round(point.share * BAR_WIDTH), colour)
         grid.add_row(point.system, str(point.connections_per_nic), bar, percent(point.share))
     return grid

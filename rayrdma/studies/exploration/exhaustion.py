@@ -9,13 +9,13 @@ from pathlib import Path
 from rayrdma.inputs.reference import check_protocol, resolve
 from rayrdma.model.errors import UsageError
 from rayrdma.model.protocol import Protocol
-from rayrdma.simulator.explore.draw import KINDS, Shape, shapes_of
-from rayrdma.simulator.explore.exhaustive.exhaust import Exhausted, exhaust, scenarios_of
+from rayrdma.simulator.explore.draw import EXPLORED_FAULT_KINDS, Shape, shapes_of
+from rayrdma.simulator.explore.exhaustive.exhaust import ExhaustiveResult, exhaust, scenarios_of
 from rayrdma.simulator.explore.exhaustive.system import Bounds
 from rayrdma.simulator.explore.search import Budget, check_kinds
 from rayrdma.simulator.explore.shrink import shrink
 
-from .exploration import Found, Wrong, offered
+from .exploration import Found, Wrong, replace_removed_options
 
 DEFAULT_BOUNDS = Bounds()
 
@@ -56,11 +56,11 @@ def explore_all(
     processes: int | None = None,
     memories: int | None = None,
     bounds: Bounds = DEFAULT_BOUNDS,
-    faults: Sequence[str] = KINDS,
+    faults: Sequence[str] = EXPLORED_FAULT_KINDS,
     reduce: bool = True,
     enough: float = 1,
     storage: Path | str | None = None,
-    progress: Callable[[Exhausted, float], None] = lambda so_far, seconds: None,
+    progress: Callable[[ExhaustiveResult, float], None] = lambda so_far, seconds: None,
 ) -> Exhaustion:
     """Model-check a small system: cover every possible schedule instead of a random sample.
 
@@ -81,7 +81,7 @@ def explore_all(
         UsageError: an argument is invalid, or the protocol never terminates.
     """
     protocol_class = resolve(protocol) if isinstance(protocol, str) else check_protocol(protocol)
-    _, faults = offered("exhaustive", faults)
+    _, faults = replace_removed_options("exhaustive", faults)
     check_kinds(faults)
     if protocol_class.clients:
         raise UsageError(

@@ -11,25 +11,25 @@ from pathlib import Path
 import msgspec
 
 from rayrdma.checks.goals import goals_of
-from rayrdma.clusters.room import processors
-from rayrdma.faults.byzantine import fits
+from rayrdma.clusters.capacity import processors
+from rayrdma.faults.byzantine import check_behaviour_fits
 from rayrdma.inputs.reference import check_protocol, resolve, resolve_behaviour
-from rayrdma.inputs.scenario import ENGINES, choose
+from rayrdma.inputs.scenario import ENGINES, check_choice
 from rayrdma.model.errors import NotWritten, UsageError
 from rayrdma.model.protocol import Protocol
-from rayrdma.results.finding import keep
+from rayrdma.results.finding import record_finding
 from rayrdma.results.result import Result
-from rayrdma.simulator.explore.draw import BYZANTINE, KINDS, goes_by_timers, shapes_of
+from rayrdma.simulator.explore.draw import BYZANTINE, EXPLORED_FAULT_KINDS, changes_leaders_by_timeout, shapes_of
 from rayrdma.simulator.explore.hunt import Finding, Tally
 from rayrdma.simulator.explore.play import write_play
 from rayrdma.simulator.explore.search import Budget, Progress, Search
 from rayrdma.simulator.explore.views import LOCK, common_case
 from rayrdma.simulator.explore.workers import Workers
 
-PLAY = "play.txt"
+PLAY_FILE = "play.txt"
 """The name of the file, in a run folder, that holds the failing schedule as editable text."""
 RACE = "permission-race"
-SMALLER_SECONDS = 30.0
+SHRINK_TIMEOUT_S = 30.0
 """The total time limit for shrinking the failing schedules that a search found."""
 
 
@@ -54,9 +54,9 @@ class Wrong(msgspec.Struct, frozen=True):
     @classmethod
     def of(cls, finding: Finding, storage: Path | str | None) -> Wrong:
         """Replay a finding and, unless ``storage`` is None, save it in a new run folder."""
-        result, play = keep(finding, storage), write_play(finding)
+        result, play = record_finding(finding, storage), write_play(finding)
         if result is not None and result.folder is not None and play is not None:
-            (Path(result.folder) / PLAY).write_text(play)
+            (Path(result.folder) / PLAY_FILE).write_text(play)
         return cls([str(violation) for violation in finding.wrong], finding.events, result, play)
 
 
@@ -110,7 +110,7 @@ class Exploration(Found, frozen=True, kw_only=True):
     hint: str | None = None
 
 
-def offered(strategy: str, faults: Sequence[str]) -> tuple[str, list[str]]:
+def replace_removed_options(strategy: str, faults: Sequence[str]) -> tuple[str, list[str]]:
     """Replace the strategy and drop the fault kind that earlier releases accepted, with a notice on stderr for each."""
     if strategy == "pct":
         print("--strategy pct was removed; using swarm, which finds the same bugs sooner", file=sys.stderr)
@@ -127,7 +127,7 @@ def explore(
     budget: str = "60s",
     *,
     strategy: str = "swarm",
-    faults: Sequence[str] = KINDS,
+    faults: Sequence[str] = EXPLORED_FAULT_KINDS,
     byzantine: Sequence[str] = (),
     seed: int = 0,
     engine: str = "sim",
@@ -157,8 +157,8 @@ def explore(
         UsageError: an argument is invalid.
         EnvironmentProblem: Ray cannot be started or reached.
     """
-    choose("engine", engine, ENGINES)
-    strategy, faults = offered(strategy, faults)
+    check_choice("engine", engine, ENGINES)
+    strategy, faults = replace_removed_options(strategy, faults)
     checked = resolve(protocol) if isinstance(protocol, str) else check_protocol(protocol)
     if byzantine:
         faults = [*(kind for kind in faults if kind != BYZANTINE), _attacks(checked, byzantine, engine)]
@@ -167,7 +167,7 @@ def explore(
     first: dict[str, tuple[Finding, Wrong]] = {}  # the first failing run reported for each check
 
     def look(tally: Tally, seconds: float) -> None:
-        for finding in _new(tally, first):
+        for finding in _first_per_check(tally, first):
             try:
                 wrong = Wrong.of(finding, storage)
             except NotWritten:
@@ -182,8 +182,8 @@ def explore(
         tally = search.run(limits, look, workers)
         seconds = time.monotonic() - began
     # Select again by seed: with several workers, the first run reported may not have the lowest seed.
-    kinds = _new(tally, ())
-    smaller = [search.smallest(finding, SMALLER_SECONDS / len(kinds)) for finding in kinds]
+    kinds = _first_per_check(tally, ())
+    smaller = [search.smallest(finding, SHRINK_TIMEOUT_S / len(kinds)) for finding in kinds]
     return Exploration(
         protocol=checked.name,
         strategy=strategy,
@@ -203,7 +203,7 @@ def explore(
             next((wrong for reported, wrong in first.values() if reported == shrunk), None) or Wrong.of(shrunk, storage)
             for shrunk in smaller
         ]
-        or _untold(tally),
+        or _unreplayable(tally),
     )
 
 
@@ -212,7 +212,11 @@ def _hint(protocol: type[Protocol], strategy: str) -> str | None:
 
     Return None otherwise. Built-in protocols get no hint because the user cannot change them.
     """
-    if strategy != "swarm" or protocol.propose.__module__.startswith("rayrdma.") or not goes_by_timers(protocol):
+    if (
+        strategy != "swarm"
+        or protocol.propose.__module__.startswith("rayrdma.")
+        or not changes_leaders_by_timeout(protocol)
+    ):
         return None
     common = common_case(protocol, shapes_of(protocol)[-1].n)
     if common.locks or not common.waits:
@@ -225,13 +229,13 @@ def _attacks(protocol: type[Protocol], behaviours: Sequence[str], engine: str) -
     if not protocol.byzantine:
         raise UsageError(f"{protocol.name} does not tolerate Byzantine processes; remove --byzantine")
     for name in behaviours:
-        fits(resolve_behaviour(name), protocol)
+        check_behaviour_fits(resolve_behaviour(name), protocol)
         if engine != "sim" and ":" in name:
             raise UsageError(f"{name} is a local file, which --engine {engine} cannot load; use a built-in behaviour")
     return f"{BYZANTINE}:{','.join(behaviours)}"
 
 
-def _new(tally: Tally, known: Container[str]) -> list[Finding]:
+def _first_per_check(tally: Tally, known: Container[str]) -> list[Finding]:
     """Return the lowest-seed failing run for each check that is not in ``known``.
 
     A run is classified by its first violation only.
@@ -243,7 +247,7 @@ def _new(tally: Tally, known: Container[str]) -> list[Finding]:
     return list(first.values())
 
 
-def _untold(tally: Tally) -> list[Wrong]:
+def _unreplayable(tally: Tally) -> list[Wrong]:
     """Report the first failing run that cannot be replayed from its recorded choices; empty if there is none."""
     for seed, wrong in sorted(tally.untold.items()):
         why = f"(seed {seed}, occurs only with that schedule's timing: no replay)"

@@ -5,19 +5,19 @@ from __future__ import annotations
 from rich.console import Console
 from rich.text import Text
 
-from rayrdma.results.quantities import seconds, tell_count
+from rayrdma.results.quantities import format_count, seconds
 from rayrdma.results.terminal import show_facts, show_result
-from rayrdma.simulator.explore.exhaustive.exhaust import Exhausted
+from rayrdma.simulator.explore.exhaustive.exhaust import ExhaustiveResult
 from rayrdma.simulator.explore.hunt import Tally
 
 from .exhaustion import Exhaustion
-from .exploration import PLAY, Exploration
+from .exploration import PLAY_FILE, Exploration
 
-READABLE = 100
+MAX_PRINTED_EVENTS = 100
 """The longest run, in events, that is printed in full when it is also saved to a file."""
 
 
-def tell_rate(tally: Tally, elapsed: float) -> str:
+def format_search_progress(tally: Tally, elapsed: float) -> str:
     """Return the progress line of a random search."""
     rate = f"{tally.schedules / max(elapsed, 1e-9):,.0f} schedules/s"
     return f"{rate}, {len(tally.findings)} wrong, {len(tally.goals)} goals met"
@@ -40,7 +40,7 @@ def show_exploration(console: Console, found: Exploration) -> None:
     _show_wrong(console, found)
 
 
-def tell_states(searched: Exhausted, elapsed: float) -> str:
+def format_exhaustive_progress(searched: ExhaustiveResult, elapsed: float) -> str:
     """Return the progress line of an exhaustive search."""
     rate = f"{searched.states / max(elapsed, 1e-9):,.0f} states/s"
     return f"{rate}, {len(searched.spaces)} systems, {searched.outcomes} outcomes, {len(searched.findings)} wrong"
@@ -52,7 +52,7 @@ def show_exhaustion(console: Console, found: Exhaustion) -> None:
         verdict = (f"{found.violations:,} outcomes wrong", "bold red")
     else:
         verdict = ("nothing wrong", "bold green") if found.finished else ("nothing wrong so far", "bold yellow")
-    systems = tell_count(found.systems, "system")
+    systems = format_count(found.systems, "system")
     bounds = f"each process leads {found.elections} times at most" if found.elections > 1 else "each leads once at most"
     if found.preemptions is not None:
         bounds += f", {found.preemptions} preemptions"
@@ -77,9 +77,9 @@ def _show_wrong(console: Console, found: Exploration | Exhaustion) -> None:
         if wrong.result is not None:
             show_result(console, wrong.result)
         if wrong.play is not None:
-            if wrong.events <= READABLE or folder is None:
+            if wrong.events <= MAX_PRINTED_EVENTS or folder is None:
                 console.print(Text(f"{'' if wrong.result is None else chr(10)}{wrong.play}"), soft_wrap=True)
-            file = "FILE (save the lines above in it)" if folder is None else f"{folder}/{PLAY}"
+            file = "FILE (save the lines above in it)" if folder is None else f"{folder}/{PLAY_FILE}"
             console.print(f"rayrdma play {file} runs this schedule, which you can edit", soft_wrap=True)
         if folder is not None:
             console.print(f"rayrdma replay {folder}/replay.json runs it again", soft_wrap=True)

@@ -26,7 +26,7 @@ from rayrdma.model.trace import TookEffect
 from rayrdma.protocols.disk_paxos import DiskPaxos
 from rayrdma.protocols.naive import NAIVE
 from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
-from rayrdma.results.finding import keep
+from rayrdma.results.finding import record_finding
 from rayrdma.results.result import Result
 from rayrdma.results.terminal import grid
 from rayrdma.simulator.engine import simulate
@@ -36,7 +36,7 @@ from rayrdma.simulator.explore.solo import hold_back
 
 EXAMPLES: tuple[type[Protocol], ...] = (*NAIVE, ProtectedMemoryPaxos, DiskPaxos)
 """The default protocols: three incorrect ones, one that changes permissions, and one that takes a second round trip."""
-ROUND_TRIP = 2
+ROUND_TRIP_DELAYS = 2
 """The length of one round trip, in delays."""
 
 
@@ -65,7 +65,7 @@ class Demonstration(msgspec.Struct, frozen=True):
     @property
     def theorem_applies(self) -> bool:
         """Whether the protocol meets the theorem's conditions, and so must be incorrect."""
-        quick = self.delays is not None and self.delays <= ROUND_TRIP
+        quick = self.delays is not None and self.delays <= ROUND_TRIP_DELAYS
         return quick and self.static_permissions and self.registers_only
 
     @property
@@ -116,7 +116,7 @@ def demonstrate(
         schedules=schedules,
         disagreements=disagreements,
         refused=refused,
-        example=keep(shrink(example), storage) if example is not None else None,
+        example=record_finding(shrink(example), storage) if example is not None else None,
     )
 
 
@@ -137,12 +137,12 @@ def show_impossibility(console: Console, shown: Sequence[Demonstration]) -> None
         table.add_row(Text(each.protocol, "bold"), permissions, delays, f"{each.schedules}", wrong, f"{each.refused}")
     console.print(table, "")
     for each in shown:
-        console.print(Text.assemble((each.protocol, "bold"), f": {_tell(each)}"), soft_wrap=True)
+        console.print(Text.assemble((each.protocol, "bold"), f": {_explain(each)}"), soft_wrap=True)
         if each.example is not None and each.example.folder is not None:
             console.print(f"  rayrdma replay {each.example.folder}/replay.json", soft_wrap=True)
 
 
-def _tell(each: Demonstration) -> str:
+def _explain(each: Demonstration) -> str:
     if each.example is not None:
         return each.example.violations[0]
     if each.theorem_applies:

@@ -12,7 +12,7 @@ import msgspec
 from rich.console import Console
 from rich.text import Text
 
-from rayrdma.clusters.room import processors
+from rayrdma.clusters.capacity import processors
 from rayrdma.model.errors import NotGivingWay, UsageError
 from rayrdma.mutants import MUTANTS
 from rayrdma.mutants.mutant import Mutant
@@ -20,12 +20,12 @@ from rayrdma.results.quantities import seconds
 from rayrdma.results.terminal import grid
 from rayrdma.simulator.explore.draw import Shape
 from rayrdma.simulator.explore.hunt import hunt
-from rayrdma.simulator.explore.search import CHUNK_SECONDS, Budget, check_jobs
-from rayrdma.simulator.explore.workers import processes
+from rayrdma.simulator.explore.search import CHUNK_DURATION_S, Budget, check_jobs
+from rayrdma.simulator.explore.workers import local_process_pool
 
 CAUGHT, HARMLESS, MISSED, REFUTED = "caught", "harmless", "missed", "refuted"
 COLOURS = {CAUGHT: "green", HARMLESS: "dim", MISSED: "bold red", REFUTED: "bold red"}
-HARMLESS_SCHEDULES = 1_000
+MAX_HARMLESS_SCHEDULES = 1_000
 """The maximum number of schedules for a mutant that is declared harmless, because no violation is expected."""
 
 Progress = Callable[[str, int, int], None]
@@ -98,7 +98,7 @@ def score(
     jobs = jobs or processors()
     hunts = [_Hunt.of(number, limits) for number in mutants]
     verdicts: dict[int, Verdict] = {}
-    for each in _alone(hunts) if jobs == 1 else _together(hunts, jobs):
+    for each in _run_sequentially(hunts) if jobs == 1 else _run_in_pool(hunts, jobs):
         verdicts[each.number] = each.verdict()
         progress(str(each.mutant), len(verdicts), len(hunts))
     return Score(budget, jobs, time.monotonic() - began, [verdicts[number] for number in mutants])
@@ -139,7 +139,7 @@ class _Hunt:
     @classmethod
     def of(cls, number: int, budget: Budget) -> _Hunt:
         if MUTANTS[number].harmless:
-            budget = Budget(budget.seconds, min(budget.schedules, HARMLESS_SCHEDULES))
+            budget = Budget(budget.seconds, min(budget.schedules, MAX_HARMLESS_SCHEDULES))
         return cls(number, budget)
 
     @property
@@ -150,8 +150,8 @@ class _Hunt:
     def over(self) -> bool:
         return bool(self.wrong or self.schedules >= self.budget.schedules or self.seconds >= self.budget.seconds)
 
-    def go_on(self) -> _Hunt:
-        """Continue the search for at most `CHUNK_SECONDS`, and return the updated progress."""
+    def run_chunk(self) -> _Hunt:
+        """Continue the search for at most `CHUNK_DURATION_S`, and return the updated progress."""
         mutant, began = self.mutant, time.monotonic()
         try:
             tally = hunt(
@@ -159,7 +159,7 @@ class _Hunt:
                 range(self.schedules, self.budget.schedules),
                 "swarm",
                 shape=Shape(*mutant.parties) if mutant.parties is not None else None,
-                until=began + min(CHUNK_SECONDS, self.budget.seconds - self.seconds),
+                until=began + min(CHUNK_DURATION_S, self.budget.seconds - self.seconds),
                 only=AllBut(mutant.shows) if mutant.harmless else mutant.shows,
             )
         except NotGivingWay as error:  # a mutant that never yields control counts as caught, without any check
@@ -187,18 +187,18 @@ class _Hunt:
         )
 
 
-def _alone(hunts: Sequence[_Hunt]) -> Iterator[_Hunt]:
+def _run_sequentially(hunts: Sequence[_Hunt]) -> Iterator[_Hunt]:
     for each in hunts:
         while not each.over:
-            each = each.go_on()
+            each = each.run_chunk()
         yield each
 
 
-def _together(hunts: Sequence[_Hunt], jobs: int) -> Iterator[_Hunt]:
+def _run_in_pool(hunts: Sequence[_Hunt], jobs: int) -> Iterator[_Hunt]:
     """Run the searches in a process pool and yield each when it ends. They run in short chunks, so Ctrl-C is quick."""
     waiting = iter(hunts)
-    with processes(jobs) as pool:
-        in_flight: set[Future[_Hunt]] = {pool.submit(_Hunt.go_on, each) for each in islice(waiting, jobs)}
+    with local_process_pool(jobs) as pool:
+        in_flight: set[Future[_Hunt]] = {pool.submit(_Hunt.run_chunk, each) for each in islice(waiting, jobs)}
         while in_flight:
             done, in_flight = wait(in_flight, return_when=FIRST_COMPLETED)
             for future in done:
@@ -208,7 +208,7 @@ def _together(hunts: Sequence[_Hunt], jobs: int) -> Iterator[_Hunt]:
                     yield each
                     each = next(waiting, None)
                 if each is not None:
-                    in_flight.add(pool.submit(_Hunt.go_on, each))
+                    in_flight.add(pool.submit(_Hunt.run_chunk, each))
 
 
 def show_score(console: Console, score: Score) -> None:

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 import numpy as np
 from rich.console import Console
 
-from rayrdma.clusters.room import require_bytes, tell_bytes
+from rayrdma.clusters.capacity import format_byte_count, require_bytes
 from rayrdma.protocols.mm_paxos import MMPaxos
 from rayrdma.results.folder import RunFolder
 from rayrdma.results.quantities import round_trips, seconds
@@ -17,7 +17,7 @@ from rayrdma.simulator.batch.ballots import decide
 from rayrdma.simulator.batch.footprint import peak_bytes
 from rayrdma.simulator.batch.population import Population
 
-from .result import OnGraph, describe, tell_graph
+from .result import OnGraph, describe, graph_summary_lines
 from .run import ScaleConfig, choose_survivors
 
 ENTRY_BYTES = 60
@@ -84,7 +84,7 @@ def run_ballots(config: ScaleConfig) -> BallotsResult:
     )
     if folder is not None:
         folder.write("scale.json", result.json())
-        folder.become_latest()
+        folder.mark_latest()
     return result
 
 
@@ -98,9 +98,9 @@ def _lines(result: BallotsResult) -> Iterator[tuple[str, str]]:
     if result.accepted:
         adopted = f", and p{result.leader} adopted it" if result.adopted else ""
         yield "before", f"{result.accepted:,} memories had accepted the value of p0 when it crashed{adopted}"
-    yield from tell_graph(result)
+    yield from graph_summary_lines(result)
     yield "messages", f"{sum(result.sent):,} in all; p{result.leader} received {sum(result.taken):,}"
     yield "time", f"{seconds(result.seconds)}, in this process"
-    yield "memory", f"{tell_bytes(result.peak_bytes)} at the peak"
+    yield "memory", f"{format_byte_count(result.peak_bytes)} at the peak"
     if result.folder is not None:
         yield "folder", result.folder

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 from rich.console import Console
 
-from rayrdma.clusters.room import tell_bytes
+from rayrdma.clusters.capacity import format_byte_count
 from rayrdma.clusters.topology import Topology
 from rayrdma.protocols.hybrid_ben_or import HybridBenOr
 from rayrdma.results.folder import RunFolder
@@ -137,7 +137,7 @@ def describe(topology: Topology, crashed_by: str, seed: int, folder: RunFolder |
     }
 
 
-def tell_graph(of: OnGraph) -> Iterator[tuple[str, str]]:
+def graph_summary_lines(of: OnGraph) -> Iterator[tuple[str, str]]:
     """Yield (label, text) lines for the graph, the survivors, and the processes that the survivors represent."""
     n, degree = of.processes, f"{of.degree_min:,}"
     if of.degree_max != of.degree_min:
@@ -158,7 +158,7 @@ def _lines(result: ScaleResult) -> Iterator[tuple[str, str]]:
     else:
         learned = f", {result.decided_told:,} learned it from others" if result.decided_told else ""
         yield "decision", f"{result.decision} in round {result.rounds}: {result.decided_own:,} by themselves{learned}"
-    yield from tell_graph(result)
+    yield from graph_summary_lines(result)
     if result.lost:
         yield "lost", f"{result.lost:,} during the run, and their memories with them"
     extension = ", an extension of the paper" if result.coin == "common" else ""
@@ -169,12 +169,12 @@ def _lines(result: ScaleResult) -> Iterator[tuple[str, str]]:
     yield "messages", f"{per_phase} received per process and phase"
     slowest = seconds(max(result.phase_seconds))
     yield "time", f"{seconds(result.seconds)}; {len(result.phase_seconds)} phases, the slowest {slowest}"
-    yield "shards", f"{result.shards}, engine {result.engine}; {tell_bytes(result.exchanged_bytes)} exchanged"
-    yield "memory", f"{tell_bytes(result.peak_bytes)} at the peak"
+    yield "shards", f"{result.shards}, engine {result.engine}; {format_byte_count(result.exchanged_bytes)} exchanged"
+    yield "memory", f"{format_byte_count(result.peak_bytes)} at the peak"
     for machine in result.machines if len(result.machines) > 1 else ():
         lost = f" ({machine.lost:,} lost)" if machine.lost else ""
         what = f"{machine.address}: {machine.processes:,} processes{lost}, busy for {seconds(machine.seconds)}"
-        used = f"{tell_bytes(machine.peak_bytes)}, {tell_bytes(machine.exchanged_bytes)} exchanged"
+        used = f"{format_byte_count(machine.peak_bytes)}, {format_byte_count(machine.exchanged_bytes)} exchanged"
         yield "node", f"{what}, {used}"
     if result.folder is not None:
         yield "folder", result.folder

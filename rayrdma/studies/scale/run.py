@@ -17,27 +17,27 @@ import numpy as np
 import numpy.typing as npt
 
 from rayrdma.clusters.attack import attack
-from rayrdma.clusters.room import require_bytes
+from rayrdma.clusters.capacity import require_bytes
 from rayrdma.clusters.spectral import spectrum
 from rayrdma.clusters.tolerance import hbo_tolerance
 from rayrdma.clusters.topology import Topology
-from rayrdma.inputs.scenario import ENGINES, choose
+from rayrdma.inputs.scenario import ENGINES, check_choice
 from rayrdma.model.errors import UsageError
 from rayrdma.results.folder import RunFolder
 from rayrdma.results.result import BLOCKED, DECIDED, UNKNOWN, VIOLATED
 from rayrdma.simulator.batch import kernels
-from rayrdma.simulator.batch.footprint import here_bytes, peak_bytes
+from rayrdma.simulator.batch.footprint import local_peak_bytes, peak_bytes
 from rayrdma.simulator.batch.population import Population, Votes
-from rayrdma.simulator.batch.rounds import BatchRun, Here, Shards, Stage, run_rounds
+from rayrdma.simulator.batch.rounds import BatchRun, LocalShards, Shards, Stage, run_rounds
 from rayrdma.simulator.batch.shard import ARRIVALS, ASYNCHRONOUS, COINS, COMMON, LOCAL, Setting, toss
 
 from .result import Machine, ScaleResult, describe
 
 CRASHES = ("none", "random", "worst")
 INPUTS = ("equal", "mixed")
-SOLVED = 64
+MAX_SOLVER_PROCESSES = 64
 """The largest graph, in processes, whose tolerance the solver finds in seconds. Larger ones use eigenvalue bounds."""
-MOST = 2**63
+SEED_LIMIT = 2**63
 """The exclusive upper limit for seeds, which the kernels mix as 64-bit integers."""
 
 Alive = npt.NDArray[np.bool_]
@@ -83,11 +83,11 @@ class ScaleConfig:
     storage: Path | str | None = None
 
     def __post_init__(self) -> None:
-        choose("crash", self.crash, CRASHES)
-        choose("coin", self.coin, COINS)
-        choose("arrival", self.arrival, ARRIVALS)
-        choose("engine", self.engine, ENGINES)
-        if not 0 <= self.seed < MOST:
+        check_choice("crash", self.crash, CRASHES)
+        check_choice("coin", self.coin, COINS)
+        check_choice("arrival", self.arrival, ARRIVALS)
+        check_choice("engine", self.engine, ENGINES)
+        if not 0 <= self.seed < SEED_LIMIT:
             raise UsageError(f"the seed must be 0 or more and below 2^63, not {self.seed}")
         for what, count in (("shards", self.shards), ("max_rounds", self.max_rounds)):
             if count is not None and count < 1:
@@ -117,12 +117,12 @@ def run_scale(config: ScaleConfig, progress: Progress = lambda stage: None) -> S
         seconds = time.perf_counter() - began
     left, taken = shards.population, run.taken
     verdict, reason = judge(run, config, len(left.senders))
-    machines = machines_of(shards)
+    machines = node_summaries(shards)
     result = ScaleResult(
         **describe(topology, crashed_by, config.seed, folder),
         survivors=len(left.senders),
         represented=left.represented(),
-        lost=topology.n - int(left.remembered.sum()),
+        lost=topology.n - int(left.memory_available.sum()),
         crash=config.crash,
         coin=config.coin,
         arrival=config.arrival,
@@ -137,7 +137,7 @@ def run_scale(config: ScaleConfig, progress: Progress = lambda stage: None) -> S
         phase_seconds=run.phase_seconds,
         seconds=seconds,
         exchanged_bytes=shards.published.total(),
-        peak_bytes=peak_bytes() + sum(summary.peak_bytes for summary in shards.told.values()),
+        peak_bytes=peak_bytes() + sum(summary.peak_bytes for summary in shards.last_summaries.values()),
         engine=config.engine,
         shards=shards.count,
         nodes=max(1, len(machines)),
@@ -147,16 +147,16 @@ def run_scale(config: ScaleConfig, progress: Progress = lambda stage: None) -> S
     )
     if folder is not None:
         folder.write("scale.json", result.json())
-        folder.become_latest()
+        folder.mark_latest()
     return result
 
 
-def machines_of(shards: Shards) -> list[Machine]:
+def node_summaries(shards: Shards) -> list[Machine]:
     """Return each node's share of the run: its processes, CPU time, peak memory and published bytes."""
     machines = []
     for place in dict.fromkeys(shards.places.values()):
         spans = [span for span, where in shards.places.items() if where == place]
-        summaries = [shards.told[span] for span in spans if span in shards.told]
+        summaries = [shards.last_summaries[span] for span in spans if span in shards.last_summaries]
         machines.append(
             Machine(
                 address=place[1],
@@ -221,7 +221,7 @@ def certified_survivors(topology: Topology) -> int:
 
     The result is the smallest such k that can be proved within a few seconds.
     """
-    if topology.n <= SOLVED:
+    if topology.n <= MAX_SOLVER_PROCESSES:
         return topology.n - hbo_tolerance(topology).value
     return min(topology.n // 2, spectrum(topology).largest_blocking) + 1
 
@@ -250,7 +250,7 @@ def make_inputs(config: ScaleConfig) -> Votes:
     """
     n = config.topology.n
     if isinstance(config.inputs, str):
-        choose("kind of inputs", config.inputs, INPUTS)
+        check_choice("kind of inputs", config.inputs, INPUTS)
         if config.inputs == "equal":
             return np.ones(n, np.int8)
         return toss(config.seed, kernels.INPUT, 0, np.arange(n, dtype=np.int32))
@@ -270,5 +270,7 @@ def _shards(config: ScaleConfig, population: Population) -> AbstractContextManag
         return shards_on_ray(setting, population, config.shards, config.address)
     senders = len(population.senders)
     count = min(config.shards or 1, senders)
-    require_bytes(here_bytes(population, count), f"a run of {population.n:,} processes, {senders:,} of them alive,")
-    return nullcontext(Here(setting, population, count))
+    require_bytes(
+        local_peak_bytes(population, count), f"a run of {population.n:,} processes, {senders:,} of them alive,"
+    )
+    return nullcontext(LocalShards(setting, population, count))

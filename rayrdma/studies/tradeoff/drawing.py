@@ -114,7 +114,7 @@ def _tolerance(points: Sequence[Point], nic: NicCache) -> Figure:
             nic.entries, 0.015, f"  more connections than\n  the {nic.entries:,} that the\n  modelled NIC caches",
             transform=axes.get_xaxis_transform(), color=QUIET, fontsize=8, va="bottom",
         )  # fmt: skip
-    styles = _looks(points)
+    styles = _marker_styles(points)
     for n, style in styles.items():
         of_this_size = [point for point in points if point.processes == n]
         _shade(axes, [point for point in of_this_size if point.system == RDMA_SCALE], style["mec"])
@@ -212,7 +212,7 @@ def _name(axes: Axes, points: Sequence[Point]) -> None:
         )  # fmt: skip
 
 
-def _looks(points: Sequence[Point]) -> dict[int, dict[str, Any]]:
+def _marker_styles(points: Sequence[Point]) -> dict[int, dict[str, Any]]:
     """Return the marker style for each n. Larger n is darker and smaller, so overlapping markers appear as rings."""
     from matplotlib.colors import LinearSegmentedColormap
 
@@ -248,7 +248,7 @@ def _cost(points: Sequence[Point], nic: NicCache) -> Figure:
     per_operation, per_round = figure.subplots(1, 2)
     degrees = sorted({point.degree for point in points if point.system == RDMA_SCALE})
     smallest, largest = min(point.processes for point in points), max(point.processes for point in points)
-    x = _between(smallest, max(largest, 10 * smallest, 10 * nic.entries), nic.entries + 1)
+    x = _sample_sizes(smallest, max(largest, 10 * smallest, 10 * nic.entries), nic.entries + 1)
 
     per_operation.set_title("An operation on a memory")
     per_operation.set_ylabel("expected cost")
@@ -309,7 +309,7 @@ def _line(
     )  # fmt: skip
 
 
-def _between(least: int, most: int, corner: int) -> list[int]:
+def _sample_sizes(least: int, most: int, corner: int) -> list[int]:
     """Return log-spaced process counts for a smooth line. Include ``corner``, where the cost model has a kink."""
     import numpy as np
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from rayrdma.results.html import Cell, figure, grid, page, reproduce, tell_verdict
+from rayrdma.results.html import Cell, figure, grid, page, reproduction_section, verdict_paragraph
 from rayrdma.results.quantities import seconds
 from rayrdma.results.result import BLOCKED, DECIDED
 
@@ -47,7 +47,7 @@ def render(tradeoff: Tradeoff, figures: Mapping[str, Figure]) -> str:
         "<h2>Every graph</h2>",
         _rows(tradeoff),
         "<h2>Reproduce these results</h2>",
-        _again(tradeoff),
+        _reproduce_section(tradeoff),
     ]
     return page(TITLE, sections, MORE_STYLE)
 
@@ -64,7 +64,7 @@ def _head(tradeoff: Tradeoff) -> str:
         '<p class="lead">A NIC can cache only a limited number of connections. With all-to-all connections, consensus '
         "needs just one survivor; with none, it needs a majority. In between, a low-degree expander graph keeps most "
         "of the tolerance, and its degree does not grow with the number of processes.</p>"
-        f"{tell_verdict(verdict, tradeoff.holds)}</header>"
+        f"{verdict_paragraph(verdict, tradeoff.holds)}</header>"
     )
 
 
@@ -125,7 +125,7 @@ def _run(run: Run | None, expected: str) -> Cell:
     return "-" if run is None else (f"{run.verdict}: {run.represented:,}", run.verdict == expected)
 
 
-def _again(tradeoff: Tradeoff) -> str:
+def _reproduce_section(tradeoff: Tradeoff) -> str:
     nic = tradeoff.nic
     command = (
         f"rayrdma tradeoff --processes {','.join(map(str, tradeoff.processes))} "
@@ -134,5 +134,5 @@ def _again(tradeoff: Tradeoff) -> str:
     )
     return (
         "<p>The same rows are in tradeoff.csv and tradeoff.parquet next to this page, along with the charts as "
-        f".png and .svg files.</p>{reproduce(command, tradeoff.machine, tradeoff.elapsed, tradeoff.versions)}"
+        f".png and .svg files.</p>{reproduction_section(command, tradeoff.machine, tradeoff.elapsed, tradeoff.versions)}"
     )

@@ -18,10 +18,10 @@ import msgspec
 
 from rayrdma.clusters.attack import blocking_set
 from rayrdma.clusters.attack_kernels import grow
+from rayrdma.clusters.capacity import processors
 from rayrdma.clusters.exact import largest_blocking_set
 from rayrdma.clusters.nic import NicCache
-from rayrdma.clusters.room import processors
-from rayrdma.clusters.spectral import DENSE, spectrum
+from rayrdma.clusters.spectral import MAX_DENSE_PROCESSES, spectrum
 from rayrdma.clusters.topology import Topology, make_topology
 from rayrdma.experiment import Experiment
 from rayrdma.model.errors import UsageError
@@ -49,13 +49,13 @@ from .points import (
 
 PROCESSES = (100, 1_000, 10_000, 100_000)
 DEGREES = (4, 8, 16, 32)
-MOST_EDGES = 1_000_000
+MAX_COMPLETE_EDGES = 1_000_000
 """A complete graph with more edges than this is not built, so HBO is not run on it."""
-MOST_ASYNCHRONOUS = 10_000
+MAX_ASYNCHRONOUS_PROCESSES = 10_000
 """The largest run, in processes, that gives each process its own message order. A phase then takes O(n^2) time."""
-MOST_EXACT = 40
+MAX_EXACT_PROCESSES = 40
 """The largest graph, in processes, whose exact tolerance the solver computes. That takes a few seconds."""
-SECONDS = 20.0
+SOLVER_TIMEOUT_S = 20.0
 """The solver's time limit. If it expires, the bound proved so far is reported as certified instead of exact."""
 MAX_ROUNDS = 100
 """The round limit of a run. A common coin needs two rounds on average, and over 100 with probability about 2^-100."""
@@ -75,7 +75,7 @@ Progress = Callable[[str, int, int], None]
 
 
 @dataclass(frozen=True)
-class Known:
+class KnownBounds:
     """The known bounds on the crashes that a graph tolerates, and the survivors with which to test them.
 
     Attributes:
@@ -117,7 +117,7 @@ def sweep(
     began = time.monotonic()
     folder = RunFolder(storage, "tradeoff") if storage is not None else None
     try:
-        points = _look_at_all(processes, degrees, seed, nic, progress or (lambda what, done, steps: None))
+        points = _analyse_all(processes, degrees, seed, nic, progress or (lambda what, done, steps: None))
     except BaseException:
         if folder is not None:
             folder.path.rmdir()  # still empty: it was created early only to fail fast on an unwritable path
@@ -171,13 +171,13 @@ def check_sweep(processes: Sequence[int], degrees: Sequence[int], seed: int) -> 
     return sorted(set(processes)), sorted(set(degrees))
 
 
-def _look_at_all(
+def _analyse_all(
     processes: Sequence[int], degrees: Sequence[int], seed: int, nic: NicCache, tell: Progress
 ) -> list[Point]:
     graphs = [(n, degree) for n in processes for degree in dict.fromkeys((0, *degrees, n - 1))]
     points: list[Point] = []
     tell("analysing graphs", 0, len(graphs))
-    for point in _each(lambda graph: look_at(*graph, seed, nic), graphs):
+    for point in _each(lambda graph: analyse_graph(*graph, seed, nic), graphs):
         points.append(point)
         tell(f"n = {point.processes:,}, {point.topology}", len(points), len(graphs))
     return points
@@ -188,18 +188,18 @@ def _each(look: Callable[[tuple[int, int]], Point], graphs: Sequence[tuple[int, 
 
     Small graphs run one at a time, because computing a full spectrum already uses all cores. Large ones run in threads.
     """
-    yield from map(look, (graph for graph in graphs if graph[0] <= DENSE))
+    yield from map(look, (graph for graph in graphs if graph[0] <= MAX_DENSE_PROCESSES))
     # Threads suffice because the slow code is compiled and releases the GIL. It also ignores Ctrl-C, so leaving the
     # pool does not wait for the threads.
     with ThreadPool() as pool:
-        yield from pool.imap(look, (graph for graph in graphs if graph[0] > DENSE))
+        yield from pool.imap(look, (graph for graph in graphs if graph[0] > MAX_DENSE_PROCESSES))
 
 
-def look_at(n: int, degree: int, seed: int, nic: NicCache) -> Point:
+def analyse_graph(n: int, degree: int, seed: int, nic: NicCache) -> Point:
     """Analyse one graph: compute its tolerance and modelled cost, and run HBO within and beyond the bound."""
     began = time.monotonic()
-    topology = _make(n, degree, seed)
-    known = _know(topology, n, degree, seed)
+    topology = _build_graph(n, degree, seed)
+    known = _find_bounds(topology, n, degree, seed)
     inside = beyond = None
     if topology is not None:
         inside = run_hbo(topology, known.worst, seed)
@@ -229,7 +229,7 @@ def look_at(n: int, degree: int, seed: int, nic: NicCache) -> Point:
 
 def run_hbo(topology: Topology, survivors: Sequence[int], seed: int) -> Run:
     """Run HBO with random inputs and a common coin. All processes but ``survivors`` crash before the start."""
-    arrival = ASYNCHRONOUS if topology.n <= MOST_ASYNCHRONOUS else SYNCHRONOUS
+    arrival = ASYNCHRONOUS if topology.n <= MAX_ASYNCHRONOUS_PROCESSES else SYNCHRONOUS
     result = run_scale(
         ScaleConfig(
             topology, survivors=survivors, coin=COMMON, arrival=arrival, seed=seed, shards=1, max_rounds=MAX_ROUNDS,
@@ -239,21 +239,21 @@ def run_hbo(topology: Topology, survivors: Sequence[int], seed: int) -> Run:
     return Run(topology.n - result.survivors, result.verdict, result.represented, result.rounds, arrival)
 
 
-def _know(topology: Topology | None, n: int, degree: int, seed: int) -> Known:
+def _find_bounds(topology: Topology | None, n: int, degree: int, seed: int) -> KnownBounds:
     if not degree:
         tolerated = (n - 1) // 2
-        return Known(tolerated, EXACT, FORMULA, tolerated + 1, range(n - tolerated), range(n - tolerated - 1))
+        return KnownBounds(tolerated, EXACT, FORMULA, tolerated + 1, range(n - tolerated), range(n - tolerated - 1))
     if topology is None or degree + 1 > n // 2:  # any single survivor and its neighbours are already a majority
-        return Known(n - 1, EXACT, FORMULA, None, range(1), ())
+        return KnownBounds(n - 1, EXACT, FORMULA, None, range(1), ())
     blocking = blocking_set(topology, seed=seed)
-    if n <= MOST_EXACT:
+    if n <= MAX_EXACT_PROCESSES:
         found_by = "integer program"
-        solved, most = largest_blocking_set(topology, SECONDS)
+        solved, most = largest_blocking_set(topology, SOLVER_TIMEOUT_S)
         blocking = max(blocking, solved, key=len)
     else:
         found_by = "eigenvalues"
         most = min(spectrum(topology).largest_blocking, n // 2)
-    return Known(
+    return KnownBounds(
         tolerated=n - most - 1,  # any set of more than `most` survivors can decide
         kind=EXACT if len(blocking) == most else CERTIFIED,
         found_by=found_by,
@@ -263,13 +263,13 @@ def _know(topology: Topology | None, n: int, degree: int, seed: int) -> Known:
     )
 
 
-def _make(n: int, degree: int, seed: int) -> Topology | None:
+def _build_graph(n: int, degree: int, seed: int) -> Topology | None:
     """Build the graph. Return None for a complete graph that is too large, since a formula gives its tolerance."""
     if not degree:
         return make_topology("none", processes=n)
     if degree < n - 1:
         return make_topology("random-regular", processes=n, degree=degree, seed=seed)
-    return make_topology("complete", processes=n) if n * degree // 2 <= MOST_EDGES else None
+    return make_topology("complete", processes=n) if n * degree // 2 <= MAX_COMPLETE_EDGES else None
 
 
 def _describe(n: int, degree: int) -> str:
@@ -290,4 +290,4 @@ def _write(folder: RunFolder, tradeoff: Tradeoff) -> None:
         for format in ("png", "svg"):
             folder.write(f"{name}.{format}", encode(figure, format))
     folder.write("tradeoff.html", render(tradeoff, figures).encode())
-    folder.become_latest()
+    folder.mark_latest()

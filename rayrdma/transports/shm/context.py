@@ -24,7 +24,7 @@ def start(context: bytearray, instance: int) -> None:
     struct.pack_into("<q", context, words.INSTANCE, instance)
 
 
-class PresentPermission(NamedTuple):
+class CurrentPermission(NamedTuple):
     """A region's permission, as one process has read it."""
 
     word: int
@@ -35,8 +35,8 @@ class PresentPermission(NamedTuple):
     rights: bytes
 
 
-def read_permission(context: bytearray) -> PresentPermission:
+def read_permission(context: bytearray) -> CurrentPermission:
     """Return the permission that is currently in force in the context's first memory."""
     found = compiled.read_permission(context)
     word, instance, answered = struct.unpack_from("<qqq", found)
-    return PresentPermission(word, instance, answered, found[words.PERMISSION_HEADER :])
+    return CurrentPermission(word, instance, answered, found[words.PERMISSION_HEADER :])

@@ -23,7 +23,7 @@ from rayrdma.transports.connection import PENDING, Pending
 from rayrdma.transports.ownership import UntrustedPath, open_trusted
 
 from .endpoint import Endpoint
-from .segment import FULL, NoRoom, Segment
+from .segment import NO_SPACE_ERRORS, NoRoom, Segment
 
 NAME = b"/"
 """The first byte of a register that holds a file name. No encoded value longer than one byte starts with it."""
@@ -71,10 +71,10 @@ class FileEndpoint(Endpoint):
 
     def _write_long(self, register: int, value: Any, data: Sequence[bytes]) -> Outcome | Pending:
         if self._files is None:
-            self._files = self._left()
+            self._files = self._recover_files()
         name = f"{self._name}-{register}-{time.monotonic_ns()}"
         file, before = f"{self._folder}/{name}", super().read(register)
-        self._keep(value, data, file)
+        self._store_in_file(value, data, file)
         outcome = super().write(register, NAME + name.encode())
         if outcome is not ACK:
             _remove(file)
@@ -86,7 +86,7 @@ class FileEndpoint(Endpoint):
         self._files[register] = file
         return ACK
 
-    def _left(self) -> dict[int, str]:
+    def _recover_files(self) -> dict[int, str]:
         """Return the files of this process's previous incarnation, by register. Remove those that no register names."""
         files = {}
         for name in os.listdir(self._folder):
@@ -98,7 +98,7 @@ class FileEndpoint(Endpoint):
                     _remove(f"{self._folder}/{name}")
         return files
 
-    def _keep(self, value: Any, data: Sequence[bytes], file: str) -> None:
+    def _store_in_file(self, value: Any, data: Sequence[bytes], file: str) -> None:
         """Store a value in ``file``. If ``data`` is empty, it is the last value written, so link to its file."""
         if not data:
             try:
@@ -113,7 +113,7 @@ class FileEndpoint(Endpoint):
                     left = left[os.write(descriptor, left) :]
         except OSError as error:
             _remove(file)
-            if error.errno in FULL:
+            if error.errno in NO_SPACE_ERRORS:
                 raise NoRoom(Path(self._folder), sum(map(len, data))) from None
             raise
         finally:

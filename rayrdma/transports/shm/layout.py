@@ -27,7 +27,7 @@ PREAMBLE = "<8sqqq"  # magic, layout version, size of the segment, size of the d
 CRASH_WORD = 64
 DESCRIPTION = 128
 
-_LINE = 64
+_CACHE_LINE_BYTES = 64
 
 
 def buffer_bytes(region: Region) -> int:
@@ -36,7 +36,7 @@ def buffer_bytes(region: Region) -> int:
 
 
 def _round_up(size: int) -> int:
-    return -(-size // _LINE) * _LINE
+    return -(-size // _CACHE_LINE_BYTES) * _CACHE_LINE_BYTES
 
 
 @lru_cache(maxsize=4096)
@@ -112,7 +112,7 @@ class RegionLayout(msgspec.Struct, frozen=True, array_like=True, dict=True):
         yield self.first_buffer, self.registers * self.buffer_stride
         yield self.buffer(self.registers + 1 + process), self.buffer_stride
 
-    def beginning(self, offset: int, instance: int) -> Iterator[tuple[int, bytes]]:
+    def initial_contents(self, offset: int, instance: int) -> Iterator[tuple[int, bytes]]:
         """Yield (offset, bytes) for the non-zero initial contents of a new region at ``offset`` in its segment."""
         fields = {
             words.REGISTERS: self.registers,

@@ -23,7 +23,7 @@ from . import compiled
 from .context import new_context, read_permission
 from .layout import CRASH_WORD, DESCRIPTION, MAGIC, PREAMBLE, VERSION, SegmentLayout
 
-FULL = (errno.ENOSPC, errno.ENOMEM, errno.EDQUOT, errno.EFBIG)
+NO_SPACE_ERRORS = (errno.ENOSPC, errno.ENOMEM, errno.EDQUOT, errno.EFBIG)
 POPULATE = 22
 """MADV_POPULATE_READ (Linux 5.14 and later). It maps pages in advance, so that operations cause no page faults."""
 
@@ -112,7 +112,7 @@ class Segment:
             memory = mmap.mmap(descriptor, layout.size)
         except BaseException as error:
             os.unlink(path)
-            if isinstance(error, OSError) and error.errno in FULL:
+            if isinstance(error, OSError) and error.errno in NO_SPACE_ERRORS:
                 raise NoRoom(path.parent, needed) from None
             raise
         finally:
@@ -120,7 +120,7 @@ class Segment:
         struct.pack_into("<q", memory, CRASH_WORD, -1)
         memory[DESCRIPTION : DESCRIPTION + len(layout.description)] = layout.description
         for name, region in layout.regions.items():
-            for where, what in region.beginning(layout.offsets[name], instance):
+            for where, what in region.initial_contents(layout.offsets[name], instance):
                 memory[where : where + len(what)] = what
         # Write the magic last, so that a file whose creator was killed halfway is not taken for a segment.
         preamble = struct.pack(PREAMBLE, MAGIC, VERSION, layout.size, len(layout.description))
@@ -195,7 +195,7 @@ class Segment:
                     with suppress(OSError):  # kernels before 5.14 lack this advice
                         self._memory.madvise(POPULATE, first, start + offset + length - first)
         except OSError as error:
-            if error.errno in FULL:
+            if error.errno in NO_SPACE_ERRORS:
                 raise NoRoom(self.path.parent, sum(length for _, length in layout.written_by(process))) from None
             raise
         finally:
@@ -214,7 +214,7 @@ class Segment:
         Raises:
             UsageError: ``instance`` is not higher than the current instance.
         """
-        openings = [Opening(self, name, instance) for name in self.regions]
+        openings = [InstanceSwitch(self, name, instance) for name in self.regions]
         present = min((opening.present() for opening in openings), default=instance - 1)
         if present >= instance:
             raise UsageError(f"the memory {self.path} is at instance {present}; the next one needs a higher number")
@@ -238,7 +238,7 @@ class Segment:
         self.close()
 
 
-class Opening:
+class InstanceSwitch:
     """The switch of one region to a new instance, which the memory's owner performs."""
 
     def __init__(self, segment: Segment, region: str, instance: int) -> None:

@@ -44,7 +44,7 @@ from .handshake import (
 )
 from .layout import TORN, Committed, InPlace, layout_of
 
-_HEARTBEAT_MS = 100
+_STOP_CHECK_INTERVAL_MS = 100
 """How often the agent's thread checks whether it should exit."""
 _LIFE = 1 << 32
 """An upper bound on the requests of one incarnation of a process.
@@ -282,7 +282,7 @@ class VerbsMemory:
 
     def _serve(self) -> None:
         while not self._closing:
-            found = self._counter.next(_HEARTBEAT_MS)
+            found = self._counter.next(_STOP_CHECK_INTERVAL_MS)
             if found is None:
                 continue
             to, process, request = found

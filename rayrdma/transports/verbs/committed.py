@@ -12,7 +12,7 @@ from rayrdma.model.outcomes import ACK, NAK, Nak, Outcome
 from rayrdma.transports.connection import Pending
 
 from .exchange import Steps, VerbsExchange
-from .in_place import LOOKS, Read, settle
+from .in_place import MAX_TORN_READS, Read, settle
 from .layout import INLINE_BYTES, TORN, WORD_BYTES, Committed, Torn, inline_value, inline_word, slot_word, whole_word
 from .lines import DONE, OutcomeUnknown, Requests, Side
 
@@ -45,7 +45,7 @@ class CommittedOperations:
 
     def look(self, register: int) -> Read:
         """Read a register's bytes. Retry a torn read, and finally ask the memory's agent for the value."""
-        for _ in range(LOOKS):
+        for _ in range(MAX_TORN_READS):
             if not (yield from self._exchange.get(self._side, register * WORD_BYTES, WORD_BYTES)):
                 return NAK
             value = yield from self._follow(register, int.from_bytes(self._exchange.got(WORD_BYTES), "little"))
@@ -235,7 +235,7 @@ class CommittedOperations:
             guess = held
             if found is TORN:
                 guess, looks = self._no_word, looks + 1
-                if looks % LOOKS:
+                if looks % MAX_TORN_READS:
                     continue
                 found = yield from settle(self._exchange, side, register)
             # If the value is equal but encoded differently, as 1 and True are, the next pass swaps the actual word.

@@ -28,7 +28,7 @@ from pyverbs.wr import SGE, SendWR
 from rayrdma.model.errors import EnvironmentProblem
 
 from .handshake import Address
-from .layout import PACKET
+from .layout import PACKET_BYTES
 
 try:
     import pyverbs.enums as _e
@@ -54,7 +54,7 @@ STATUS = {
 }
 
 _MTU = {getattr(_e, f"IBV_MTU_{size}"): size for size in (256, 512, 1024, 2048, 4096)}
-_SEND_QUEUE = 128
+_SEND_QUEUE_DEPTH = 128
 _TIMEOUT, _RETRIES = 15, 6
 """An unacknowledged packet is resent after 4.096 us x 2^15 = 134 ms, up to six times. Then the outcome is unknown.
 
@@ -94,7 +94,7 @@ def device_names() -> list[str]:
         return []
 
 
-def _said(error: Exception) -> str:
+def _error_line(error: Exception) -> str:
     return str(error).strip().splitlines()[0].removesuffix(".")
 
 
@@ -103,7 +103,7 @@ def _try(what: str, function: Callable[..., T], *arguments: Any, **more: Any) ->
     try:
         return function(*arguments, **more)
     except PyverbsError as error:
-        raise EnvironmentProblem(f"{what} failed: {_said(error)}") from error
+        raise EnvironmentProblem(f"{what} failed: {_error_line(error)}") from error
 
 
 class Device:
@@ -140,12 +140,12 @@ class Device:
     def _open(self, name: str, choice: Choice) -> None:
         self._context = _try(f"opening the RDMA device {name}", _device.Context, name=name)
         try:
-            self._look(name, choice)
+            self._configure(name, choice)
         except EnvironmentProblem:
             self._context.close()
             raise
 
-    def _look(self, name: str, choice: Choice) -> None:
+    def _configure(self, name: str, choice: Choice) -> None:
         """Check that the open device is usable, choose its port and GID, and record its limits."""
         self.name = name
         self.driver = _driver(name)
@@ -159,12 +159,12 @@ class Device:
         port = self._context.query_port(self.port)
         self._lid = port.lid
         self._global = port.link_layer == _e.IBV_LINK_LAYER_ETHERNET
-        if _MTU[port.active_mtu] < PACKET:
+        if _MTU[port.active_mtu] < PACKET_BYTES:
             raise EnvironmentProblem(
-                f"port {self.port} of {name} sends {_MTU[port.active_mtu]} bytes per packet, but {PACKET} are needed; "
+                f"port {self.port} of {name} sends {_MTU[port.active_mtu]} bytes per packet, but {PACKET_BYTES} are needed; "
                 "raise its MTU"
             )
-        self._mtu = getattr(_e, f"IBV_MTU_{PACKET}")
+        self._mtu = getattr(_e, f"IBV_MTU_{PACKET_BYTES}")
         self._gid_index = self._find_gid(port.gid_tbl_len, choice.gid)
         self.gid: str = self._context.query_gid(self.port, self._gid_index).gid
         self._reads = max(1, min(16, capabilities.max_qp_rd_atom, capabilities.max_qp_init_rd_atom))
@@ -287,7 +287,7 @@ class Registration:
             soft, _ = resource.getrlimit(resource.RLIMIT_MEMLOCK)
             limit = "unlimited" if soft == resource.RLIM_INFINITY else f"{soft >> 10} KiB"
             raise EnvironmentProblem(
-                f"registering {memory.size} bytes failed ({_said(error)}); {limit} may be locked; "
+                f"registering {memory.size} bytes failed ({_error_line(error)}); {limit} may be locked; "
                 "raise the limit with ulimit -l unlimited, or as memlock in /etc/security/limits.conf"
             ) from error
         self.key: int = self._registration.rkey
@@ -356,7 +356,7 @@ class QueuePair:
     def __init__(self, device: Device, domain: Any, completions: Completions, access: int) -> None:
         self._device = device
         self.access = access
-        capabilities = QPCap(max_send_wr=_SEND_QUEUE, max_recv_wr=1, max_send_sge=1, max_recv_sge=1)
+        capabilities = QPCap(max_send_wr=_SEND_QUEUE_DEPTH, max_recv_wr=1, max_send_sge=1, max_recv_sge=1)
         wanted = QPInitAttr(
             qp_type=_e.IBV_QPT_RC, scq=completions.queue, rcq=completions.queue, cap=capabilities, sq_sig_all=0
         )

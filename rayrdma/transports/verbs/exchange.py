@@ -16,13 +16,13 @@ from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.transports.connection import PENDING, Pending
 
 from .device import GET, DeviceMemory, Registration
-from .handshake import Connect, HandshakeClient, HandshakeReply, Learn, Question
+from .handshake import AgentRequest, Connect, HandshakeClient, HandshakeReply, Learn
 from .layout import WORD_BYTES
-from .lines import DONE, REFUSED, Line, OutcomeUnknown, Port, Requests, Side, Stretch
+from .lines import DONE, REFUSED, Line, LocalRange, OutcomeUnknown, Port, Requests, Side
 
-_AGAIN_SECONDS = 1.0
+_RESEND_INTERVAL_S = 1.0
 """An unanswered request to the agent is resent after this long, in case a broken connection has lost it."""
-_POLLS = 512
+_POLLS_PER_CLOCK_CHECK = 512
 """The number of polls between two reads of the clock."""
 Steps = Generator[None, Any, Any]
 
@@ -77,7 +77,7 @@ class VerbsExchange:
     def begin(self, steps: Steps) -> Any | Pending:
         """Run a generator until it first waits. Return its result if it finishes, and ``PENDING`` otherwise."""
         self._steps, self._asked = steps, False
-        return self._go_on(None)
+        return self._resume(None)
 
     def attempt(self, line: Line, requests: Requests, then: Callable[[int], Any]) -> Pending:
         """Post work requests without a generator. ``then`` maps the outcome to the response, or starts one."""
@@ -99,7 +99,7 @@ class VerbsExchange:
         self.outcome = None
         then = self._attempt
         if then is None:
-            return self._go_on(outcome)
+            return self._resume(outcome)
         self._attempt = None
         return then(outcome)
 
@@ -111,14 +111,14 @@ class VerbsExchange:
             return PENDING
         if reply is not None:
             self._asked = False
-            return self._go_on(reply)
+            return self._resume(reply)
         self._polls += 1
-        if self._polls % _POLLS == 0 and time.monotonic() > self._due:
-            self._due = time.monotonic() + _AGAIN_SECONDS
+        if self._polls % _POLLS_PER_CLOCK_CHECK == 0 and time.monotonic() > self._due:
+            self._due = time.monotonic() + _RESEND_INTERVAL_S
             self._caller.repeat()
         return PENDING
 
-    def _go_on(self, outcome: Any) -> Any | Pending:
+    def _resume(self, outcome: Any) -> Any | Pending:
         steps = self._steps
         if steps is None:
             return PENDING
@@ -136,10 +136,10 @@ class VerbsExchange:
 
     # Requests to the agent
 
-    def ask(self, what: Question) -> Generator[None, Any, HandshakeReply]:
+    def ask(self, what: AgentRequest) -> Generator[None, Any, HandshakeReply]:
         """Send a request to the agent and return its reply. The keys in the reply replace the current ones."""
         self._asked = True
-        self._due = time.monotonic() + _AGAIN_SECONDS
+        self._due = time.monotonic() + _RESEND_INTERVAL_S
         self._caller.ask(self._instance, what)
         reply: HandshakeReply = yield
         self._known = reply.instance
@@ -257,7 +257,7 @@ class VerbsExchange:
             except OutcomeUnknown:
                 outcome = None
 
-    def local(self, offset: int, length: int) -> Stretch:
+    def local(self, offset: int, length: int) -> LocalRange:
         """Return a range of the staging buffer as (address, length, local key), for a work request."""
         return self._address + offset, length, self._local_key
 

@@ -11,7 +11,7 @@ from rayrdma.transports.connection import PENDING, Pending
 
 from .connection import VerbsConnection
 
-_POLLS = 64
+_MAX_POLLS = 64
 """The number of polls (tens of microseconds in all) after which `VerbsFan.write` leaves slow memories pending."""
 
 
@@ -50,7 +50,7 @@ class VerbsFan:
         if len(payload) > self._limit:
             raise ValueTooLarge(self.region.name, len(payload), self._limit)
         self._answers = answers = [write(register, payload) for write in self._writes]
-        polls = _POLLS
+        polls = _MAX_POLLS
         for memory, connection in enumerate(self._connections):
             answer = answers[memory]
             while answer is PENDING and polls:

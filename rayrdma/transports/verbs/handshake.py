@@ -15,12 +15,12 @@ import msgspec
 import zmq
 
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.model.regions import ENCODE, UNREADABLE
+from rayrdma.model.regions import ENCODE, MALFORMED_DATA_ERRORS
 from rayrdma.transports.sockets import connect, listen
 
 VERSION = 1
 REQUEST_BYTES = 1 << 20
-_CUT_MS = 3000
+_CONNECTION_TIMEOUT_MS = 3000
 """A TCP connection that makes no progress for this long is dropped. Reconnection attempts use the same fixed timeout,
 instead of TCP's growing backoff.
 """
@@ -91,7 +91,7 @@ class Recall(msgspec.Struct, frozen=True, tag=True, array_like=True):
     key: int
 
 
-Question = Learn | Connect | ChangeAccess | Settle | Recall
+AgentRequest = Learn | Connect | ChangeAccess | Settle | Recall
 
 
 class HandshakeRequest(msgspec.Struct, frozen=True, array_like=True):
@@ -101,7 +101,7 @@ class HandshakeRequest(msgspec.Struct, frozen=True, array_like=True):
     secret: str
     number: int
     instance: int
-    what: Question
+    what: AgentRequest
 
 
 class HandshakeReply(msgspec.Struct, frozen=True, array_like=True):
@@ -133,12 +133,12 @@ class HandshakeClient:
         self._frame = b""
         self._socket: Any = zmq.Context.instance().socket(zmq.DEALER)
         self._socket.set(zmq.LINGER, 0)
-        self._socket.set(zmq.TCP_MAXRT, _CUT_MS)
-        self._socket.set(zmq.CONNECT_TIMEOUT, _CUT_MS)
+        self._socket.set(zmq.TCP_MAXRT, _CONNECTION_TIMEOUT_MS)
+        self._socket.set(zmq.CONNECT_TIMEOUT, _CONNECTION_TIMEOUT_MS)
         connect(self._socket, address)
         self.descriptor: int = self._socket.get(zmq.FD)
 
-    def ask(self, instance: int, what: Question) -> None:
+    def ask(self, instance: int, what: AgentRequest) -> None:
         """Send a request. A reply to any earlier request is ignored from now on."""
         self._number += 1
         self._frame = ENCODE(HandshakeRequest(VERSION, self._secret, self._number, instance, what))
@@ -162,7 +162,7 @@ class HandshakeClient:
                 return None
             try:
                 reply = _decode_reply(frame)
-            except UNREADABLE as error:
+            except MALFORMED_DATA_ERRORS as error:
                 raise EnvironmentProblem("the reply is not from a memory of this version of rayrdma") from error
             if reply.problem:
                 raise EnvironmentProblem(reply.problem)
@@ -195,7 +195,7 @@ class HandshakeServer:
         if not self._poller.poll(milliseconds):
             return None
         to, frame = self._socket.recv_multipart()[:2]
-        with contextlib.suppress(*UNREADABLE):
+        with contextlib.suppress(*MALFORMED_DATA_ERRORS):
             (version, *_) = _decode_any(frame) or [None]
             if version != VERSION:
                 both = f"this memory speaks version {VERSION} of the handshake, and not {version!r}"
@@ -203,7 +203,7 @@ class HandshakeServer:
                 return None
         try:
             request = _decode_request(frame)
-        except UNREADABLE:
+        except MALFORMED_DATA_ERRORS:
             return None
         process = self._secrets.get(request.secret)
         if process is None:

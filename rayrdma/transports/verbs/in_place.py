@@ -12,10 +12,10 @@ from rayrdma.transports.connection import Pending
 from .device import PUT
 from .exchange import Steps, VerbsExchange
 from .handshake import Recall, Settle
-from .layout import PACKET, TORN, WORD_BYTES, InPlace
-from .lines import DONE, LIST, REFUSED, OutcomeUnknown, Requests, Side, Stretch
+from .layout import PACKET_BYTES, TORN, WORD_BYTES, InPlace
+from .lines import DONE, MAX_CHAINED_REQUESTS, REFUSED, LocalRange, OutcomeUnknown, Requests, Side
 
-LOOKS = 8
+MAX_TORN_READS = 8
 """How many times a torn register is read before the process asks the memory's agent for its value."""
 Read = Generator[None, Any, bytes | Nak | None]
 Make = Callable[[int], Requests]
@@ -66,7 +66,7 @@ class InPlaceOperations:
     def look(self, register: int, outcome: int | None = None) -> Read:
         """Read a register's bytes, retrying if they are torn. ``outcome`` is that of a failed first attempt, if any."""
         exchange, side, layout = self._exchange, self._side, self._layout
-        for _ in range(LOOKS):
+        for _ in range(MAX_TORN_READS):
             if not (yield from exchange.get(side, register * layout.stride, layout.stride, outcome)):
                 return NAK
             outcome = None
@@ -104,10 +104,10 @@ class InPlaceOperations:
             )
         return exchange.begin(self._write(register, [record], self._make(local, offset), 0, None))
 
-    def _make(self, local: Stretch, offset: int) -> Make:
+    def _make(self, local: LocalRange, offset: int) -> Make:
         return lambda key: self._side.put(local, offset, key)
 
-    def _written(self, register: int, record: bytes, local: Stretch, offset: int, key: int, outcome: int) -> Any:
+    def _written(self, register: int, record: bytes, local: LocalRange, offset: int, key: int, outcome: int) -> Any:
         if outcome == DONE:
             return ACK
         return self._exchange.begin(self._write(register, [record], self._make(local, offset), key, outcome))
@@ -118,9 +118,9 @@ class InPlaceOperations:
         The queue pair preserves their order, so the completion of the last WRITE implies that of all.
         """
         exchange, stride = self._exchange, self._layout.stride
-        together = PACKET // stride
-        for start in range(0, len(values), together * LIST):
-            records = [self._record(data) for data in values[start : start + together * LIST]]
+        together = PACKET_BYTES // stride
+        for start in range(0, len(values), together * MAX_CHAINED_REQUESTS):
+            records = [self._record(data) for data in values[start : start + together * MAX_CHAINED_REQUESTS]]
             size = len(records) * stride
             exchange.bytes[exchange.room : exchange.room + size] = b"".join(one.ljust(stride, b"\0") for one in records)
             stretches = [

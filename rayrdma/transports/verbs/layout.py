@@ -34,7 +34,7 @@ TORN: Final = _Torn.TORN
 """Marks bytes that fail their checksum, because a write is in progress or because they are garbage."""
 Torn = Literal[_Torn.TORN]
 
-PACKET = 1024
+PACKET_BYTES = 1024
 """The payload size in bytes that every supported port can send in a single packet."""
 _HEADER = struct.Struct("<QII")
 WORD_BYTES = 8
@@ -43,7 +43,7 @@ _INLINE, _SLOT = 0x80, 0x40
 _sum, _other_sum, _check = zlib.crc32, zlib.adler32, binascii.crc_hqx
 
 
-def _whole(size: int) -> int:
+def _round_up_to_word(size: int) -> int:
     """Round a size up to a multiple of 8."""
     return -(-size // 8) * 8
 
@@ -62,7 +62,7 @@ class InPlace:
     def __init__(self, region: Region) -> None:
         self.registers = region.registers
         self.limit = region.register_bytes
-        self.stride = self.header + _whole(self.limit)
+        self.stride = self.header + _round_up_to_word(self.limit)
         self.spare = self.registers * self.stride
         self.size = self.spare + WORD_BYTES
 
@@ -121,9 +121,9 @@ class Committed:
     def __init__(self, region: Region, n: int) -> None:
         self.registers = region.registers
         self.limit = region.register_bytes
-        self.stride = self.header + _whole(self.limit)
+        self.stride = self.header + _round_up_to_word(self.limit)
         self._n = n
-        self._slots = _whole(self.registers * WORD_BYTES)
+        self._slots = _round_up_to_word(self.registers * WORD_BYTES)
         self.size = self._slots + self.registers * n * 2 * self.stride
 
     @staticmethod
@@ -210,5 +210,5 @@ def inline_value(word: int) -> bytes | Torn | None:
 
 def layout_of(region: Region, n: int) -> InPlace | Committed:
     """Choose the layout for a region of a memory that serves ``n`` processes."""
-    in_place = region.one_writer and InPlace.header + region.register_bytes <= PACKET
+    in_place = region.one_writer and InPlace.header + region.register_bytes <= PACKET_BYTES
     return InPlace(region) if in_place else Committed(region, n)

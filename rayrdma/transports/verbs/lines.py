@@ -27,14 +27,14 @@ from .layout import WORD_BYTES, InPlace, layout_of
 
 DONE, REFUSED, UNKNOWN = range(3)
 """The possible outcomes of a list of work requests."""
-Stretch = tuple[int, int, int]
+LocalRange = tuple[int, int, int]
 """The address, length and local key of a range of local memory."""
 Requests = tuple[Any, ...]
 """A list of work requests that are chained to each other."""
 NO_KEYS = Keys(0, 0, 0)
-LIST = 64
+MAX_CHAINED_REQUESTS = 64
 """The maximum number of work requests that are posted in one list."""
-_TOGETHER = 1 << 16
+_MAX_BATCH_READ_BYTES = 1 << 16
 """The maximum number of bytes of slots that one list reads, unless a single slot is larger."""
 _COMPLETIONS = 16
 _OUTCOMES = {SUCCESS: DONE} | dict.fromkeys(DENIED, REFUSED)
@@ -161,7 +161,7 @@ class Side:
         self.words: dict[int, int] = {}
         self.slots: dict[int, int] = {}
         in_place = isinstance(self.layout, InPlace)
-        self.together = max(1, min(LIST, _TOGETHER // self.layout.stride))
+        self.together = max(1, min(MAX_CHAINED_REQUESTS, _MAX_BATCH_READ_BYTES // self.layout.stride))
         slots = min(self.together, region.registers) * self.layout.stride
         self.reading_room = self.layout.size if in_place else max(slots, region.registers * WORD_BYTES)
         self._requests: dict[tuple[int, int, int], Requests] = {}
@@ -194,15 +194,15 @@ class Side:
 
     # Lists of work requests are cached, because creating one takes longer than posting it.
 
-    def get(self, local: Stretch, offset: int, key: int) -> Requests:
+    def get(self, local: LocalRange, offset: int, key: int) -> Requests:
         """Return the work request that READs from ``offset`` into ``local``."""
         return self._made(GET, local, offset, key)
 
-    def put(self, local: Stretch, offset: int, key: int) -> Requests:
+    def put(self, local: LocalRange, offset: int, key: int) -> Requests:
         """Return the work request that WRITEs ``local`` to ``offset``."""
         return self._made(PUT, local, offset, key)
 
-    def chain(self, opcode: int, parts: Sequence[tuple[Stretch, int]], key: int) -> Requests:
+    def chain(self, opcode: int, parts: Sequence[tuple[LocalRange, int]], key: int) -> Requests:
         """Return chained work requests that READ or WRITE each (local range, remote offset) pair, in order."""
         made: list[Any] = []
         for local, offset in reversed(parts):
@@ -210,7 +210,7 @@ class Side:
             set_target(made[-1], self.keys.base + offset, key)
         return tuple(reversed(made))
 
-    def _made(self, opcode: int, local: Stretch, offset: int, key: int) -> Requests:
+    def _made(self, opcode: int, local: LocalRange, offset: int, key: int) -> Requests:
         name = opcode, local[1], offset, key
         made = self._aimed.get(name)
         if made is None:
@@ -220,7 +220,7 @@ class Side:
             self._aimed[name] = made
         return made
 
-    def swap(self, local: Stretch, offset: int, key: int, expected: int, new: int) -> Requests:
+    def swap(self, local: LocalRange, offset: int, key: int, expected: int, new: int) -> Requests:
         """Return the work request that compare-and-swaps the word at ``offset``. ``local`` gets the old word."""
         made = self._requests.get((SWAP, 0, offset))
         if made is None:
@@ -229,7 +229,7 @@ class Side:
         return made
 
     def put_and_swap(
-        self, local: Stretch, slot: int, found: Stretch, offset: int, key: int, expected: int, new: int
+        self, local: LocalRange, slot: int, found: LocalRange, offset: int, key: int, expected: int, new: int
     ) -> Requests:
         """Return a chained WRITE of a slot and swap of a word, which execute in order (IBTA 1.4, 10.8.3.3)."""
         made = self._requests.get((SWAP, local[1], slot))

@@ -34,7 +34,7 @@ def link(site_packages: Path, debian: Path) -> Path:
     elif place.is_symlink() or place.exists():
         raise EnvironmentProblem(f"another pyverbs is there: {place}; use that, or remove it")
     place.symlink_to(debian)
-    if complaint := _complaint(site_packages):
+    if complaint := _import_error(site_packages):
         place.unlink()
         raise EnvironmentProblem(f"pyverbs does not load ({complaint}): {INSTALL}")
     return place
@@ -57,7 +57,7 @@ def _compiled_for(module: Path) -> re.Match[str] | None:
     return re.search(r"\.cpython-(\d)(\d+)-", module.name)
 
 
-def _complaint(site_packages: Path) -> str:
+def _import_error(site_packages: Path) -> str:
     """Import pyverbs in a subprocess. Return the last line of its error, such as a missing libibverbs, or "" on
     success.
     """

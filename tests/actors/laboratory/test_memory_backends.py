@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from rayrdma.actors.laboratory.memory_backends import carrier_of
+from rayrdma.actors.laboratory.memory_backends import choose_memory_transport
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 
 HERE = "here"
@@ -23,7 +23,7 @@ FAR_DEVICE, FAR = Place("there"), Place("there", "no RDMA device")
 
 
 def choose(wanted: str, memory: Place, *processes: Place, counts: bool = False) -> str:
-    return carrier_of(wanted, memory, processes, HERE, counts)
+    return choose_memory_transport(wanted, memory, processes, HERE, counts)
 
 
 @pytest.mark.parametrize(

@@ -13,7 +13,7 @@ import pytest
 from rich.console import Console
 
 from rayrdma.actors.laboratory.hosted_process import MemoryConnections
-from rayrdma.actors.laboratory.loop import Loop
+from rayrdma.actors.laboratory.loop import ProcessLoop
 from rayrdma.actors.laboratory.wiring import InstanceReport, Wiring, observe
 from rayrdma.faults.byzantine import BEHAVIOURS
 from rayrdma.faults.plan import Byzantine
@@ -81,14 +81,14 @@ def folder() -> Iterator[str]:
 def test_a_report_counts_the_refusals_of_its_round(folder: str) -> None:
     scenario = Scenario(Knocking, ("v0", "v1"), 2)
     memories = [Memory(scenario.regions()) for _ in range(scenario.memories)]
-    loop = Loop(Wiring.of(scenario, folder), [0, 1], "127.0.0.1")
+    loop = ProcessLoop(Wiring.of(scenario, folder), [0, 1], "127.0.0.1")
     try:
-        for id, seat in loop._seats.items():
-            seat.dialled = [
+        for id, seat in loop._hosted.items():
+            seat.connections = [
                 MemoryConnections(ThroughDevice(memory, id), ThroughDevice(memory, id)) for memory in memories
             ]
         listens = loop.listens()
-        loop.meet(listens["inboxes"], listens["pulses"], listens["keys"], {})
+        loop.connect_peers(listens["inboxes"], listens["pulses"], listens["keys"], {})
         for instance in (1, 2, 3):
             reports = loop.run_round(instance, 30.0, time.perf_counter_ns())
             assert [report.refused_by_devices for report in reports] == [0, 4]

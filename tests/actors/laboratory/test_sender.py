@@ -6,7 +6,7 @@ import tempfile
 import time
 from dataclasses import replace
 
-from rayrdma.actors.laboratory.loop import Loop
+from rayrdma.actors.laboratory.loop import ProcessLoop
 from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.faults.behaviour import Behaviour
 from rayrdma.faults.byzantine.generic import Noise
@@ -53,10 +53,10 @@ def test_the_simulator_tells_the_true_sender() -> None:
 
 def test_a_network_tells_the_true_sender() -> None:
     with tempfile.TemporaryDirectory(prefix="rr-", dir="/tmp") as folder:
-        loop = Loop(replace(Wiring.of(SCENARIO, folder), tcp=True), [0, 1, 2], "127.0.0.1")
+        loop = ProcessLoop(replace(Wiring.of(SCENARIO, folder), tcp=True), [0, 1, 2], "127.0.0.1")
         try:
             listens = loop.listens()
-            loop.meet(listens["inboxes"], listens["pulses"], listens["keys"], {})
+            loop.connect_peers(listens["inboxes"], listens["pulses"], listens["keys"], {})
             reports = loop.run_round(1, 30.0, time.perf_counter_ns())
         finally:
             loop.close()

@@ -17,7 +17,7 @@ import ray
 from rayrdma.actors.laboratory.shards import shards_on_ray, spread
 from rayrdma.clusters.topology import make_topology
 from rayrdma.simulator.batch.population import Population
-from rayrdma.simulator.batch.rounds import Here, run_rounds
+from rayrdma.simulator.batch.rounds import LocalShards, run_rounds
 from rayrdma.simulator.batch.shard import COMMON, Setting
 from rayrdma.studies.scale.run import ScaleConfig, run_scale
 from tests.actors.leftovers import actors, processes, wait_for, wait_until_gone
@@ -52,7 +52,7 @@ def test_a_run_goes_on_without_a_shard_that_dies_in_a_phase(on_ray: str, step: s
     n, phase = GRAPH.n, 3
     population = Population(np.ones(n, bool), np.arange(n, dtype=np.int8) % 2, *GRAPH.closed())
     setting = Setting(0, COMMON)
-    here = Here(setting, population, 4)
+    here = LocalShards(setting, population, 4)
     expected = run_rounds(
         here, 9, lambda stage: (stage.round, stage.phase, stage.decided) == (2, "P", 0) and here.lose([2])
     )

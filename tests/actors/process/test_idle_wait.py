@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from rayrdma.actors.laboratory.hosted_process import MemoryConnections
-from rayrdma.actors.laboratory.loop import NAP, Loop
+from rayrdma.actors.laboratory.loop import IDLE_SLEEP_S, ProcessLoop
 from rayrdma.actors.laboratory.wiring import Wiring
 from rayrdma.inputs.scenario import Scenario
 from rayrdma.model.protocol import Protocol
@@ -35,17 +35,17 @@ class Sleeping(Protocol):
 @pytest.mark.parametrize("ids", [[0], [0, 1]], ids=["alone", "two in an actor"])
 def test_an_answer_that_nobody_waits_for_any_more_wakes_nobody(tmp_path: Path, ids: list[int]) -> None:
     scenario = Scenario(Sleeping, ("v0", "v1"), 1)
-    loop = Loop(replace(Wiring.of(scenario, str(tmp_path)), tcp=True), ids, "127.0.0.1")
+    loop = ProcessLoop(replace(Wiring.of(scenario, str(tmp_path)), tcp=True), ids, "127.0.0.1")
     late = os.eventfd(1)
     try:
         for id in ids:
             protocol, pulse = (FrameConnection(TcpEnd("tcp://127.0.0.1:0||", part, id, 0), []) for part in (0, -1))
-            loop.dialled(id, [MemoryConnections(protocol, pulse, answers=late)])
+            loop.set_connections(id, [MemoryConnections(protocol, pulse, answers=late)])
         listens = loop.listens()
-        loop.meet(listens["inboxes"], listens["pulses"], listens["keys"], {})
+        loop.connect_peers(listens["inboxes"], listens["pulses"], listens["keys"], {})
         reports = loop.run_round(1, 30.0, time.perf_counter_ns())
     finally:
         loop.close()
         os.close(late)
     assert reports[0].decided
-    assert reports[0].value < 10 * MILLISECONDS / 1000 / NAP
+    assert reports[0].value < 10 * MILLISECONDS / 1000 / IDLE_SLEEP_S

@@ -7,8 +7,8 @@ from typing import Any, ClassVar
 
 import msgspec
 
-from rayrdma.actors.process.live_process import Clockwork, LiveProcess, kill_this_process
-from rayrdma.benchmarks.arena import Alone
+from rayrdma.actors.process.live_process import CrashCountdown, LiveProcess, kill_this_process
+from rayrdma.benchmarks.arena import NoPeers
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import ENCODE, Record, Value
 from rayrdma.model.signatures import Identity, Signer, Verifier
@@ -23,7 +23,7 @@ class Said(Record, frozen=True):
     value: int
 
 
-class Came(Alone):
+class Came(NoPeers):
     """Links on which these messages have come."""
 
     def __init__(self, *messages: Record) -> None:
@@ -55,7 +55,7 @@ def test_a_task_that_is_fenced_takes_no_message_that_came_later() -> None:
     anybody: Any = links
     process = LiveProcess(
         0, 2, {}, [], "", instance=0, epoch_ns=0, protocol=Racing, inbox=anybody, outbox=anybody, omega=anybody,
-        fans={}, clockwork=Clockwork(None, kill_this_process), identity=Identity(signer, Verifier({0: signer.public})),
+        fans={}, clockwork=CrashCountdown(None, kill_this_process), identity=Identity(signer, Verifier({0: signer.public})),
         trace=False,
     )  # fmt: skip
     process.begin(None)

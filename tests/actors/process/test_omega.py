@@ -12,14 +12,14 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rayrdma.actors.process.omega import (
-    CALM,
     HEARTBEATS,
-    PATIENCE,
-    Beating,
+    HEARTBEATS_BEFORE_TIMEOUT_DECAY,
+    SUSPICION_TIMEOUT_STEPS,
+    HeartbeatOperation,
     LiveOmega,
     MemoryBoard,
     heartbeat_region,
-    is_ending,
+    is_process_dead,
 )
 from rayrdma.model.memory import Memory
 from rayrdma.transports.connection import PENDING
@@ -56,14 +56,14 @@ def test_the_first_leader_is_process_0_before_any_heartbeat() -> None:
 
 def test_a_leader_that_beats_stays() -> None:
     observed = Observed(2, 3)
-    observed.steps(10 * PATIENCE, beating=(0, 1))
+    observed.steps(10 * SUSPICION_TIMEOUT_STEPS, beating=(0, 1))
     assert observed.omega.leader == 0
 
 
 def test_a_silent_leader_is_replaced_after_patience_steps_and_not_before() -> None:
     observed = Observed(2, 3)
     observed.steps(1, beating=(0, 1))
-    observed.steps(PATIENCE - 1, beating=(1,))
+    observed.steps(SUSPICION_TIMEOUT_STEPS - 1, beating=(1,))
     assert observed.omega.leader == 0
     observed.steps(1, beating=(1,))
     assert observed.omega.leader == 1
@@ -71,15 +71,15 @@ def test_a_silent_leader_is_replaced_after_patience_steps_and_not_before() -> No
 
 def test_the_leader_is_the_least_process_that_is_not_suspected() -> None:
     observed = Observed(3, 5)
-    observed.steps(PATIENCE, beating=(2, 4))
+    observed.steps(SUSPICION_TIMEOUT_STEPS, beating=(2, 4))
     assert observed.omega.leader == 2
-    observed.steps(PATIENCE, beating=(4,))
+    observed.steps(SUSPICION_TIMEOUT_STEPS, beating=(4,))
     assert observed.omega.leader == 3, "itself it never suspects"
 
 
 def test_a_process_never_suspects_itself() -> None:
     observed = Observed(0, 3)
-    observed.steps(10 * PATIENCE, beating=())
+    observed.steps(10 * SUSPICION_TIMEOUT_STEPS, beating=())
     assert observed.omega.leader == 0
 
 
@@ -90,7 +90,7 @@ def test_who_beats_again_is_trusted_again_with_more_patience(pid, times) -> None
     observed = Observed(1, 2)
     observed.omega = LiveOmega(1, 2, Silence(), pid=lambda process: pid)
     for more in times:
-        observed.steps(more * PATIENCE - 1, beating=())
+        observed.steps(more * SUSPICION_TIMEOUT_STEPS - 1, beating=())
         assert observed.omega.leader == 0
         observed.steps(1, beating=())
         assert observed.omega.leader == 1
@@ -100,13 +100,13 @@ def test_who_beats_again_is_trusted_again_with_more_patience(pid, times) -> None
 def test_patience_that_a_cut_has_cost_comes_back_and_what_a_slow_process_needs_stays() -> None:
     observed = Observed(1, 2)
     for _ in range(3):
-        observed.steps(8 * PATIENCE, beating=())
+        observed.steps(8 * SUSPICION_TIMEOUT_STEPS, beating=())
         observed.steps(1, beating=(0,))
-    observed.steps(3 * CALM, beating=(0,))
-    observed.steps(PATIENCE, beating=())
+    observed.steps(3 * HEARTBEATS_BEFORE_TIMEOUT_DECAY, beating=(0,))
+    observed.steps(SUSPICION_TIMEOUT_STEPS, beating=())
     assert observed.omega.leader == 1
-    for beat in range(2 * CALM):
-        observed.steps(2 * PATIENCE, beating=())
+    for beat in range(2 * HEARTBEATS_BEFORE_TIMEOUT_DECAY):
+        observed.steps(2 * SUSPICION_TIMEOUT_STEPS, beating=())
         assert beat < 3 or observed.omega.leader == 0
         observed.steps(1, beating=(0,))
 
@@ -116,12 +116,12 @@ def test_a_count_that_goes_back_is_no_heartbeat() -> None:
     observed.counts[0] = 7
     observed.steps(1, beating=())
     observed.counts[0] = 3
-    observed.steps(PATIENCE, beating=())
+    observed.steps(SUSPICION_TIMEOUT_STEPS, beating=())
     assert observed.omega.leader == 1
 
 
 @given(
-    pauses=st.lists(st.integers(min_value=1, max_value=40 * PATIENCE), max_size=12),
+    pauses=st.lists(st.integers(min_value=1, max_value=40 * SUSPICION_TIMEOUT_STEPS), max_size=12),
     last=st.integers(min_value=1, max_value=1000),
 )
 def test_whatever_pauses_it_makes_a_process_that_beats_for_ever_is_leader_for_ever(
@@ -138,7 +138,7 @@ def test_whatever_pauses_it_makes_a_process_that_beats_for_ever_is_leader_for_ev
         suspicions += observed.omega.leader == 1
         observed.steps(1, beating=(0,))
     assert observed.omega.leader == 0
-    assert suspicions <= last // (2 * PATIENCE) + 1
+    assert suspicions <= last // (2 * SUSPICION_TIMEOUT_STEPS) + 1
 
 
 class Local:
@@ -155,7 +155,7 @@ class Local:
     def start(self, instance: int) -> None:
         pass
 
-    def post(self, operation: Beating) -> object:
+    def post(self, operation: HeartbeatOperation) -> object:
         if self.crashed:
             return PENDING
         return self.memory.apply(self.process, operation.kind, HEARTBEATS, operation.register, operation.argument)
@@ -184,11 +184,11 @@ def test_heartbeats_go_through_any_memory_that_answers(crashed: tuple[int, ...])
     for process in (0, 1):
         for memory in crashed:
             connections[process][memory].crashed = True
-    for count in range(5, 5 + 2 * PATIENCE):
+    for count in range(5, 5 + 2 * SUSPICION_TIMEOUT_STEPS):
         beat(0, count)
         omega.step(boards[1].look())
         assert omega.leader == 0
-    for _ in range(PATIENCE):
+    for _ in range(SUSPICION_TIMEOUT_STEPS):
         omega.step(boards[1].look())
     assert omega.leader == 1, "its heartbeats stopped"
 
@@ -200,7 +200,7 @@ class Far(Local):
     answer: object = PENDING
     come = False
 
-    def post(self, operation: Beating) -> object:
+    def post(self, operation: HeartbeatOperation) -> object:
         self.answer, self.come = super().post(operation), False
         return PENDING
 
@@ -213,7 +213,7 @@ def test_heartbeats_are_shown_and_seen_where_no_answer_comes_within_a_step() -> 
     connections = [Far(memory, process) for process in (0, 1)]
     boards = [MemoryBoard(process, [connections[process]]) for process in (0, 1)]
     omega = LiveOmega(1, 2, boards[1])
-    for count in range(1, 2 * PATIENCE):
+    for count in range(1, 2 * SUSPICION_TIMEOUT_STEPS):
         for board, connection in zip(boards, connections, strict=True):
             board.show(count)
             seen = board.look()
@@ -229,7 +229,7 @@ def test_who_is_silent_and_was_killed_on_this_host_is_suspected_at_once_and_for_
         omega.step({0: 1, 1: 1})
         assert omega.leader == 0
         dying.kill()
-        wait_for(lambda: is_ending(dying.pid), "the kernel to know")
+        wait_for(lambda: is_process_dead(dying.pid), "the kernel to know")
         omega.step({0: 1, 1: 1})
         assert omega.leader == 1
         omega.step({0: 2, 1: 2})  # what it had shown before its death
@@ -253,7 +253,7 @@ def test_a_process_that_hangs_in_one_step_is_taken_for_dead_until_it_goes_on(mon
         def show(self, count: int) -> None:
             shown.append(count)
 
-    monkeypatch.setattr("rayrdma.actors.process.omega.HANGS", 0.01)
+    monkeypatch.setattr("rayrdma.actors.process.omega.HANG_TIMEOUT_S", 0.01)
     omega = LiveOmega(0, 1, Shows(), period=2**-16, steps=lambda: steps[0])
     omega.start()
 

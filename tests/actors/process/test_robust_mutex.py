@@ -22,25 +22,25 @@ time.sleep(60)
 
 
 def test_it_tells_everybody_of_its_holders_death(tmp_path: Path) -> None:
-    mutex = RobustMutex.make(tmp_path / "mutex")
-    assert not mutex.outlives(0), "nobody has held it yet"
+    mutex = RobustMutex.create(tmp_path / "mutex")
+    assert not mutex.wait_for_holder_death(0), "nobody has held it yet"
     with subprocess.Popen([sys.executable, "-c", HOLDS, tmp_path / "mutex"], stdout=subprocess.PIPE) as holder:
         assert holder.stdout is not None
         holder.stdout.readline()
-        assert not mutex.outlives(0)
+        assert not mutex.wait_for_holder_death(0)
         holder.send_signal(signal.SIGKILL)
-        assert mutex.outlives(60)
-        assert RobustMutex(tmp_path / "mutex").outlives(60), "the next one is told, too"
-    anew = RobustMutex.make(tmp_path / "mutex")
-    assert not anew.outlives(0)
+        assert mutex.wait_for_holder_death(60)
+        assert RobustMutex(tmp_path / "mutex").wait_for_holder_death(60), "the next one is told, too"
+    anew = RobustMutex.create(tmp_path / "mutex")
+    assert not anew.wait_for_holder_death(0)
 
 
 def test_a_thread_that_ends_lets_it_go(tmp_path: Path) -> None:
-    mutex = RobustMutex.make(tmp_path / "mutex")
+    mutex = RobustMutex.create(tmp_path / "mutex")
     thread = threading.Thread(target=mutex.hold)
     thread.start()
     thread.join()
-    assert mutex.outlives(60)
+    assert mutex.wait_for_holder_death(60)
 
 
 def test_there_is_none_where_nobody_made_one(tmp_path: Path) -> None:

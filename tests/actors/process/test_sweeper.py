@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 
 from rayrdma.actors.process import sweeper
-from rayrdma.actors.process.sweeper import OWNER, claim, make_swept
+from rayrdma.actors.process.sweeper import OWNER, claim, create_swept_directory
 from tests.actors.leftovers import runs, wait_for, wait_until_gone
 
 pytestmark = pytest.mark.live
@@ -95,7 +95,7 @@ def test_a_folder_lasts_as_long_as_its_owner_whether_the_kernel_tells_of_its_end
 def test_a_folder_is_abandoned_only_without_its_sweeper_its_owner_and_its_users(tmp_path: Path) -> None:
     folder = tmp_path / "rayrdma-one"
     (tmp_path / "rayrdma-of-an-older-release").mkdir()
-    make_swept(folder, os.getpid())
+    create_swept_directory(folder, os.getpid())
     here = (folder / OWNER).read_text()
     elsewhere = f"{os.getpid()} 1"  # in another container, or in the last one, a process had the same number
     (folder / OWNER).write_text(elsewhere)

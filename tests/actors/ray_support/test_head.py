@@ -13,8 +13,8 @@ from rayrdma.actors.ray_support.head import Head, HeadLost
 
 @pytest.mark.parametrize(("redis", "known"), [(False, True), (True, True), (True, False)])
 def test_only_a_head_that_can_not_come_back_is_lost(monkeypatch: pytest.MonkeyPatch, redis: bool, known: bool) -> None:
-    monkeypatch.setattr(module, "REFUSED", 1e-9)
-    monkeypatch.setattr(module, "STALE", 3_600)
+    monkeypatch.setattr(module, "HEAD_REFUSED_TIMEOUT_S", 1e-9)
+    monkeypatch.setattr(module, "PROBE_FAILURE_TTL_S", 3_600)
     monkeypatch.setattr(module, "_is_fault_tolerant", lambda: redis)
     with socket.create_server(("127.0.0.1", 0)) as listens:
         its = Head(f"127.0.0.1:{listens.getsockname()[1]}")
@@ -28,7 +28,7 @@ def test_only_a_head_that_can_not_come_back_is_lost(monkeypatch: pytest.MonkeyPa
 
 
 def test_a_process_without_file_descriptors_does_not_blame_the_head(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(module, "SILENT", 1e-9)
+    monkeypatch.setattr(module, "HEAD_SILENT_TIMEOUT_S", 1e-9)
     monkeypatch.setattr(module, "_is_fault_tolerant", lambda: False)
     with socket.create_server(("127.0.0.1", 0)) as listener:
         head = Head(f"127.0.0.1:{listener.getsockname()[1]}")

@@ -69,7 +69,7 @@ def test_a_ray_that_does_not_tell_the_state_of_an_actor_is_named() -> None:
     ],
 )
 def test_the_line_has_the_reason(said: str, line: str) -> None:
-    assert cluster._line(RuntimeError(said)) == line
+    assert cluster._one_line_reason(RuntimeError(said)) == line
 
 
 @pytest.mark.live

@@ -25,10 +25,10 @@ from rayrdma.replication.consensus.outages import MAX_OUTAGES, downtime_ns, with
 from rayrdma.replication.consensus.serving import LOG_TIME, ClientRequest, ReadCall, Redirect, Response, Server
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, Sessions
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import lease_seconds_left, now, random
 from rayrdma.simulator.kernel import Kernel
-from rayrdma.simulator.schedule import Constant, Parted
+from rayrdma.simulator.schedule import Constant, PartitionedSchedule
 
 SECOND = 10**9
 HOUR, DAY = 3600, 86400
@@ -95,7 +95,7 @@ class Cluster(Protocol):
             lambda: int((1000 * process.id + self.seconds) * SECOND),
         )
         memories = MemorySet(0, tuple(process.memories))
-        replica = Replica(process, ObjectMachine(OneLease()), self.shape, memories, lambda: 0, None, lambda _: None)
+        replica = Replica(process, ActorMachine(OneLease()), self.shape, memories, lambda: 0, None, lambda _: None)
         replica.state.clock, replica.state.sessions.time = clock, self.restored_time
         self.replicas[process.id] = replica
         with process.nursery() as nursery:
@@ -143,7 +143,7 @@ def run(script, *faults, wall_error=lambda replica, seconds: 0, restored_time=0)
     shared = {"results": [], "finished": [], "replicas": {}, "restored_time": restored_time}
     given = {"script": script, "wall_error": staticmethod(wall_error), "clock_class": LogClock}
     protocol = type("Run", (Cluster,), shared | given)
-    schedule = Parted(Constant(), Network(faults), 0)
+    schedule = PartitionedSchedule(Constant(), Network(faults), 0)
     with closing(Kernel(protocol, ("",) * (REPLICAS + 1), 3, schedule, faults)) as kernel:
         kernel.run(event_limit=100_000)
     (result,) = protocol.results
@@ -366,7 +366,7 @@ def test_a_replica_that_is_cut_off_does_not_expire_an_actor_in_use():
 
 
 def new_sessions():
-    return Sessions(ObjectMachine(OneLease()), 9, MemorySet(0, (0,)), room=1000, tidy=1000)
+    return Sessions(ActorMachine(OneLease()), 9, MemorySet(0, (0,)), room=1000, tidy=1000)
 
 
 def test_expire_does_nothing_if_a_request_was_decided_after_the_leader_checked():
@@ -395,7 +395,7 @@ def test_batches_and_snapshots_of_format_3_have_no_outages():
 
 def test_random_numbers_are_those_of_format_3():
     draws = (Moment(5, 7), Moment(5, 7, ((1, 2),), False))
-    assert {unpack(ObjectMachine(OneLease()).call("draw", pack(), moment)) for moment in draws} == {0.6086334589297238}
+    assert {unpack(ActorMachine(OneLease()).call("draw", pack(), moment)) for moment in draws} == {0.6086334589297238}
 
 
 def test_the_history_is_bounded_and_keeps_long_and_recent_outages():

@@ -50,8 +50,8 @@ class Asking(ReplicatedLog):
         self.settled = True
 
     async def read(self, client: Client, replica: int) -> None:
-        number = client.note(replicated_log.READ)
-        client.told(number, await client.ask(number, ReadCall(replicated_log.READ, b""), replica))
+        number = client.note_request(replicated_log.READ)
+        client.note_result(number, await client.send_request(number, ReadCall(replicated_log.READ, b""), replica))
 
 
 def scenario(transport: str = "auto") -> Scenario:

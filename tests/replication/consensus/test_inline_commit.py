@@ -5,11 +5,11 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Any
 
-from rayrdma.actors.objects.client.blocking import read_reply
-from rayrdma.benchmarks.log import ADD, GET, SteppedReplica, log_folder
+from rayrdma.actors.objects.client.blocking import decode_reply
+from rayrdma.benchmarks.log import ADD, GET, SteppedReplica, temporary_log_directory
 from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.serving import ClientRequest
-from rayrdma.replication.consensus.sessions import Growth
+from rayrdma.replication.consensus.sessions import GrowthEstimate
 from rayrdma.replication.serde.calls import unpack
 from rayrdma.transports.local_socket import LocalSocketClient
 
@@ -18,22 +18,22 @@ COMMANDS = 3_000
 
 
 def test_who_is_answered_may_ask_at_once() -> None:
-    with log_folder() as folder, closing(SteppedReplica(folder, 0)) as leader:
+    with temporary_log_directory() as folder, closing(SteppedReplica(folder, 0)) as leader:
         leader.open()
 
         def answered(answer: Any) -> None:
-            leader.answer(answer)
+            leader.on_response(answer)
             if leader.number < COMMANDS:
-                leader.replica.ask(leader.command(), answered)
+                leader.replica.submit(leader.command(), answered)
 
-        leader.replica.ask(leader.command(), answered)
+        leader.replica.submit(leader.command(), answered)
         while leader.answered < COMMANDS:
             leader.step()
         assert leader.count == COMMANDS
 
 
 def test_requests_that_have_come_together_are_decided_in_one_slot() -> None:
-    with log_folder() as folder, closing(SteppedReplica(folder, 0)) as leader:
+    with temporary_log_directory() as folder, closing(SteppedReplica(folder, 0)) as leader:
         leader.open()
         clients = [LocalSocketClient(folder.membership.socket_path(0)) for _ in range(10)]
 
@@ -41,11 +41,13 @@ def test_requests_that_have_come_together_are_decided_in_one_slot() -> None:
             for client, request in zip(clients, requests, strict=True):
                 client.send(ClientRequest(1, request))
             leader.step()
-            return [read_reply(client.receive(1) or b"").answer for client in clients]
+            return [decode_reply(client.receive(1) or b"").answer for client in clients]
 
         leader.step()  # it lets them in
         sessions = [opened.session for opened in ask_all([Open(str(number)) for number in range(10)])]
-        leader.replica.state.sessions.known["add"] = Growth()  # else the first call would be tried, and decided alone
+        leader.replica.state.sessions.vetted_methods["add"] = (
+            GrowthEstimate()
+        )  # else the first call would be tried, and decided alone
         decided = leader.replica.state.applied
         *added, read = ask_all([*(Command(session, 1, 1, "add", ADD) for session in sessions[1:]), GET])
         assert leader.replica.state.applied == decided + 1
@@ -55,10 +57,10 @@ def test_requests_that_have_come_together_are_decided_in_one_slot() -> None:
 
 def test_who_waits_for_an_answer_gets_it_though_somebody_hands_in_the_same() -> None:
     """A caller through Ray hands its command to the leader, and Ray's actor asks for the answer."""
-    with log_folder() as folder, closing(SteppedReplica(folder, 0)) as leader:
+    with temporary_log_directory() as folder, closing(SteppedReplica(folder, 0)) as leader:
         asks, hands_in = (LocalSocketClient(folder.membership.socket_path(0)) for _ in range(2))
         leader.step()  # it lets them in
         asks.send(ClientRequest(1, Open("caller")))
         hands_in.send(ClientRequest(0, Open("caller")))
         leader.step()
-        assert read_reply(asks.receive(1) or b"").number == 1
+        assert decode_reply(asks.receive(1) or b"").number == 1

@@ -19,7 +19,7 @@ from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.sessions import AskAgain, Opened, RequestRefused
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.serde.values import dump
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import now
 from rayrdma.simulator.kernel import Kernel
 from rayrdma.simulator.schedule import Constant
@@ -46,7 +46,7 @@ class Asked(Protocol):
 
     async def propose(self, value: Value) -> None:
         memories = MemorySet(0, tuple(self.process.memories))
-        machine = ObjectMachine(self.of())
+        machine = ActorMachine(self.of())
         self.replica = Replica(
             self.process, machine, self.shape, memories, self.clock, _diverged, lambda memories: None
         )
@@ -61,7 +61,7 @@ class Asked(Protocol):
 
     async def ask(self, request: Open | Command) -> Any:
         answer = self.process.event()
-        self.replica.ask(request, answer.set)
+        self.replica.submit(request, answer.set)
         said = await answer
         try:
             self.answers.append(unpack(said) if isinstance(said, bytes) else said)

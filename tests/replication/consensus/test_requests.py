@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from rayrdma.replication.consensus.entries import Command, CommandPart, LogShape, Open
-from rayrdma.replication.consensus.requests import Requests
+from rayrdma.replication.consensus.requests import RequestQueue
 from rayrdma.replication.consensus.sessions import AskAgain
 
 
@@ -15,7 +15,7 @@ def growth(method: str, arguments: bytes) -> int:
 
 def test_who_asks_again_for_what_waits_adds_nothing_and_is_the_one_who_is_told() -> None:
     """Else clients that are slow to be answered would make the log slower and slower."""
-    requests = Requests(LogShape(entry_bytes=256), growth)
+    requests = RequestQueue(LogShape(entry_bytes=256), growth)
     told: list[Any] = []
     long = Command(1, 1, 1, "put", b"x" * 400)
     for time in range(3):
@@ -23,7 +23,7 @@ def test_who_asks_again_for_what_waits_adds_nothing_and_is_the_one_who_is_told()
             requests.add(request, lambda answer, who=(name, time): told.append((who, answer)))  # type: ignore[misc]
     slots = []
     while requests.waiting:
-        slots.append(requests.take())
+        slots.append(requests.take_batch())
         for tell in requests.proposed:
             tell(len(slots))
     assert slots[0] == (Open("me"),)
@@ -32,12 +32,12 @@ def test_who_asks_again_for_what_waits_adds_nothing_and_is_the_one_who_is_told()
 
 
 def test_whoever_waits_is_told_when_the_term_ends() -> None:
-    requests = Requests(LogShape(), growth)
+    requests = RequestQueue(LogShape(), growth)
     told: list[Any] = []
     requests.add(Open("one"), told.append)
-    requests.take()
+    requests.take_batch()
     requests.add(Open("two"), told.append)
-    requests.dismiss(AskAgain())
-    requests.dismiss(AskAgain())
+    requests.reject_all(AskAgain())
+    requests.reject_all(AskAgain())
     assert [type(answer) for answer in told] == [AskAgain, AskAgain]
     assert not requests.waiting

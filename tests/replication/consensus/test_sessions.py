@@ -12,9 +12,9 @@ from hypothesis import strategies as st
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open, Request
 from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.consensus.sessions import AskAgain, Forgotten, Opened, Sessions, UnknownSession, split
+from rayrdma.replication.consensus.sessions import AskAgain, Forgotten, Opened, Sessions, UnknownSession, split_command
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 
 
 class Adding:
@@ -59,7 +59,7 @@ class Slots:
 
     def tried(self, request: Request) -> tuple[Request, ...]:
         """What a leader would propose for it as the next slot."""
-        return self.sessions.tried(self.slot + 1, 0, request, most=1 << 20, more=0)
+        return self.sessions.dry_run_request(self.slot + 1, 0, request, most=1 << 20, more=0)
 
     def open(self, nonce: str = "mine") -> int:
         (opened,) = self(Open(nonce))
@@ -90,7 +90,7 @@ class Stock(defaultdict[str, int]):
 
 
 def test_a_read_that_writes_now_and_then_is_refused_in_the_end() -> None:
-    sessions = Sessions(ObjectMachine(Stock(int, apple=3)), 9, MemorySet(0, (0,)), room=100, tidy=4)
+    sessions = Sessions(ActorMachine(Stock(int, apple=3)), 9, MemorySet(0, (0,)), room=100, tidy=4)
     assert [unpack(sessions.read("count", pack(("apple",)))) for _ in range(3)] == [3, 3, 3]
     for _ in range(2):
         with pytest.raises(
@@ -176,7 +176,7 @@ def test_a_command_in_parts_is_carried_out_once_whoever_sends_them_again(
     """Leaders change in the midst of it: each begins anew, and the last one comes to the end."""
     slots = Slots()
     session = slots.open()
-    parts = list(split(add(session, 1, value=value), size))
+    parts = list(split_command(add(session, 1, value=value), size))
     for _ in range(data.draw(st.integers(0, 3))):
         some = parts[: data.draw(st.integers(0, len(parts) - 1))]
         assert all(isinstance(answer, AskAgain) for answer in slots(*some))

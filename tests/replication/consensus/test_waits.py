@@ -10,9 +10,9 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.objects.client.blocking import read_reply
-from rayrdma.actors.objects.spec.arguments import NOTHING
-from rayrdma.benchmarks.log import ADD, SteppedReplica, log_folder
+from rayrdma.actors.objects.client.blocking import decode_reply
+from rayrdma.actors.objects.spec.arguments import PACKED_NO_ARGUMENTS
+from rayrdma.benchmarks.log import ADD, SteppedReplica, temporary_log_directory
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.serving import ClientRequest
@@ -24,7 +24,7 @@ from rayrdma.transports.local_socket import LAST, LocalSocketClient
 
 @pytest.fixture
 def leader() -> Iterator[SteppedReplica]:
-    with log_folder() as folder, closing(SteppedReplica(folder, 0)) as leader:
+    with temporary_log_directory() as folder, closing(SteppedReplica(folder, 0)) as leader:
         leader.folder = folder
         yield leader
 
@@ -48,11 +48,11 @@ class Waiter:
 
     def answer(self) -> Any:
         reply = self.client.receive(0)
-        return None if reply is None else read_reply(reply).answer
+        return None if reply is None else decode_reply(reply).answer
 
     def call(self, seen: int) -> WaitCall:
         command = Command(self.session, 1, 1, "add", ADD)
-        return WaitCall("get", NOTHING, digest_of(dump(seen, "")), in_turn=True, command=command)
+        return WaitCall("get", PACKED_NO_ARGUMENTS, digest_of(dump(seen, "")), in_turn=True, command=command)
 
     def wait(self, seen: int) -> Any:
         return self.ask(self.call(seen))

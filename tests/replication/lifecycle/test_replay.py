@@ -12,12 +12,12 @@ from rayrdma.model.regions import ENCODE
 from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import mutate
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
-from rayrdma.replication.consensus.sessions import POSITIONS, Sessions
+from rayrdma.replication.consensus.sessions import POSITIONS_PER_SLOT, Sessions
 from rayrdma.replication.lifecycle import replay
 from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.state_machine import outcomes
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
-from rayrdma.replication.state_machine.outbox_records import MAIL, Message, Receive
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Message, Receive
 
 LIBRARY = SimpleNamespace(function=None)
 
@@ -44,13 +44,16 @@ def gone():
 
 
 def started():
-    machine = ObjectMachine(Ledger())
+    machine = ActorMachine(Ledger())
     return Sessions(machine, 8, MemorySet(0, ()), room=1 << 20, tidy=1 << 20), machine
 
 
 def differences(calls, first, later, leads=True, module=replay):
     """Execute calls with one library function and replay them with another. Only a leader takes digests."""
-    requests = [Open("a"), *(Command(POSITIONS, n, n, name, pack(args)) for n, (name, *args) in enumerate(calls, 1))]
+    requests = [
+        Open("a"),
+        *(Command(POSITIONS_PER_SLOT, n, n, name, pack(args)) for n, (name, *args) in enumerate(calls, 1)),
+    ]
     LIBRARY.function, (sessions, machine), stored = first, started(), []
     recorder = module.OutcomeRecorder(sessions, machine, lambda: leads, lambda: 0)
     for slot, request in enumerate(requests, 1):
@@ -64,7 +67,7 @@ def differences(calls, first, later, leads=True, module=replay):
 
 
 KEEP, SHOW = ("keep",), ("show",)
-MESSAGE = MAIL + "keep", ENCODE(Receive("sender", [Message("keep", pack(), number=1)]))
+MESSAGE = OUTBOX_PREFIX + "keep", ENCODE(Receive("sender", [Message("keep", pack(), number=1)]))
 CASES = [
     ([KEEP], int, gone, False, "Ledger.keep raises AttributeError: gone, but it returned None"),
     ([KEEP], gone, int, False, "Ledger.keep returns None, but it raised AttributeError"),
@@ -149,7 +152,7 @@ def test_digests_stay_within_their_share_of_the_time():
     (sessions, machine), ticks, step_ns = started(), count(10**6), 1_000_000
     recorder = replay.OutcomeRecorder(sessions, machine, lambda: True, lambda: next(ticks) * step_ns)
     sessions.apply(1, Batch(1, 0, (Open("a"),), 0))
-    commands = tuple(Command(POSITIONS, number, number, "ignore", pack((0,))) for number in range(1, 5_001))
+    commands = tuple(Command(POSITIONS_PER_SLOT, number, number, "ignore", pack((0,))) for number in range(1, 5_001))
     sessions.apply(2, batch := Batch(2, 0, commands, 0))
     _, stored = replay.read_stored_batch(recorder.stored_batch(ENCODE(batch), 0))
     digests = sum(bool(outcome.state) for outcome in stored.outcomes)  # each call and each digest takes one step
@@ -158,6 +161,6 @@ def test_digests_stay_within_their_share_of_the_time():
 
 def test_a_batch_without_outcomes_is_replayed_and_its_errors_are_listed():
     LIBRARY.function, replayed = gone, replay.Replay(*started(), "Ledger")
-    batch = Batch(1, 0, (Open("a"), Command(POSITIONS, 1, 1, "keep", pack())))
+    batch = Batch(1, 0, (Open("a"), Command(POSITIONS_PER_SLOT, 1, 1, "keep", pack())))
     replayed.apply(1, *replay.read_stored_batch(ENCODE(batch)))
     assert (replayed.differences(), replayed.unverified) == ({}, {"Ledger.keep": "AttributeError: gone"})

@@ -13,26 +13,26 @@ from rayrdma.actors.objects.primitives.collections import Count, Entries
 from rayrdma.actors.objects.primitives.locks import Leases
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Batch
-from rayrdma.replication.consensus.interface import UPGRADE, OtherCode, StateTooLarge
+from rayrdma.replication.consensus.interface import UPGRADE, CodeUnavailable, StateTooLarge
 from rayrdma.replication.pools import members
 from rayrdma.replication.pools import pool_machine as pools
-from rayrdma.replication.pools.dry_run import LARGE, SLOW
-from rayrdma.replication.pools.member_table import IDLE, TIDY_EVERY, NotHere
-from rayrdma.replication.pools.members import POOLED_REF_MODULE, Notes
+from rayrdma.replication.pools.dry_run import MAX_MEMBER_BYTES, SLOW_CALL_NS
+from rayrdma.replication.pools.member_table import COMMANDS_PER_MAINTENANCE, UNLOAD_AFTER_IDLE_NS, NotHere
+from rayrdma.replication.pools.members import POOLED_REF_MODULE, ExecutionMarkers
 from rayrdma.replication.pools.pool_machine import (
-    CHORES,
-    CLOSE,
-    MAKE,
-    MOVED,
-    STOP,
-    TIDY,
-    TOGETHER,
-    WHERE,
+    CLOSE_POOL,
+    CREATE_MEMBER,
+    FINISH_MOVE,
+    GET_MAINTENANCE,
+    LOCATE_MEMBER,
+    REMOVE_EXPIRED,
+    STOP_MEMBER,
+    TRANSACTION,
     Chores,
     PoolFull,
 )
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.context import call_inside
+from rayrdma.replication.state_machine.context import call_within_pool
 from tests.replication.pool_members import SECOND, Led, making, pooled, replica
 
 RAN = Counter()
@@ -61,7 +61,7 @@ class Account:
             raise ValueError("too little")
 
     def ask(self, other, method, *args):
-        return unpack(call_inside("other", other, method, pack(args)))
+        return unpack(call_within_pool("other", other, method, pack(args)))
 
     def pay(self, other, amount, handle=None):
         self.ask(other, "put", amount)
@@ -100,7 +100,7 @@ def step(*calls):
 
 
 def chores(led):
-    return unpack(led.sessions.read(CHORES, pack()))
+    return unpack(led.sessions.read(GET_MAINTENANCE, pack()))
 
 
 def ticket(call, *args):
@@ -125,14 +125,14 @@ def test_a_step_changes_and_sends_all_or_nothing(led, by):
 
     def pay(amount):
         if by == "together":
-            return led.ask(TOGETHER, step((b, "put", amount), (a, "take", amount)))
+            return led.ask(TRANSACTION, step((b, "put", amount), (a, "take", amount)))
         return led.call(a, "pay", b, amount)
 
     with pytest.raises(ValueError, match="too little"):
         pay(11)
-    assert (money(led.sessions, a, b), led.pool.mails) == ([10, 1], {})
+    assert (money(led.sessions, a, b), led.pool.outboxes) == ([10, 1], {})
     pay(4)
-    assert (money(led.sessions, a, b), led.pool.mails[a].waiting) == ([6, 5], 1)
+    assert (money(led.sessions, a, b), led.pool.outboxes[a].waiting) == ([6, 5], 1)
     assert money(led.follower(), a, b) == [6, 5]
 
 
@@ -145,7 +145,7 @@ def test_a_method_that_is_alone_keeps_what_it_did_before_it_raised_unless_it_is_
         with pytest.raises(ValueError, match="too little"):
             led.call(origin, "pay", other, 9)  # which goes back, and repeats the calls before
     assert money(led.sessions, plain, atomic, other) == [-2, 1, 0]
-    assert [*led.pool.mails] == [plain]
+    assert [*led.pool.outboxes] == [plain]
 
 
 def test_what_a_step_can_not_do_is_refused(led):
@@ -157,7 +157,7 @@ def test_what_a_step_can_not_do_is_refused(led):
     with pytest.raises(UsageError, match="cannot be called while one of its methods is running"):
         led.call(a, "ask", b, "ask", a, "put", 1)
     with pytest.raises(UsageError, match=r"things\[0\] cannot be copied"):
-        led.ask(TOGETHER, step((a, "put", 5), (b, "lock")))
+        led.ask(TRANSACTION, step((a, "put", 5), (b, "lock")))
     with pytest.raises(UsageError, match=r"a read-only method cannot call clear"):
         led.read(a, "get", b, "clear")
     with pytest.raises(UsageError, match=r"Account\.peek is read-only but changes Account\.money"):
@@ -178,8 +178,8 @@ def test_a_refused_call_of_a_neighbour_is_no_step_when_it_is_repeated(led):
 
 def test_an_atomic_neighbour_changes_nothing_if_its_exception_is_caught(led):
     a, atomic, third = led.make(Account()), led.make(Account(5), atomic=True), led.make(Account())
-    led.ask(TOGETHER, step((atomic, "put", 1), (a, "try_to", atomic, "take", 9)))
-    assert (money(led.sessions, atomic), led.pool.mails) == ([6], {})
+    led.ask(TRANSACTION, step((atomic, "put", 1), (a, "try_to", atomic, "take", 9)))
+    assert (money(led.sessions, atomic), led.pool.outboxes) == ([6], {})
     with pytest.raises(ValueError, match="too little"):  # it has changed a third one, so all is taken back
         led.call(a, "try_to", atomic, "pay", third, 9)
     assert money(led.sessions, atomic, third) == [6, 0]
@@ -200,10 +200,10 @@ def test_a_state_that_can_not_be_loaded_is_refused_and_no_step_is_left_half_done
 def test_twins_have_the_calls_before_their_step_and_go_with_their_members(led):
     a, counter = led.make(Account()), led.make(Count(), ready_made=True)
     led.decide(led.command(f"add@{counter}", 8, None), led.command(f"copy@{a}", counter))
-    assert led.pool.twins[a].value.money == 8
+    assert led.pool.shadow_copies[a].value.money == 8
     for origin in a, counter:
-        led.ask(STOP, origin)
-    assert not led.pool.twins
+        led.ask(STOP_MEMBER, origin)
+    assert not led.pool.shadow_copies
 
 
 def test_a_step_that_reaches_a_suspect_is_refused(led):
@@ -219,7 +219,7 @@ def test_a_restore_pickles_no_member_of_a_users_class(led, monkeypatch):
     a = led.make(Account())
     led.call(a, "put", 3)
     restoring, late = replica(), replica()
-    restoring.machine.packs = False
+    restoring.machine.may_pickle = False
     monkeypatch.setattr(members, "pack_state", None)
     for slot, batch in enumerate(led.log, 1):
         restoring.apply(slot, batch)
@@ -230,9 +230,9 @@ def test_a_restore_pickles_no_member_of_a_users_class(led, monkeypatch):
 def test_a_name_has_one_member_and_a_class_goes_with_its_last_one(led):
     first = led.make(Account(1), name="a")
     led.make(Account(2), name="a")
-    assert ([*led.pool.records], len(led.pool.classes), led.ask(CLOSE)) == ([first], 1, False)
-    led.ask(STOP, first)
-    assert (led.ask(WHERE, first), led.pool.classes, led.pool.size, led.ask(CLOSE)) == (False, {}, 0, True)
+    assert ([*led.pool.records], len(led.pool.classes), led.ask(CLOSE_POOL)) == ([first], 1, False)
+    led.ask(STOP_MEMBER, first)
+    assert (led.ask(LOCATE_MEMBER, first), led.pool.classes, led.pool.size, led.ask(CLOSE_POOL)) == (False, {}, 0, True)
     with pytest.raises(NotHere):
         led.make(Account())
 
@@ -243,18 +243,18 @@ def test_a_suspect_is_moved_in_place_of_its_call_which_nobody_runs(led):
     RAN.clear()
     answers = led.decide(*(led.command(f"put@{origin}", 1) for origin in (a, b, a)))
     tickets = [ticket(unpack, answer) for answer in answers[::2]]
-    assert (tickets, RAN["put"], led.ask(WHERE, a)) == ([1, 2], 2, ""), "b's call runs on its twin, and on b"
+    assert (tickets, RAN["put"], led.ask(LOCATE_MEMBER, a)) == ([1, 2], 2, ""), "b's call runs on its twin, and on b"
     assert led.follower().machine.records[a].leaves == "put has ended its process"
-    assert led.ask(MOVED, a, b"home")
-    assert (led.ask(WHERE, a), ticket(led.call, a, "put", 1)) == (b"home", 3)
-    assert not led.ask(CLOSE)
+    assert led.ask(FINISH_MOVE, a, b"home")
+    assert (led.ask(LOCATE_MEMBER, a), ticket(led.call, a, "put", 1)) == (b"home", 3)
+    assert not led.ask(CLOSE_POOL)
 
 
 def test_what_ends_the_leader_is_not_in_the_log():
     class Killed(BaseException):
         pass
 
-    class Deadly(Notes):
+    class Deadly(ExecutionMarkers):
         def note(self, origin, method, seconds, arguments=b""):
             if method == "clear":
                 raise Killed
@@ -267,7 +267,7 @@ def test_what_ends_the_leader_is_not_in_the_log():
 
 
 def test_a_member_that_is_slow_again_and_again_is_moved():
-    ticks = iter(range(0, 1 << 60, SLOW + 1))
+    ticks = iter(range(0, 1 << 60, SLOW_CALL_NS + 1))
     led = Led(clock=lambda: next(ticks))
     origin = led.make(Account())
     assert [led.call(origin, "put", 1) for _ in range(2)] == [1, 2]
@@ -278,10 +278,10 @@ def test_a_member_that_is_slow_again_and_again_is_moved():
 
 def test_a_member_that_grows_is_moved_with_what_was_answered(led):
     own, entries = led.make(Account()), led.make(Entries(), ready_made=True)
-    for origin, method, argument in (own, "keep", LARGE // 3), (entries, "update", None):
+    for origin, method, argument in (own, "keep", MAX_MEMBER_BYTES // 3), (entries, "update", None):
         with pytest.raises(NotHere):  # noqa: PT012
             for answered in range(9):
-                led.call(origin, method, argument or {answered: bytes(LARGE // 3)})
+                led.call(origin, method, argument or {answered: bytes(MAX_MEMBER_BYTES // 3)})
         value = pickle.loads(led.pool.records[origin].state)
         assert len(value.things if origin == own else value.entries) == answered < 5
 
@@ -327,8 +327,8 @@ def test_a_replica_that_can_not_load_a_member_goes_on_and_loses_nothing_of_it(le
     assert money(lacking, counter) == [2]
     late.restore(lacking.snapshot())
     assert money(late, a, counter) == [4, 2]
-    led.ask(TOGETHER, step((counter, "add", 1, None), (a, "put", 1)))
-    with pytest.raises(OtherCode, match="No module named 'bank'"):  # half a step would be another state
+    led.ask(TRANSACTION, step((counter, "add", 1, None), (a, "put", 1)))
+    with pytest.raises(CodeUnavailable, match="No module named 'bank'"):  # half a step would be another state
         led.follower(load=load)
 
 
@@ -341,7 +341,7 @@ def test_ttl_counts_from_the_last_call_and_waits_for_messages_and_leases(led):
     led.call(called, "put", 1)
     led.time += SECOND
     assert decode(chores(led), type=Chores).expired == [idle]
-    assert (led.ask(TIDY, [idle, called], []), led.ask(WHERE, idle)) == (1, False)
+    assert (led.ask(REMOVE_EXPIRED, [idle, called], []), led.ask(LOCATE_MEMBER, idle)) == (1, False)
     led.time += 10 * SECOND
     for origin, call in (called, ("put", 1)), (lock, ("holders",)):
         assert ticket(led.call, origin, *call) == 0
@@ -355,7 +355,7 @@ def test_an_outage_counts_neither_against_a_ttl_nor_against_the_leases_that_exte
     led.log.append(Batch(led.time, 0, (), outage_ns=100 * SECOND))
     led.sessions.apply(len(led.log), led.log[-1])
     assert decode(chores(led), type=Chores) == Chores(2, [], [], [], {}, seconds=6.0)
-    assert led.ask(TIDY, [idle], []) == 0
+    assert led.ask(REMOVE_EXPIRED, [idle], []) == 0
     led.time += 6 * SECOND
     assert decode(chores(led), type=Chores).expired == [idle]
     led.time += 10 * SECOND
@@ -368,20 +368,20 @@ def test_a_neighbours_read_counts_as_a_call(led):
     assert led.read(reader, "get", read) == 5
     led.time += 2 * SECOND
     expected = Chores(2, [], [read], [], {}, seconds=-1.0)  # the log does not know of the read yet
-    assert (decode(chores(led), type=Chores), led.ask(WHERE, read)) == (expected, True)
+    assert (decode(chores(led), type=Chores), led.ask(LOCATE_MEMBER, read)) == (expected, True)
     led.time += 10 * SECOND
     assert decode(chores(led), type=Chores).expired == [read]
 
 
 def test_a_full_pool_says_when_it_has_room(led, monkeypatch):
-    monkeypatch.setattr(pools, "MOST", 2)
+    monkeypatch.setattr(pools, "MAX_POOL_MEMBERS", 2)
     led.make(Count(), name="there")
     led.make(Count(), ttl=7.0)
     with pytest.raises(
         PoolFull, match="this pool has reached its limit of 2 actors; create new ones with another pool="
     ) as full:
         led.make(Count())
-    assert (full.value.seconds, bool(led.ask(MAKE, *making(Count(), name="there")[1]))) == (7.0, True)
+    assert (full.value.seconds, bool(led.ask(CREATE_MEMBER, *making(Count(), name="there")[1]))) == (7.0, True)
 
 
 def test_an_upgrade_is_one_members_and_changes_nothing_if_it_raises(led):
@@ -409,8 +409,8 @@ def test_an_upgrade_is_one_members_and_changes_nothing_if_it_raises(led):
 def test_idle_members_are_only_records_and_wake_as_they_were(led):
     idle, busy = led.make(Account()), led.make(Account())
     led.call(idle, "put", 3)
-    led.time += IDLE + 1
-    for _ in range(3 * TIDY_EVERY):
+    led.time += UNLOAD_AFTER_IDLE_NS + 1
+    for _ in range(3 * COMMANDS_PER_MAINTENANCE):
         led.call(busy, "put", 1)
     assert ([*led.pool.awake], led.call(idle, "put", 1)) == ([busy], 4)
 

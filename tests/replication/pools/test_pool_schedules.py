@@ -17,9 +17,9 @@ from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Ope
 from rayrdma.replication.consensus.interface import REFUSE
 from rayrdma.replication.pools import dry_run, member_table, members, pool_machine
 from rayrdma.replication.pools import sessions as pool_sessions
-from rayrdma.replication.pools.pool_machine import MAKE, STOP, TOGETHER
+from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, STOP_MEMBER, TRANSACTION
 from rayrdma.replication.serde.calls import error_in, pack, unpack
-from rayrdma.replication.state_machine.context import call_inside
+from rayrdma.replication.state_machine.context import call_within_pool
 from tests.replication.pool_members import ROOMY, making
 from tests.schedules import schedules
 
@@ -35,7 +35,7 @@ class Purse:
         return self.coins
 
     def pay(self, other, amount, handle):
-        call_inside("other", other, "add", pack((amount,)))
+        call_within_pool("other", other, "add", pack((amount,)))
         return self.add(-amount)
 
 
@@ -78,12 +78,12 @@ class World:
         if kind == "make":
             atomic = rng.random() < 0.3
             origin, arguments = making(Purse(), atomic=atomic)
-            return MAKE, arguments, (origin, atomic)
+            return CREATE_MEMBER, arguments, (origin, atomic)
         a, b, amount = rng.choice(known), rng.choice(known), rng.randint(-3, 4)
         if kind == "together":
-            return TOGETHER, ([("", a, "add", pack((amount,))), ("", b, "add", pack((-amount,)))],), (a, b, amount)
+            return TRANSACTION, ([("", a, "add", pack((amount,))), ("", b, "add", pack((-amount,)))],), (a, b, amount)
         if kind == "stop":
-            return STOP, (a,), (a,)
+            return STOP_MEMBER, (a,), (a,)
         return (
             (f"add@{a}", (amount,), (a, amount))
             if kind == "add"
@@ -92,18 +92,18 @@ class World:
 
     def expected(self, method, a, *rest):
         """What a call returns, or None if it raises. The model goes on with it."""
-        if method == MAKE:
+        if method == CREATE_MEMBER:
             self.model[a] = Purse()
             self.atomic |= {a} if rest[0] else set()
             return "made"
-        if method == STOP:
+        if method == STOP_MEMBER:
             return "stopped" if self.model.pop(a, None) else None
         before = deepcopy(self.model)
         try:
             if method.startswith("add"):
                 return self.model[a].add(*rest)
             b, amount = rest
-            if method == TOGETHER:
+            if method == TRANSACTION:
                 return [self.model[a].add(amount), self.model[b].add(-amount)]
             if a != b and a in self.model:
                 self.model[b].add(amount)
@@ -130,7 +130,7 @@ class World:
             if decided.method == REFUSE:  # a step has reached a suspect
                 assert meant[1] in suspects, "P1: a call is refused for no reason"
                 expected = None
-            elif decided.method == pool_machine.MOVE:
+            elif decided.method == pool_machine.START_MOVE:
                 origin = unpack(decided.arguments)[0][0]
                 self.left |= {origin: self.model.pop(origin)} if origin in self.model else {}
                 expected = None
@@ -168,7 +168,9 @@ def outcome(method, answer):
         said = unpack(answer)
     except (ValueError, RuntimeError, pickle.PickleError):
         return None
-    return {MAKE: "made", STOP: "stopped"}.get(method) or ([*map(unpack, said)] if method == TOGETHER else said)
+    return {CREATE_MEMBER: "made", STOP_MEMBER: "stopped"}.get(method) or (
+        [*map(unpack, said)] if method == TRANSACTION else said
+    )
 
 
 def test_members_answer_as_they_would_alone():

@@ -20,12 +20,12 @@ import pytest
 from hypothesis import given
 
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.consensus.interface import NEVER, REFUSE, Call, Moment
-from rayrdma.replication.serde.calls import MethodError, pack, raised, raised_in, unpack
+from rayrdma.replication.consensus.interface import READ_MOMENT, REFUSE, Call, Moment
+from rayrdma.replication.serde.calls import MethodError, pack, pack_exception, raised_in, unpack
 from rayrdma.replication.serde.values import dump, load
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import now, random
-from rayrdma.replication.state_machine.divergence import blame, retrace
+from rayrdma.replication.state_machine.divergence import explain_divergence, retrace
 from tests.replication.states import STATES
 
 NOON = Moment(1_700_000_000_500_000_000, seed=7)
@@ -83,19 +83,19 @@ class Account:
     def _secret(self) -> None: ...
 
 
-def call(machine: ObjectMachine, method: str, *args: Any, at: Moment = NOON, **kwargs: Any) -> Any:
+def call(machine: ActorMachine, method: str, *args: Any, at: Moment = NOON, **kwargs: Any) -> Any:
     return unpack(machine.call(method, pack(args, kwargs), at))
 
 
 def test_methods_are_called_by_name_and_answer() -> None:
-    machine = ObjectMachine(Account())
+    machine = ActorMachine(Account())
     assert call(machine, "put", 5, note="first") == 5
     assert call(machine, "put", 2) == 7
     assert machine.value.seen == {"first": 5, "": 2}
 
 
 def test_an_exception_is_an_answer() -> None:
-    machine = ObjectMachine(Account())
+    machine = ActorMachine(Account())
     with pytest.raises(ValueError, match=r"^can not put -1\nA replica raised it at .*, line \d+, in put: raise"):
         call(machine, "put", -1)
     with pytest.raises(TypeError, match="missing 1 required positional argument: 'amount'"):
@@ -108,12 +108,12 @@ def test_generated_code_that_belongs_to_no_module_may_raise() -> None:
             exec("raise ValueError(1)", {})
 
     with pytest.raises(ValueError, match=r"^1\n"):
-        call(ObjectMachine(Generated()), "call")
+        call(ActorMachine(Generated()), "call")
 
 
 def test_an_exception_with_arguments_of_its_own_arrives_as_it_was() -> None:
     with pytest.raises(TooLittle, match=r"^5 is more than 0\n") as error:
-        call(ObjectMachine(Account()), "take", 5)
+        call(ActorMachine(Account()), "take", 5)
     assert error.value.there == 0
 
 
@@ -125,13 +125,13 @@ def test_an_exception_that_can_not_travel_is_told_by_its_text() -> None:
             raise error
 
     with pytest.raises(MethodError, match=r"^TooLittle: 5 is more than 0$"):
-        call(ObjectMachine(Guarded()), "take", 5)
+        call(ActorMachine(Guarded()), "take", 5)
 
 
 @pytest.mark.parametrize("method", ["_secret", "__init__", "balance", "kinds", "nothing", "later", "stream", ""])
 def test_what_is_no_command_is_told(method: str) -> None:
     with pytest.raises(AttributeError) as error:
-        call(ObjectMachine(Account()), method)
+        call(ActorMachine(Account()), method)
     assert str(error.value) == (
         f"Account has no method {method!r} that can be replicated; it has "
         "clock, draw, keep, leave, lines, put, spread, take, when "
@@ -141,7 +141,7 @@ def test_what_is_no_command_is_told(method: str) -> None:
 
 def test_an_answer_that_can_not_be_sent_is_told() -> None:
     with pytest.raises(UsageError, match=r"^the result cannot be sent to other processes: cannot pickle"):
-        call(ObjectMachine(Account()), "lines")
+        call(ActorMachine(Account()), "lines")
 
 
 class Elsewhere:
@@ -151,7 +151,7 @@ class Elsewhere:
 
 def test_it_is_said_whether_a_call_was_carried_out_that_needs_a_module_one_side_lacks() -> None:
     with pytest.raises(ModuleNotFoundError, match=r"^the call was not executed, .* No module named 'elsewhere'; "):
-        call(ObjectMachine(Account()), "put", Elsewhere())
+        call(ActorMachine(Account()), "put", Elsewhere())
     with pytest.raises(ModuleNotFoundError, match=r"^the call was executed, but .* No module named 'elsewhere'; "):
         unpack(dump(Elsewhere(), "the answer"))
 
@@ -165,7 +165,7 @@ class Newer:
 
 def test_it_is_said_whether_a_call_was_carried_out_whose_classes_have_another_version_on_one_side() -> None:
     with pytest.raises(EnvironmentProblem, match=r"^the call was not executed, .* invalid literal .* 'two'; "):
-        call(ObjectMachine(Account()), "put", Newer())
+        call(ActorMachine(Account()), "put", Newer())
     with pytest.raises(EnvironmentProblem, match=r"^the call was executed, but .* invalid literal .* 'two'; "):
         unpack(dump(Newer(), "the answer"))
 
@@ -178,13 +178,13 @@ def test_arguments_that_can_not_be_sent_are_refused() -> None:
 def test_a_signal_ends_the_replica() -> None:
     """It must not go on with half a command that the others have as a whole."""
     with pytest.raises(SystemExit):
-        call(ObjectMachine(Account()), "leave")
+        call(ActorMachine(Account()), "leave")
     with pytest.raises(MethodError, match="SystemExit"):
-        call(ObjectMachine(Account(), signalled=lambda: False), "leave")
+        call(ActorMachine(Account(), signalled=lambda: False), "leave")
 
 
 def test_time_and_random_numbers_come_out_of_the_log() -> None:
-    one, other = ObjectMachine(Account()), ObjectMachine(Account())
+    one, other = ActorMachine(Account()), ActorMachine(Account())
     assert call(one, "when") == 1_700_000_000.5
     drawn = [*call(one, "draw"), *call(one, "draw")]
     assert len(set(drawn)) == 4  # also within a batch, whose commands have one moment
@@ -207,7 +207,7 @@ def test_a_class_can_be_tested_by_itself() -> None:
 @pytest.mark.parametrize(("method", "source"), [("when", "now()"), ("draw", "random()")])
 def test_a_read_has_no_time(method: str, source: str) -> None:
     with pytest.raises(UsageError) as error:
-        call(ObjectMachine(Account()), method, at=NEVER)
+        call(ActorMachine(Account()), method, at=READ_MOMENT)
     assert str(error.value) == (f"a read-only method cannot call {source}; remove @rayrdma.read from the method")
 
 
@@ -234,11 +234,11 @@ class Shelf:
 
 @given(STATES)
 def test_a_read_that_changes_nothing_is_never_refused(state: Any) -> None:
-    machine = ObjectMachine(Shelf(state))
+    machine = ActorMachine(Shelf(state))
     assert machine.try_read("look", pack()) == b""
-    call(machine, "look", at=NEVER)
+    call(machine, "look", at=READ_MOMENT)
     assert machine.try_read("look", pack()) == b""
-    assert machine.digest() == ObjectMachine(Shelf(state)).digest(), "what it has cached does not count"
+    assert machine.digest() == ActorMachine(Shelf(state)).digest(), "what it has cached does not count"
 
 
 class Prices:
@@ -261,21 +261,21 @@ class Prices:
 
 def test_what_a_read_has_cached_is_not_there_for_a_method_that_writes() -> None:
     """Only one replica has carried out the read."""
-    reader, other = ObjectMachine(Prices()), ObjectMachine(Prices())
-    assert call(reader, "look", at=NEVER) == 2
+    reader, other = ActorMachine(Prices()), ActorMachine(Prices())
+    assert call(reader, "look", at=READ_MOMENT) == 2
     other.restore(reader.snapshot())
-    assert call(reader, "look", at=NEVER) == 2
+    assert call(reader, "look", at=READ_MOMENT) == 2
     for told in [4], [4, 4]:  # what a method that writes has cached is the same everywhere, and stays
         assert call(reader, "raise_price") == call(other, "raise_price") == told
-        assert call(reader, "look", at=NEVER) == 4
+        assert call(reader, "look", at=READ_MOMENT) == 4
 
 
 def test_a_read_that_changes_the_object_is_refused() -> None:
-    machine = ObjectMachine(Shelf(1))
+    machine = ActorMachine(Shelf(1))
     with pytest.raises(
         UsageError, match=r"^Shelf.count is read-only but changes Shelf.counts; remove @rayrdma.read from it$"
     ):
-        call(machine, REFUSE, *load(machine.try_read("count", pack(("a",))))[0], at=NEVER)
+        call(machine, REFUSE, *load(machine.try_read("count", pack(("a",))))[0], at=READ_MOMENT)
     assert not machine.value.counts
     machine.value.counts["a"] = 3
     assert machine.try_read("count", pack(("a",))) == b""
@@ -284,7 +284,7 @@ def test_a_read_that_changes_the_object_is_refused() -> None:
 
 
 def test_a_snapshot_brings_the_state_back() -> None:
-    one, other = ObjectMachine(Account()), ObjectMachine(Account())
+    one, other = ActorMachine(Account()), ActorMachine(Account())
     call(one, "put", 5)
     assert one.digest() != other.digest()
     call(other, "put", 1)
@@ -309,7 +309,7 @@ def test_a_snapshot_brings_the_state_back() -> None:
     ],
 )
 def test_another_snapshot_is_refused(data: bytes, message: str) -> None:
-    machine = ObjectMachine(Account())
+    machine = ActorMachine(Account())
     with pytest.raises(UsageError, match=message):
         machine.restore(data)
     assert call(machine, "put", 1) == 1
@@ -379,7 +379,7 @@ HOW = "; create it in the method that uses it, or exclude it from the state with
 )
 def test_what_can_not_be_copied_is_refused_by_its_name(make: Any, message: str) -> None:
     with pytest.raises(UsageError) as error:
-        ObjectMachine(make())
+        ActorMachine(make())
     assert str(error.value).startswith(message)
     assert "\n" not in str(error.value)
 
@@ -388,11 +388,11 @@ def test_what_can_not_be_copied_is_refused_by_its_name(make: Any, message: str) 
 def test_an_open_file_is_refused(tmp_path: Path, mode: str) -> None:
     (tmp_path / "log").touch()
     with (tmp_path / "log").open(mode) as file, pytest.raises(UsageError, match=r"^Holder.jobs\['a'\]\[1\] cannot be"):
-        ObjectMachine(Holder(file))
+        ActorMachine(Holder(file))
 
 
 def test_what_a_method_puts_into_the_state_is_named_when_it_can_not_be_copied() -> None:
-    machine = ObjectMachine(Account())
+    machine = ActorMachine(Account())
     call(machine, "keep", "lock")
     for look in (machine.digest, machine.snapshot):
         with pytest.raises(UsageError, match=r"^Account.seen\['kept'\] cannot be copied to other replicas: cannot pic"):
@@ -422,27 +422,29 @@ class Inventory:
 
 @pytest.mark.parametrize(("name", "method", "args"), [("stock", "add", ("stock",)), ("total", "count", ())])
 def test_a_method_that_changes_the_class_is_refused(name: str, method: str, args: tuple[str, ...]) -> None:
-    machine = ObjectMachine(Inventory())
+    machine = ActorMachine(Inventory())
     for _ in range(2):
-        refused = machine.try_call((method, pack(args), NEVER), 1000)
+        refused = machine.try_call((method, pack(args), READ_MOMENT), 1000)
         assert isinstance(refused, bytes)
         with pytest.raises(UsageError, match=rf"^Inventory.{method} was not .* Inventory.{name} is a class attribute"):
-            call(machine, REFUSE, *load(refused)[0], at=NEVER)
+            call(machine, REFUSE, *load(refused)[0], at=READ_MOMENT)
         assert not getattr(Inventory, name)
-    assert isinstance(machine.try_call(("own", pack(), NEVER), 1 << 20), int)
+    assert isinstance(machine.try_call(("own", pack(), READ_MOMENT), 1 << 20), int)
 
 
 def test_what_may_be_a_cache_of_the_class_is_named() -> None:
-    machine = ObjectMachine(Inventory())
+    machine = ActorMachine(Inventory())
     with pytest.warns(UserWarning, match=r"^Inventory._stock is a class attribute, which is not replicated; "):
-        assert isinstance(machine.try_call(("add", pack(("_stock",)), NEVER), 1000), int)
-    assert isinstance(machine.try_call(("add", pack(("_stock",)), NEVER), 1000), int), "no replica ends by a warning"
+        assert isinstance(machine.try_call(("add", pack(("_stock",)), READ_MOMENT), 1000), int)
+    assert isinstance(machine.try_call(("add", pack(("_stock",)), READ_MOMENT), 1000), int), (
+        "no replica ends by a warning"
+    )
 
 
 def test_functions_without_a_name_may_be_in_the_state() -> None:
-    machine = ObjectMachine(defaultdict(lambda: 3))
+    machine = ActorMachine(defaultdict(lambda: 3))
     call(machine, "update", a=1)
-    other = ObjectMachine(defaultdict(lambda: 3))
+    other = ActorMachine(defaultdict(lambda: 3))
     other.restore(machine.snapshot())
     assert other.value["b"] == 3
     assert other.value["a"] == 1
@@ -451,10 +453,10 @@ def test_functions_without_a_name_may_be_in_the_state() -> None:
 def test_a_part_of_an_array_is_sent_without_the_rest() -> None:
     square = numpy.arange(1_000_000).reshape(1000, 1000)
     for part in square[0, :9], square[::200, ::-300], square[:5, 7].T, numpy.asfortranarray(square[:3, :4]):
-        machine = ObjectMachine(defaultdict(int))
+        machine = ActorMachine(defaultdict(int))
         arguments = pack(({"part": part},))
-        machine.call("update", arguments, NEVER)
-        answer = machine.call("copy", pack(), NEVER)
+        machine.call("update", arguments, READ_MOMENT)
+        answer = machine.call("copy", pack(), READ_MOMENT)
         assert numpy.array_equal(unpack(answer)["part"], part)
         assert max(map(len, (arguments, answer, machine.snapshot()))) < part.nbytes + 300
 
@@ -479,10 +481,10 @@ sys.stdout.buffer.write(pickle.dumps((answer, machine.snapshot(), machine.digest
 
 
 def test_an_exception_in_a_result_is_recognized_by_its_type() -> None:
-    assert raised_in(raised(MemoryError()), MemoryError)
-    assert raised_in(raised(MemoryError("x" * 1_000), 100), MemoryError), "also if only its text was kept"
-    assert not raised_in(raised(ValueError("MemoryError")), MemoryError)
-    assert not raised_in(raised(type("MemoryError", (Exception,), {})()), MemoryError)
+    assert raised_in(pack_exception(MemoryError()), MemoryError)
+    assert raised_in(pack_exception(MemoryError("x" * 1_000), 100), MemoryError), "also if only its text was kept"
+    assert not raised_in(pack_exception(ValueError("MemoryError")), MemoryError)
+    assert not raised_in(pack_exception(type("MemoryError", (Exception,), {})()), MemoryError)
     assert not raised_in(pack(("Raised", "MemoryError")), MemoryError)
 
 
@@ -491,7 +493,7 @@ def test_classes_of_a_script_travel() -> None:
     out = subprocess.run([sys.executable, "-c", SCRIPT], capture_output=True, check=True).stdout
     answer, snapshot, digest = pickle.loads(out)
     assert unpack(answer).name == "yes"
-    machine = ObjectMachine(pickle.loads(snapshot))
+    machine = ActorMachine(pickle.loads(snapshot))
     assert machine.digest() == digest
     assert call(machine, "add", 5) == 5
     assert machine.value.first.name == "yes"
@@ -503,21 +505,21 @@ def commands(*calls: tuple[Any, ...]) -> list[Call]:
 
 
 def test_a_method_that_reads_the_clock_is_named() -> None:
-    machine = ObjectMachine(Account())
+    machine = ActorMachine(Account())
     before = machine.snapshot()
     calls = commands(("put", 1), ("draw",), ("when",), ("put", -1), ("clock",), ("put", 2))
-    assert blame(machine, before, calls) == (
+    assert explain_divergence(machine, before, calls) == (
         "Account.clock is not deterministic: two runs with the same state and arguments differ; "
         "use rayrdma.now() for the time and rayrdma.random() for random numbers"
     )
     assert machine.value.balance == 0, "it runs on copies"
-    assert blame(machine, before, calls[:4]).startswith(
+    assert explain_divergence(machine, before, calls[:4]).startswith(
         "the replicas of Account have diverged, but no call since the last snapshot explains it; check the methods"
     )
 
 
 def test_a_method_that_differs_between_processes_is_named() -> None:
-    machine = ObjectMachine(Account())
+    machine = ActorMachine(Account())
     calls = commands(("put", 1), ("spread", set("abcdefghijklmnop")), ("put", 2))
     script = (
         "import pickle, sys; from tests.replication.state_machine.test_actor_machine import *\n"
@@ -538,7 +540,7 @@ def test_a_method_that_differs_between_processes_is_named() -> None:
     theirs = [list(map(int, trace.split())) for trace in traces]
     assert theirs[0][0] == theirs[1][0]
     different = next(trace for trace in theirs if trace != retrace(machine, machine.snapshot(), calls))
-    assert blame(machine, machine.snapshot(), calls, different) == (
+    assert explain_divergence(machine, machine.snapshot(), calls, different) == (
         "Account.spread differs between processes: check whether it depends on the order of a set (sort it first), "
         "on a global variable, or on the node that it runs on"
     )
@@ -560,13 +562,13 @@ class Odd:
 
 def test_an_exception_that_is_no_error_is_an_answer_too() -> None:
     with pytest.raises(MethodError, match=r"^CancelledError: not now$"):
-        call(ObjectMachine(Odd()), "cancel")
+        call(ActorMachine(Odd()), "cancel")
 
 
 def test_a_method_is_that_of_the_class_whatever_the_object_puts_in_its_place() -> None:
     """Else a replica that began with a snapshot would call another one than those that were there before."""
-    older = ObjectMachine(Odd())
-    newer = ObjectMachine(Odd())
+    older = ActorMachine(Odd())
+    newer = ActorMachine(Odd())
     assert call(older, "first") == "first"
     newer.restore(older.snapshot())
     assert call(older, "first") == call(newer, "first") == "first"

@@ -11,11 +11,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from rayrdma.replication.consensus.interface import NEVER, Moment
+from rayrdma.replication.consensus.interface import READ_MOMENT, Moment
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.serde.digest import digest
 from rayrdma.replication.state_machine import atomic
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
 from rayrdma.replication.state_machine.context import random
 
@@ -44,27 +44,27 @@ TRANSFERS = st.lists(st.tuples(NAMES, NAMES, st.integers(0, 8)), max_size=40)
 
 @pytest.fixture(autouse=True, scope="module")
 def few_are_kept() -> Iterator[None]:
-    with patch.object(atomic, "KEPT", 3):
+    with patch.object(atomic, "COMMANDS_PER_CHECKPOINT", 3):
         yield
 
 
 @given(TRANSFERS, st.integers(1, 5), st.sets(st.integers(0, 40), max_size=3))
 def test_what_raises_changes_nothing(transfers: list[tuple[Any, ...]], batch: int, restored: set[int]) -> None:
     """Replicas that begin with a later snapshot agree, also about random numbers."""
-    machine, late, plain = AtomicMachine(Bank()), AtomicMachine(Bank()), ObjectMachine(Bank())
+    machine, late, plain = AtomicMachine(Bank()), AtomicMachine(Bank()), ActorMachine(Bank())
     for number, arguments in enumerate(transfers):
         moment = Moment(number // batch, seed=1)
         if number % batch == 0 and number in restored:
             late.restore(machine.snapshot())
         before = deepcopy(plain.value)
-        generator = plain.drawn_at, deepcopy(plain.generator)
+        generator = plain.seeded_at, deepcopy(plain.generator)
         call = "transfer", pack(arguments), moment
         answers = {machine.call(*call), late.call(*call), plain.call(*call)}
         assert len(answers) == 1
         try:
             unpack(answers.pop())
         except (KeyError, ValueError):
-            plain.restore(ObjectMachine(before).snapshot())
-            plain.drawn_at, plain.generator = generator
+            plain.restore(ActorMachine(before).snapshot())
+            plain.seeded_at, plain.generator = generator
         assert digest(machine.value) == digest(late.value) == digest(plain.value)
-        assert unpack(machine.call("balance", pack(("a",)), NEVER)) == plain.value.accounts["a"]
+        assert unpack(machine.call("balance", pack(("a",)), READ_MOMENT)) == plain.value.accounts["a"]

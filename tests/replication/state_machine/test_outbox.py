@@ -117,14 +117,14 @@ class World:
                 self.step(event == "die", event == "refuse")
             elif event == "tick":
                 one.time += rng.randrange(3_000)
-                one.mail.fall_due(one.time)
+                one.mail.fire_due_timers(one.time)
             elif event in ("cancel", "store", "restore"):
                 getattr(one, event)()
             elif event == "anew":
                 self.living[one.name] = Object(self, one.name)
                 self.objects.append(self.living[one.name])
         for one in self.living.values():
-            one.mail.fall_due(one.time + 5_000)
+            one.mail.fire_due_timers(one.time + 5_000)
             while one.mail.due:
                 self.begin(one, next(iter(one.mail.due)))
                 while self.couriers:
@@ -208,7 +208,7 @@ def test_a_receiver_remembers_the_latest_stored_senders_for_their_backups(monkey
     receiver.restore()
     assert receiver.mail.snapshot().count(b" to a ") == 2 * 5
     for sender, backup in senders[-5:]:
-        sender.mail = outbox.Mail(backup)
+        sender.mail = outbox.Outbox(backup)
         world.drain(sender, stored=True)
     assert len(receiver.done) == 100
 

@@ -11,12 +11,12 @@ import pytest
 
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import Command, Upgraded
-from rayrdma.replication.consensus.interface import CLASS_VERSION, NEVER, REFUSE, UPGRADE, Moment, OtherCode
-from rayrdma.replication.consensus.sessions import split
+from rayrdma.replication.consensus.interface import CLASS_VERSION, READ_MOMENT, REFUSE, UPGRADE, CodeUnavailable, Moment
+from rayrdma.replication.consensus.sessions import split_command
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.context import now
-from rayrdma.replication.state_machine.methods import NoRead
+from rayrdma.replication.state_machine.methods import NoLongerReadOnly
 from tests.replication.consensus.test_sessions import Slots
 
 AT = Moment(5_000_000_000, 1)
@@ -106,7 +106,7 @@ class Versions(dict[bytes, type]):
 class Holder:
     def __init__(self) -> None:
         self.versions = Versions()
-        self.machine = ObjectMachine(self.versions[b""](), load=self.versions.load)
+        self.machine = ActorMachine(self.versions[b""](), load=self.versions.load)
 
     def call(self, method: str, *args: Any, at: Moment = AT) -> Any:
         return unpack(self.machine.call(method, pack(args), at))
@@ -117,7 +117,7 @@ def test_an_object_goes_on_with_its_attributes_and_their_classes_are_new_ones() 
     assert holder.call("total") == 1
     holder.call(UPGRADE, b"2")
     assert (holder.call("total"), holder.call("known"), holder.versions.present) == (6, True, b"2")
-    assert holder.call(CLASS_VERSION, at=NEVER) == b"2"
+    assert holder.call(CLASS_VERSION, at=READ_MOMENT) == b"2"
 
 
 def test_migrate_makes_the_object_of_the_old_attributes() -> None:
@@ -143,7 +143,7 @@ def test_an_upgrade_that_raises_changes_nothing(version: bytes, error: type[Exce
 def test_what_was_tried_is_what_is_done_but_not_after_another_call() -> None:
     holder = Holder()
     tried = holder.machine.try_upgrade(pack((b"3",)), AT)
-    assert (holder.call("total", at=NEVER), holder.versions.present) == (1, b"")
+    assert (holder.call("total", at=READ_MOMENT), holder.versions.present) == (1, b"")
     holder.call(UPGRADE, b"3", at=Moment(6, 6))
     assert holder.machine.digest() == tried
     holder = Holder()
@@ -165,11 +165,11 @@ def test_a_snapshot_brings_its_version_along() -> None:
 
 def test_who_knows_an_older_version_changes_nothing_by_a_read() -> None:
     holder = Holder()
-    assert holder.call("count", at=NEVER) == 1
+    assert holder.call("count", at=READ_MOMENT) == 1
     holder.call(UPGRADE, b"2")
-    assert holder.call("total", at=NEVER) == 6
-    with pytest.raises(NoRead):
-        holder.call("known", at=NEVER)
+    assert holder.call("total", at=READ_MOMENT) == 6
+    with pytest.raises(NoLongerReadOnly):
+        holder.call("known", at=READ_MOMENT)
 
 
 def test_a_process_that_can_not_have_a_version_ends_its_replica() -> None:
@@ -177,13 +177,13 @@ def test_a_process_that_can_not_have_a_version_ends_its_replica() -> None:
 
     def load(version: bytes) -> type:
         if version:
-            raise OtherCode("imported")
+            raise CodeUnavailable("imported")
         return holder.versions.load(version)
 
-    holder.machine = ObjectMachine(holder.versions[b""](), load=load)
-    with pytest.raises(OtherCode):
+    holder.machine = ActorMachine(holder.versions[b""](), load=load)
+    with pytest.raises(CodeUnavailable):
         holder.call(UPGRADE, b"2")
-    with pytest.raises(OtherCode):  # else it would be refused for all
+    with pytest.raises(CodeUnavailable):  # else it would be refused for all
         holder.machine.try_upgrade(pack((b"2",)), AT)
 
 
@@ -204,7 +204,7 @@ def test_a_leader_tries_an_upgrade_before_it_proposes_it(parts: int) -> None:
     for number, (version, outcome) in enumerate(outcomes.items(), 1):
         command = upgrade(session, number, version)
         size = -(-sum(map(len, (UPGRADE, version))) // parts) + 2
-        *before, last = list(split(command, size)) if parts > 1 else [command]
+        *before, last = list(split_command(command, size)) if parts > 1 else [command]
         assert all(slots.tried(part) == (part,) for part in before)
         slots(*before)
         proposed = slots.tried(last)
@@ -221,7 +221,7 @@ def test_parts_of_a_command_that_was_given_up_are_no_parts_of_the_next_one() -> 
     slots = Slots()
     session = slots.open()
     given_up, next_one = (Command(session, number, 1, "add", b"%d" % number * 60) for number in (1, 2))
-    slots(next(split(given_up, 30)))
+    slots(next(split_command(given_up, 30)))
     slots(Command(session, 1, 1, "nothing", b""))
-    slots(*split(next_one, 30))
+    slots(*split_command(next_one, 30))
     assert slots.machine.calls == [b"", b"2" * 60]

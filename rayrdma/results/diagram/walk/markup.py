@@ -9,12 +9,12 @@ import msgspec
 
 from .steps import Walk
 
-LOOK, SCRIPT, _FRAME = (
+WALK_CSS, SCRIPT, _FRAME = (
     (files(__package__) / f"walk.{kind}").read_text(encoding="utf-8") for kind in ("css", "js", "html")
 )
 
 
-def around(diagram: str, walk: Walk) -> str:
+def wrap_diagram(diagram: str, walk: Walk) -> str:
     """Return the diagram's markup with the controls above it, and the state panels and the walk's JSON below it."""
     # Escape every "<", so that no value in the JSON can close the script element.
     data = json.dumps(msgspec.to_builtins(walk), separators=(",", ":")).replace("<", "\\u003c")

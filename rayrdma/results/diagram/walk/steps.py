@@ -18,25 +18,34 @@ from rayrdma.inputs.scenario import Scenario
 from rayrdma.model.errors import RayrdmaError
 from rayrdma.model.operations import CHANGE_PERMISSION, READ_REGION
 from rayrdma.model.trace import Crashed, Decided, Event, Issued, Noted, Refused, Sent, encode_trace
+from rayrdma.results.diagram.formatting import format_trace_value, operation_labels
+from rayrdma.results.diagram.walk.inspection import inspect_process
+from rayrdma.results.diagram.walk.state_table import SECTIONS, Row, StateTable
 from rayrdma.simulator.engine import Choices
-from rayrdma.simulator.explore.pending import CHANGED, DELIVERY, EFFECT, NOBODY, RESPONSE, TIMER, answer_of, what
-from rayrdma.simulator.explore.play import say
-from rayrdma.simulator.explore.retell import Happening, Retold, retell, run_again
+from rayrdma.simulator.explore.pending import (
+    CHANGED,
+    DELIVERY,
+    EFFECT,
+    NO_PROCESS,
+    RESPONSE,
+    TIMER,
+    describe_pending,
+    response_of,
+)
+from rayrdma.simulator.explore.play import play_line
+from rayrdma.simulator.explore.run_to_play import ConvertedPlay, HandledEvent, convert_to_play, replay_first_round
 from rayrdma.simulator.stepper import Entry, Stepper
 
 from ..shapes import Layout
 from ..timeline import party_of
-from ..words import tell, tell_operation
-from .inside import look_into
-from .knowledge import SECTIONS, Knowledge, Row
 
-MOST_PARTIES = 40
-"""A run with more than `MOST_PARTIES` processes and memories, or more than `MOST_EVENTS` events up to the end of the
-diagram, is not rerun. The page would be too large: each step has an option for each pair of processes, and a play lists
-every event from the start.
+MAX_RERUN_PARTIES = 40
+"""A run with more than `MAX_RERUN_PARTIES` processes and memories, or more than `MAX_RERUN_EVENTS` events up to the end
+of the diagram, is not rerun. The page would be too large: each step has an option for each pair of processes, and a
+play lists every event from the start.
 """
-MOST_EVENTS = 5_000
-MOST_SENTENCES = 12
+MAX_RERUN_EVENTS = 5_000
+MAX_STEP_SENTENCES = 12
 """The maximum number of sentences that describe one step."""
 
 
@@ -105,10 +114,10 @@ def walk_of(
         why = "the scenario and schedule of this run are unknown"
     elif rounds > 1:
         why = "a play can describe only the first round, and this is a later one"
-    elif observation.n + observation.memories > MOST_PARTIES:
-        why = f"this run has more than {MOST_PARTIES} processes and memories"
-    elif steps.last > MOST_EVENTS:
-        why = f"this run has more than {MOST_EVENTS:,} events"
+    elif observation.n + observation.memories > MAX_RERUN_PARTIES:
+        why = f"this run has more than {MAX_RERUN_PARTIES} processes and memories"
+    elif steps.last > MAX_RERUN_EVENTS:
+        why = f"this run has more than {MAX_RERUN_EVENTS:,} events"
     else:
         # The original run has already printed the protocol's output.
         with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
@@ -137,7 +146,7 @@ class _Steps:
         self._positions = [position for position, event in enumerate(whole) if id(event) in kept]
         self._first = self._positions[layout.first] if layout.first else 0
         self.last = self._positions[layout.last] if layout.last < len(drawn) else len(whole)
-        self._knowledge = Knowledge(observation)
+        self._knowledge = StateTable(observation)
         self._rows: dict[Row, int] = {}
         self.walk = Walk(list(self._y), [], [])
 
@@ -145,13 +154,13 @@ class _Steps:
         """Build the steps from the trace alone. A step is one event plus the same process's immediate actions."""
         whole = self._whole
         for event in whole[: self._first]:
-            self._knowledge.take(event)
+            self._knowledge.apply_event(event)
         self._add(self._first, self._first, [])
         first = self._first
         for last in range(first + 1, self.last + 1):
             follows = last < self.last and isinstance(whole[last], Issued | Sent | Decided | Noted | Refused)
             if not (follows and party_of(whole[last]) == party_of(whole[first])):
-                sentences = self._take(first, last)
+                sentences = self._apply_events(first, last)
                 if sentences:
                     self._add(first, last, sentences)
                 first = last
@@ -162,57 +171,57 @@ class _Steps:
 
         A step is a simulator event that is drawn or that changes a row.
         """
-        happenings: list[Happening] = []
+        happenings: list[HandledEvent] = []
         after: list[int] = []  # for each step, the number of simulator events completed so far
 
-        def see(stepper: Stepper, happening: Happening) -> bool:
-            if happening.first >= self.last < len(self._whole) or len(happenings) > MOST_EVENTS:
+        def see(stepper: Stepper, happening: HandledEvent) -> bool:
+            if happening.first >= self.last < len(self._whole) or len(happenings) > MAX_RERUN_EVENTS:
                 return False
             happenings.append(happening)
-            if self._happens(stepper, happening):
+            if self._apply_happening(stepper, happening):
                 after.append(len(happenings))
             return True
 
         try:
-            trace = run_again(scenario, choices, see)
+            trace = replay_first_round(scenario, choices, see)
         except RayrdmaError:
             trace = ()
-        if len(happenings) > MOST_EVENTS:
-            return f"this run has more than {MOST_EVENTS:,} events"
+        if len(happenings) > MAX_RERUN_EVENTS:
+            return f"this run has more than {MAX_RERUN_EVENTS:,} events"
         end = max(self.last, happenings[-1].last if happenings else 0)
         if not after or encode_trace(list(trace[:end])) != encode_trace(list(self._whole[:end])):
             return "a rerun produced a different trace"
-        self._offer(retell(scenario, choices, happenings, trace, set(after)), after)
+        self._offer(convert_to_play(scenario, choices, happenings, trace, set(after)), after)
         return ""
 
-    def _happens(self, stepper: Stepper, happening: Happening) -> bool:
+    def _apply_happening(self, stepper: Stepper, happening: HandledEvent) -> bool:
         """Apply the effects of a simulator event, and return whether the event became a step."""
         entry, first, last = happening.entry, happening.first, happening.last
-        sentences = self._take(first, last)
+        sentences = self._apply_events(first, last)
         if last < self._first:
             return False
         begins = not self.walk.steps
-        kind, whose = ("", NOBODY) if entry is None else what(entry)[:2]
+        kind, whose = ("", NO_PROCESS) if entry is None else describe_pending(entry)[:2]
         # After a crash, inspect every process: the description of a wait includes how many parties are alive.
         crash = any(isinstance(event, Crashed) for event in self._whole[first:last])
-        if begins or crash or whose == NOBODY:
+        if begins or crash or whose == NO_PROCESS:
             for process in stepper.processes:
-                look_into(stepper, process.id, self._knowledge)
+                inspect_process(stepper, process.id, self._knowledge)
         elif kind != EFFECT:
-            look_into(stepper, whose, self._knowledge)
+            inspect_process(stepper, whose, self._knowledge)
         if (
             entry is not None
             and kind in (TIMER, CHANGED)
             and (sentences or (first == last and self._knowledge.changed()))
         ):
-            sentences = [say(entry), *sentences]  # the trace has no event for a wake-up, so describe it here
+            sentences = [play_line(entry), *sentences]  # the trace has no event for a wake-up, so describe it here
         if begins or sentences:
             self._add(first, last, sentences)
         return begins or bool(sentences)
 
-    def _take(self, first: int, last: int) -> list[str]:
+    def _apply_events(self, first: int, last: int) -> list[str]:
         """Apply the events from ``first`` up to ``last``. Return their descriptions, or [] if none is drawn."""
-        sentences = [self._knowledge.take(event) for event in self._whole[first:last]]
+        sentences = [self._knowledge.apply_event(event) for event in self._whole[first:last]]
         return sentences if bisect_left(self._positions, first) < bisect_left(self._positions, last) else []
 
     def _add(self, first: int, last: int, told: list[str]) -> None:
@@ -220,8 +229,8 @@ class _Steps:
         place = None
         if start < end and start in self._layout.x:
             place = round(self._layout.x[start], 1), self._y[party_of(self._drawn[start])]
-        if len(told) > MOST_SENTENCES:
-            told = [*told[: MOST_SENTENCES - 1], f"and {len(told) - MOST_SENTENCES + 1} more"]
+        if len(told) > MAX_STEP_SENTENCES:
+            told = [*told[: MAX_STEP_SENTENCES - 1], f"and {len(told) - MAX_STEP_SENTENCES + 1} more"]
         changes = [(self._number(row), value) for row, value in self._knowledge.changes() if row[0] in self._y]
         self.walk.steps.append(Step(end, place, told, changes))
 
@@ -231,7 +240,7 @@ class _Steps:
             self.walk.rows.append(row)
         return self._rows[row]
 
-    def _offer(self, retold: Retold, after: Sequence[int]) -> None:
+    def _offer(self, retold: ConvertedPlay, after: Sequence[int]) -> None:
         walk, counts = self.walk, [0]
         for lines in retold.lines:
             counts.append(counts[-1] + len(lines))
@@ -257,11 +266,11 @@ def _detail(entry: Entry | None) -> str:
     """Return the details that an event's line in a play omits, such as a message's content."""
     if entry is None:
         return ""
-    kind, _, _, about = what(entry)
+    kind, _, _, about = describe_pending(entry)
     if kind == DELIVERY:
-        return tell(about, 80)
+        return format_trace_value(about, 80)
     if kind == EFFECT and about.kind is not READ_REGION:
-        return tell_operation(about.kind, about.region, about.register, about.argument)[0]
+        return operation_labels(about.kind, about.region, about.register, about.argument)[0]
     if kind == RESPONSE and about.kind is not CHANGE_PERMISSION:
-        return tell(answer_of(entry), 80)
+        return format_trace_value(response_of(entry), 80)
     return ""

@@ -10,15 +10,15 @@ from collections.abc import Hashable, Sequence
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
-from rayrdma.faults.behaviour import Plan
+from rayrdma.faults.behaviour import CollusionPlan
 from rayrdma.inputs.scenario import Scenario
 from rayrdma.model.errors import ProtocolError
 from rayrdma.model.memory import Memory
-from rayrdma.model.operations import READS, Kind
+from rayrdma.model.operations import READ_KINDS, Kind
 from rayrdma.model.outcomes import NAK
-from rayrdma.model.protocol import make
+from rayrdma.model.protocol import create_protocol
 from rayrdma.model.regions import ENCODE, Region, Value
-from rayrdma.simulator.watchdog import steps
+from rayrdma.simulator.watchdog import runs_protocol_steps
 
 from .fingerprint import fingerprint
 from .local import LocalProcess, seed_of
@@ -30,7 +30,7 @@ Input = tuple[str, int, int]
 START: Input = ("start", 0, 0)
 
 
-class Numbers(Generic[T]):
+class InternTable(Generic[T]):
     """An interning table, which assigns consecutive numbers to distinct values."""
 
     def __init__(self) -> None:
@@ -59,7 +59,7 @@ def key_of(value: Any) -> Hashable:
 
 
 @dataclass(frozen=True)
-class UnsignedOperation:
+class AnonymousOperation:
     """A memory operation without its issuing process or target memory, so that equal requests share a number."""
 
     kind: Kind
@@ -120,10 +120,10 @@ class Vocabulary:
     """The interning tables that all automata of a system share: requests, responses, messages and outcomes."""
 
     def __init__(self) -> None:
-        self.requests: Numbers[UnsignedOperation] = Numbers()
-        self.responses: Numbers[Any] = Numbers()
-        self.messages: Numbers[Any] = Numbers()
-        self.outcomes: Numbers[ProcessOutcome] = Numbers()
+        self.requests: InternTable[AnonymousOperation] = InternTable()
+        self.responses: InternTable[Any] = InternTable()
+        self.messages: InternTable[Any] = InternTable()
+        self.outcomes: InternTable[ProcessOutcome] = InternTable()
 
 
 class ProcessAutomaton:
@@ -135,7 +135,7 @@ class ProcessAutomaton:
         self._byzantine = scenario.byzantine().get(id)
         self._regions = {region.name: region for region in scenario.regions()}
         self._vocabulary = vocabulary
-        self._states: Numbers[LocalState] = Numbers()
+        self._states: InternTable[LocalState] = InternTable()
         self.states = self._states.things
         self._steps: dict[tuple[int, Input], ProcessStep] = {}
         self._first: ProcessStep | None = None
@@ -159,9 +159,9 @@ class ProcessAutomaton:
         if history and self._last is not None and self._last[0] == history:
             process, main = self._last[1:]
         else:
-            process, main = self._at(history)
+            process, main = self._replay(history)
         self._last = None
-        process.asked.clear()
+        process.issued.clear()
         process.sent.clear()
         error = ""
         try:
@@ -173,11 +173,11 @@ class ProcessAutomaton:
             (
                 asked.memory,
                 vocabulary.requests.of(
-                    UnsignedOperation(asked.kind, asked.region, asked.register, asked.argument),
+                    AnonymousOperation(asked.kind, asked.region, asked.register, asked.argument),
                     (asked.kind, asked.region, asked.register, key_of(asked.argument)),
                 ),
             )
-            for asked in process.asked
+            for asked in process.issued
         )
         messages = tuple((to, vocabulary.messages.of(message, key_of(message))) for to, message in process.sent)
         if error:
@@ -190,7 +190,7 @@ class ProcessAutomaton:
                 self._last = (found.history, process, main)
         return ProcessStep(state, requests, messages)
 
-    def _at(self, history: tuple[Input, ...]) -> tuple[LocalProcess, Any]:
+    def _replay(self, history: tuple[Input, ...]) -> tuple[LocalProcess, Any]:
         if self._last is not None:
             self._last[2].fence()
         process = LocalProcess(self._scenario, self._id, self._regions, self._byzantine is not None)
@@ -199,7 +199,7 @@ class ProcessAutomaton:
             main = self._apply(process, what) or main
         return process, main
 
-    @steps
+    @runs_protocol_steps
     def _apply(self, process: LocalProcess, what: Input) -> Any:
         kind, where, number = what
         vocabulary = self._vocabulary
@@ -221,8 +221,10 @@ class ProcessAutomaton:
     def _begin(self, process: LocalProcess) -> Any:
         value, protocol = self._scenario.inputs[self._id], self._scenario.protocol
         if self._byzantine is None:
-            return process.start(make(protocol, process).propose(value))
-        return process.start(self._byzantine(process, protocol, Plan([self._id], seed_of(self._scenario))).run(value))
+            return process.start(create_protocol(protocol, process).propose(value))
+        return process.start(
+            self._byzantine(process, protocol, CollusionPlan([self._id], seed_of(self._scenario))).run(value)
+        )
 
     def _describe(
         self, process: LocalProcess, main: Any, history: tuple[Input, ...], dead: frozenset[int]
@@ -253,7 +255,7 @@ class MemoryAutomaton:
     def __init__(self, layout: Sequence[Region], vocabulary: Vocabulary) -> None:
         self._layout = layout
         self._vocabulary = vocabulary
-        self._states: Numbers[dict[str, Any]] = Numbers()
+        self._states: InternTable[dict[str, Any]] = InternTable()
         self._steps: dict[tuple[int, int, int], tuple[int, int, bool]] = {}
         self.initial = self._number(Memory(layout))
 
@@ -270,7 +272,7 @@ class MemoryAutomaton:
             memory.regions[name].permission, memory.regions[name].registers = permission, list(registers)
         asked = self._vocabulary.requests.things[request]
         response = memory.apply(process, asked.kind, asked.region, asked.register, asked.argument)
-        seen = asked.kind not in READS and response is not NAK
+        seen = asked.kind not in READ_KINDS and response is not NAK
         return self._number(memory), self._vocabulary.responses.of(response, key_of(response)), seen
 
     def _number(self, memory: Memory) -> int:

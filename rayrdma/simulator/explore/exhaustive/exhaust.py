@@ -12,11 +12,11 @@ from rayrdma.faults.byzantine.generic import Silent
 from rayrdma.faults.misfit import BehaviourMisfit
 from rayrdma.faults.plan import Byzantine
 from rayrdma.inputs.scenario import Scenario
-from rayrdma.model.graph import joined
-from rayrdma.model.protocol import Protocol, tolerated
+from rayrdma.model.graph import graph_from_edges
+from rayrdma.model.protocol import Protocol, tolerated_failures
 from rayrdma.model.trace import Noted
-from rayrdma.simulator.determinism import expect_same
-from rayrdma.simulator.explore.case import Case, Course
+from rayrdma.simulator.determinism import check_deterministic
+from rayrdma.simulator.explore.case import Case, CaseResult
 from rayrdma.simulator.explore.draw import Shape, behaviours_of
 from rayrdma.simulator.explore.hunt import Finding
 from rayrdma.simulator.schedule import OmegaOutput
@@ -28,16 +28,16 @@ from .space import Path, Space, Traversal
 from .symmetry import Asymmetric
 from .system import Bounds, StateGraph, SystemState
 
-NEVER = 10**6
+OMEGA_STABILISATION_DELAYS = 10**6
 """The time at which Omega becomes accurate, chosen to be after the end of every run."""
-MIRRORED = 4
+MAX_SYMMETRIC_MEMORIES = 4
 """The maximum number of memories for which symmetry reduction is used. It examines all their permutations."""
-LOOK = 0.5
+PROGRESS_INTERVAL_S = 0.5
 """The time in seconds between two progress reports."""
 
 
 @dataclass
-class Exhausted:
+class ExhaustiveResult:
     """The result of an exhaustive search, summed over all scenarios.
 
     Attributes:
@@ -76,11 +76,11 @@ def exhaust(
     seconds: float = float("inf"),
     states: float = float("inf"),
     enough: float = 1,
-    progress: Callable[[Exhausted, float], None] = lambda so_far, seconds: None,
-) -> Exhausted:
+    progress: Callable[[ExhaustiveResult, float], None] = lambda so_far, seconds: None,
+) -> ExhaustiveResult:
     """Visit every state of each scenario. Stop early after ``seconds``, ``states`` states or ``enough`` findings."""
     began = time.monotonic()
-    found = Exhausted()
+    found = ExhaustiveResult()
 
     def enough_yet() -> bool:
         progress(found, time.monotonic() - began)
@@ -91,7 +91,7 @@ def exhaust(
         outcomes, findings = found.outcomes, len(found.findings)
         try:
             with Watchdog():
-                return _look(scenario, system, symmetric, found, states - found.states, enough, enough_yet)
+                return _search_scenario(scenario, system, symmetric, found, states - found.states, enough, enough_yet)
         except Asymmetric:  # the protocol distinguishes between memories, so search again without that reduction
             del found.spaces[-1], found.findings[findings:]
             found.outcomes = outcomes
@@ -100,7 +100,9 @@ def exhaust(
     for scenario in scenarios:
         searched = len(found.spaces)
         try:
-            if not search(scenario, scenario.graph is None and 1 < scenario.memories <= MIRRORED).finished:
+            if not search(
+                scenario, scenario.graph is None and 1 < scenario.memories <= MAX_SYMMETRIC_MEMORIES
+            ).finished:
                 return found
         except BehaviourMisfit as misfit:
             del found.spaces[searched:]
@@ -109,11 +111,11 @@ def exhaust(
     return found
 
 
-def _look(
+def _search_scenario(
     scenario: Scenario,
     system: StateGraph,
     symmetric: bool,
-    found: Exhausted,
+    found: ExhaustiveResult,
     states: float,
     enough: float,
     enough_yet: Callable[[], bool],
@@ -130,7 +132,7 @@ def _look(
     walk = Traversal(system, seen, symmetric)
     found.spaces.append(walk.space)
     while not (walk.space.finished or walk.space.ended or enough_yet()):
-        walk.go_on(time.monotonic() + LOOK, states)
+        walk.advance(time.monotonic() + PROGRESS_INTERVAL_S, states)
     return walk.space
 
 
@@ -140,7 +142,7 @@ def scenarios_of(protocol: type[Protocol], kinds: Sequence[str], shape: Shape) -
     Each attack is run once by the last process and once by the first. A protocol that needs a shared-memory graph gets
     a path graph.
     """
-    tolerance = tolerated(protocol, shape.n, shape.memories)
+    tolerance = tolerated_failures(protocol, shape.n, shape.memories)
     attacks = behaviours_of(protocol, kinds) if tolerance.processes else []
     byzantine_faults = [
         (Byzantine(process, attack),)
@@ -149,24 +151,24 @@ def scenarios_of(protocol: type[Protocol], kinds: Sequence[str], shape: Shape) -
         if attack is Silent or attack.attacks
     ]
     values = tuple(process % 2 if protocol.binary else f"v{process}" for process in range(shape.n))
-    path = joined(shape.n, pairwise(range(shape.n))) if protocol.needs_graph else None
+    path = graph_from_edges(shape.n, pairwise(range(shape.n))) if protocol.needs_graph else None
     return [Scenario(protocol, values, shape.memories, faults, graph=path) for faults in (*byzantine_faults, ())]
 
 
-def rerun(scenario: Scenario, system: StateGraph, state: SystemState, path: Path) -> tuple[Case, Course]:
+def rerun(scenario: Scenario, system: StateGraph, state: SystemState, path: Path) -> tuple[Case, CaseResult]:
     """Replay a path of the state graph in the simulator, and assert that both reach the same outcome."""
     leaderships = tuple(
         OmegaOutput(1 + number, event.process, event.process)
         for number, event in enumerate(event for event in path if event.kind == "elected")
     )
     script = Script(path, system.vocabulary)
-    case = Case(scenario, leaderships, NEVER)
+    case = Case(scenario, leaderships, OMEGA_STABILISATION_DELAYS)
     case.run(script, trace=False)
     case = replace(case, events=script.length)
     course = case.run(Script(path, system.vocabulary))
     if course.wrong:
         again = case.run(Script(path, system.vocabulary))
-        expect_same(scenario.protocol, scenario.seed, course.lines(), again.lines())
+        check_deterministic(scenario.protocol, scenario.seed, course.lines(), again.lines())
     if course.observation is not None:
         simulated, expected = _simulated(course.observation, scenario.n), _expected(system, state)
         if simulated != expected:

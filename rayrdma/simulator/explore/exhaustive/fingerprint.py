@@ -45,7 +45,7 @@ FIXED = (type, ModuleType, CodeType, UnionType, Signatures)
 """Types whose instances never change during a run, so that their identity is enough."""
 EMPTY: tuple[Iterable[Any], ...] = ([], (), {}, {}.values(), {}.items(), set(), range(0), "", b"")
 ITERATORS: tuple[type, ...] = (*(type(iter(empty)) for empty in EMPTY), enumerate, zip, reversed)
-UNIMPORTANT = {
+IGNORED_ATTRIBUTES = {
     "depth",
     "decision_depth",
     "number",
@@ -58,8 +58,8 @@ UNIMPORTANT = {
     "looks",
 }
 """Attributes of the library's classes that fingerprints omit: they do not affect behaviour, or are constant."""
-POINTER = struct.calcsize("P")
-_never_before = count()
+POINTER_BYTES = struct.calcsize("P")
+_unique_ids = count()
 _fixed: dict[int, Any] = {}
 """The immutable objects seen so far. They are kept alive so that their ids are never reused."""
 
@@ -81,7 +81,7 @@ def fingerprint(process: LocalProcess, main: Task[Any]) -> tuple[tuple[Hashable,
     walk.all(process.queued)
     out_of_sight = set()
     for memory, operation in enumerate(process.outstanding):
-        if operation is None or walk.has_met(operation):
+        if operation is None or walk.has_visited(operation):
             walk.one(operation)
         else:
             walk.one("out of sight")
@@ -95,7 +95,7 @@ class _Walk:
 
     def __init__(self, process: LocalProcess) -> None:
         self.tokens: list[Hashable] = []
-        self._met: dict[int, int] = {id(process): 0}
+        self._visited: dict[int, int] = {id(process): 0}
         self._kept: list[Any] = []  # keeps visited objects alive, so that their ids are not reused
 
     def all(self, things: Iterable[Any]) -> None:
@@ -103,9 +103,9 @@ class _Walk:
             self.one(thing)
         self.tokens.append("end")
 
-    def has_met(self, thing: object) -> bool:
+    def has_visited(self, thing: object) -> bool:
         """Return whether the traversal has already visited ``thing``."""
-        return id(thing) in self._met
+        return id(thing) in self._visited
 
     def one(self, thing: Any) -> None:
         kind = type(thing)
@@ -115,11 +115,11 @@ class _Walk:
         if isinstance(thing, FIXED) or kind.__module__.startswith("msgspec."):
             self.tokens.append(id(_fixed.setdefault(id(thing), thing)))
             return
-        known = self._met.get(id(thing))
+        known = self._visited.get(id(thing))
         if known is not None:
             self.tokens.append(known)
             return
-        self._met[id(thing)] = len(self._met)
+        self._visited[id(thing)] = len(self._visited)
         self._kept.append(thing)
         self.tokens.append(id(_fixed.setdefault(id(kind), kind)))
         self._parts(thing)
@@ -155,7 +155,7 @@ class _Walk:
         elif _is_plain(kind):
             self._attributes(thing)
         else:
-            self.tokens.append(("never before", next(_never_before)))
+            self.tokens.append(("never before", next(_unique_ids)))
 
     def _completion(self, completion: Completion[Any]) -> None:
         if completion.done:
@@ -169,7 +169,7 @@ class _Walk:
         members: list[Hashable] = []
         for thing in things:
             if not isinstance(thing, ATOMS):
-                members.append(("never before", next(_never_before)))
+                members.append(("never before", next(_unique_ids)))
             else:
                 members.append((type(thing).__qualname__, repr(thing)))
         self.tokens += sorted(members, key=repr)
@@ -190,11 +190,11 @@ class _Walk:
         kind: Any = type(thing)
         ours = kind.__module__.startswith("rayrdma.model.") or isinstance(thing, LocalProcess)
         for name in _slots(kind):
-            if not (ours and name in UNIMPORTANT):
+            if not (ours and name in IGNORED_ATTRIBUTES):
                 self.tokens.append(name)
                 self.one(getattr(thing, name, "never set"))
         for name, value in getattr(thing, "__dict__", {}).items():
-            if not (ours and name in UNIMPORTANT):
+            if not (ours and name in IGNORED_ATTRIBUTES):
                 self.tokens.append(name)
                 self.one(value)
         self.tokens.append("end")
@@ -202,10 +202,10 @@ class _Walk:
 
 @cache
 def _slots(kind: Any) -> tuple[str, ...]:
-    return tuple(name for base in kind.__mro__ for name in _of(base) if name not in ("__dict__", "__weakref__"))
+    return tuple(name for base in kind.__mro__ for name in _own_slots(base) if name not in ("__dict__", "__weakref__"))
 
 
-def _of(base: type) -> tuple[str, ...]:
+def _own_slots(base: type) -> tuple[str, ...]:
     slots = base.__dict__.get("__slots__", ())
     return (slots,) if isinstance(slots, str) else tuple(slots)
 
@@ -214,4 +214,4 @@ def _of(base: type) -> tuple[str, ...]:
 def _is_plain(kind: Any) -> bool:
     """Return whether instances of ``kind`` hold only attributes: their size leaves no room for hidden C state."""
     own = len(_slots(kind)) + (kind.__weakrefoffset__ > 0) + (kind.__dictoffset__ > 0)
-    return bool(kind.__basicsize__ == object.__basicsize__ + own * POINTER)
+    return bool(kind.__basicsize__ == object.__basicsize__ + own * POINTER_BYTES)

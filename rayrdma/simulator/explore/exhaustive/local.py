@@ -35,7 +35,7 @@ class LocalProcess(Process):
             receiver would see them.
         omega: the leader that Omega names to this process: process 0, until this process is elected.
         named: whether the process is the initial leader and has not yet consumed that election in `elected`.
-        asked: the operations issued since the caller last cleared this list.
+        issued: the operations issued since the caller last cleared this list.
         sent: the (receiver, message) pairs sent since the caller last cleared this list.
         notes: the (key, value) notes that the process recorded for the checks.
     """
@@ -46,7 +46,7 @@ class LocalProcess(Process):
         self.byzantine = byzantine
         self.omega = FIRST_LEADER
         self.named = id == FIRST_LEADER
-        self.asked: list[Operation] = []
+        self.issued: list[Operation] = []
         self.sent: list[tuple[int, Record]] = []
         self.notes: list[tuple[str, Any]] = []
         self._changes: list[Change] = []
@@ -146,7 +146,7 @@ class LocalProcess(Process):
                 operation.argument = region.value_of(data)
         elif operation.kind is COMPARE_AND_SWAP:
             region.encode(operation.argument[1])
-        self.asked.append(operation)
+        self.issued.append(operation)
 
     def _send(self, to: int, message: Record, depth: int) -> None:
         read = read_message(self.protocol, ENCODE(message)) if self.byzantine else message

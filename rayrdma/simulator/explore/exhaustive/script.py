@@ -4,7 +4,15 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 
-from rayrdma.simulator.explore.pending import DELIVERY, EFFECT, ELECTED, RESPONSE, TIMER, What, what
+from rayrdma.simulator.explore.pending import (
+    DELIVERY,
+    EFFECT,
+    ELECTED,
+    RESPONSE,
+    TIMER,
+    EventDescription,
+    describe_pending,
+)
 from rayrdma.simulator.stepper import Entry
 
 from .automata import Vocabulary, key_of
@@ -35,7 +43,7 @@ class Script:
             found = next(self._matches(self._wanted, in_order), None)
             if found is not None:
                 self.length += 1
-                if self._is_it(self._wanted, what(pending[found])):
+                if self._completes_transition(self._wanted, describe_pending(pending[found])):
                     self._wanted = next(self._events, None)
                 return found
             self._wanted = next(self._events, None)
@@ -49,12 +57,12 @@ class Script:
         """
         earlier = event.where if event.kind == TIMER else 0
         for position, entry in in_order:
-            if self._is_such(event, what(entry)):
+            if self._is_match(event, describe_pending(entry)):
                 if not earlier:
                     yield position
                 earlier -= 1
 
-    def _is_such(self, event: Transition, offered: What) -> bool:
+    def _is_match(self, event: Transition, offered: EventDescription) -> bool:
         kind, process, other, about = offered
         if process != event.process:
             return False
@@ -70,7 +78,7 @@ class Script:
             return other == process
         return awaited(about)
 
-    def _is_it(self, event: Transition, offered: What) -> bool:
+    def _completes_transition(self, event: Transition, offered: EventDescription) -> bool:
         """Return whether a matching event is the wanted transition itself, not an extra operation that precedes it."""
         if event.kind != EFFECT:
             return True

@@ -60,12 +60,12 @@ class Traversal:
         self._outcomes: set[object] = set()
         # The number of schedules from each visited state. It is 0 while the state is on the stack.
         self._schedules: dict[SystemState, int] = {}
-        self._way: list[_Visit] = []
+        self._stack: list[_Visit] = []
         self._enter(self.system.initial())
 
-    def go_on(self, until: float = float("inf"), states: float = float("inf")) -> None:
+    def advance(self, until: float = float("inf"), states: float = float("inf")) -> None:
         """Keep searching until the `time.monotonic` deadline ``until``, or until ``states`` states were visited."""
-        way, known, space = self._way, self._schedules, self.space
+        way, known, space = self._stack, self._schedules, self.space
         while way and not space.ended:
             visit = way[-1]
             for _, state in visit.rest:
@@ -92,19 +92,19 @@ class Traversal:
         space = self.space
         outcome = self.system.outcome(state), self.system.error(state)
         followers = [] if outcome[1] else self.system.successors(state)
-        self._way.append(_Visit(state, iter(followers), 0 if followers else 1))
+        self._stack.append(_Visit(state, iter(followers), 0 if followers else 1))
         self._schedules[state] = 0  # a path that returns to this state is a cycle, and counts as no schedule
         space.states += 1
         space.steps += len(followers)
         if outcome not in self._outcomes:
             self._outcomes.add(outcome)
-            space.ended = self.seen(*self._real())
+            space.ended = self.seen(*self._concrete_path())
 
-    def _real(self) -> tuple[SystemState, Path]:
+    def _concrete_path(self) -> tuple[SystemState, Path]:
         """Return the current state and a path to it, without the renumbering of memories by symmetry reduction."""
         state = self.system.initial()
         path: list[Transition] = []
-        for visit in self._way[1:]:
+        for visit in self._stack[1:]:
             path_on, state = next(
                 (events, after)
                 for events, after in self.system.successors(state)

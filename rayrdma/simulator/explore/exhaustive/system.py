@@ -12,14 +12,14 @@ from typing import NamedTuple
 
 from rayrdma.inputs.scenario import Scenario
 from rayrdma.model.errors import UsageError
-from rayrdma.model.operations import LOCAL
+from rayrdma.model.operations import LOCAL_STEP_KINDS
 
 from .automata import Input, MemoryAutomaton, ProcessAutomaton, ProcessStep, Vocabulary
 
 NOTHING = 0
 """The value in `SystemState.under_way` when nothing is in flight. Request n is 2n + 1, and response n is 2n + 2."""
-NOBODY = -1
-OWN = ("effect", "response", "delivery", "elected", "changed", "timer")
+NO_PROCESS = -1
+PROCESS_STEP_KINDS = ("effect", "response", "delivery", "elected", "changed", "timer")
 """The kinds of events that count as a step of a process, for counting preemptions. Crashes do not."""
 CRASHED = -1
 """The state number of a crashed memory. A crashed or finished process has -2 minus the number of its outcome."""
@@ -57,7 +57,7 @@ class Transition(NamedTuple):
     """An event that may happen next.
 
     Attributes:
-        kind: one of `OWN`, "crash" or "memory-crash".
+        kind: one of `PROCESS_STEP_KINDS`, "crash" or "memory-crash".
         process: the process that the event belongs to.
         where: the memory, the message's sender, or the timer's position, depending on ``kind``.
         number: the number of an effect's request or of a delivery's message in the `Vocabulary`.
@@ -123,7 +123,7 @@ class StateGraph:
         ]
         self._steps_locally = self._graph is not None and scenario.protocol.steps_locally
         self.automata = [ProcessAutomaton(scenario, process, self.vocabulary) for process in range(scenario.n)]
-        self._liars = scenario.byzantine()
+        self._byzantine = scenario.byzantine()
 
     def initial(self) -> SystemState:
         """Return the state in which all processes have started and none has received anything."""
@@ -137,8 +137,8 @@ class StateGraph:
             # No process can observe a crash, so a crash is equivalent to being slow. All states are visited anyway, so
             # the reduced search needs no crash events.
             crashes=0 if self._reduce else self._bounds.crashes,
-            lies=tuple(self._bounds.lies if process in self._liars else 0 for process in range(self.n)),
-            running=NOBODY,
+            lies=tuple(self._bounds.lies if process in self._byzantine else 0 for process in range(self.n)),
+            running=NO_PROCESS,
             preemptions=self._bounds.preemptions or 0,
         )
         for process, automaton in enumerate(self.automata):
@@ -149,22 +149,24 @@ class StateGraph:
 
     def successors(self, state: SystemState) -> list[tuple[tuple[Transition, ...], SystemState]]:
         """Return each possible next step as (an event and those that follow it immediately, the resulting state)."""
-        if self._reduce and all(self._is_over(state, process) for process in range(self.n)):
+        if self._reduce and all(self._is_finished(state, process) for process in range(self.n)):
             return []
-        contested = self._contested(state) if self._reduce and self._bounds.preemptions is None else []
+        contested = self._persistent_set(state) if self._reduce and self._bounds.preemptions is None else []
         events = contested or list(self._events(state))
         if self._bounds.preemptions is None:
-            return [self._then(state, event) for event in events]
-        could_continue = any(event.process == state.running and event.kind in OWN for event in events)
+            return [self._successor(state, event) for event in events]
+        could_continue = any(event.process == state.running and event.kind in PROCESS_STEP_KINDS for event in events)
         found = []
         for event in events:
-            left = state.preemptions - (could_continue and event.process != state.running and event.kind in OWN)
+            left = state.preemptions - (
+                could_continue and event.process != state.running and event.kind in PROCESS_STEP_KINDS
+            )
             if left >= 0:
-                running = event.process if event.kind in OWN else state.running
-                found.append(self._then(state._replace(running=running, preemptions=left), event))
+                running = event.process if event.kind in PROCESS_STEP_KINDS else state.running
+                found.append(self._successor(state._replace(running=running, preemptions=left), event))
         return found
 
-    def _then(self, state: SystemState, event: Transition) -> tuple[tuple[Transition, ...], SystemState]:
+    def _successor(self, state: SystemState, event: Transition) -> tuple[tuple[Transition, ...], SystemState]:
         after, at_once = self._settled(self._apply(state, event))
         return (event, *at_once), after
 
@@ -174,15 +176,15 @@ class StateGraph:
                 process, memory = divmod(position, self.m)
                 if number & 1:
                     yield Transition("effect", process, memory, number >> 1)
-                elif self._hears(state, process):
+                elif self._accepts_input(state, process):
                     yield Transition("response", process, memory)
         previous = None
         for message in state.messages:
-            if message != previous and self._hears(state, message[0]):
+            if message != previous and self._accepts_input(state, message[0]):
                 yield Transition("delivery", *message)
             previous = message
         for process, number in enumerate(state.processes):
-            if number < 0 or not self._hears(state, process):
+            if number < 0 or not self._accepts_input(state, process):
                 continue
             local = self.automata[process].states[number]
             if local.elections and state.elections[process]:
@@ -193,13 +195,13 @@ class StateGraph:
                 yield Transition("timer", process, position)
         if state.crashes:
             for process in range(self.n):
-                if not self._is_over(state, process) and process not in self._liars:
+                if not self._is_finished(state, process) and process not in self._byzantine:
                     yield Transition("crash", process)
             for memory, number in enumerate(state.memories):
                 if number >= 0 and 2 * (state.memories.count(CRASHED) + 1) < self.m:
                     yield Transition("memory-crash", 0, memory)
 
-    def _contested(self, state: SystemState) -> list[Transition]:
+    def _persistent_set(self, state: SystemState) -> list[Transition]:
         """Return the pending effects at a memory where no other effect can come first, or [] if there is no such
         memory.
 
@@ -213,14 +215,14 @@ class StateGraph:
                 continue
             here = range(memory, self.n * self.m, self.m)
             effects = [process for process, position in enumerate(here) if state.under_way[position] & 1]
-            if effects and all(process in effects or self._is_over(state, process) for process in range(self.n)):
+            if effects and all(process in effects or self._is_finished(state, process) for process in range(self.n)):
                 return [
                     Transition("effect", process, memory, state.under_way[here[process]] >> 1) for process in effects
                 ]
         return []
 
-    def _hears(self, state: SystemState, process: int) -> bool:
-        return process not in self._liars or state.lies[process] > 0
+    def _accepts_input(self, state: SystemState, process: int) -> bool:
+        return process not in self._byzantine or state.lies[process] > 0
 
     # Applying a transition
 
@@ -265,7 +267,7 @@ class StateGraph:
     def _step(self, state: SystemState, process: int, what: Input) -> SystemState:
         if state.processes[process] < 0:
             return state
-        if process in self._liars:
+        if process in self._byzantine:
             state = state._replace(lies=_with(state.lies, process, state.lies[process] - 1))
         return self._after(state, process, self.automata[process].step(state.processes[process], what))
 
@@ -285,7 +287,7 @@ class StateGraph:
     def _stepped_locally(self, state: SystemState, process: int) -> SystemState:
         """Complete a local operation on the process's own memory at once, as the simulator does without an event."""
         under_way = state.under_way[process * self.m + process]
-        if under_way & 1 and self.vocabulary.requests.things[under_way >> 1].kind in LOCAL:
+        if under_way & 1 and self.vocabulary.requests.things[under_way >> 1].kind in LOCAL_STEP_KINDS:
             state = self._take_effect(state, process, process)
             return self._apply(state, Transition("response", process, process))
         return state
@@ -312,7 +314,7 @@ class StateGraph:
                     break
                 first = process * self.m
                 memory = next((k for k in local.dead if (way := state.under_way[first + k]) and not way & 1), None)
-                if memory is None or not self._hears(state, process):
+                if memory is None or not self._accepts_input(state, process):
                     break
                 at_once.append(Transition("response", process, memory))
                 state = self._apply(state, at_once[-1])
@@ -337,7 +339,7 @@ class StateGraph:
 
     # Outcomes
 
-    def _is_over(self, state: SystemState, process: int) -> bool:
+    def _is_finished(self, state: SystemState, process: int) -> bool:
         number = state.processes[process]
         return number < 0 or self.automata[process].states[number].over
 
@@ -353,7 +355,7 @@ class StateGraph:
         found = (
             self.automata[process].states[number].error
             for process, number in enumerate(state.processes)
-            if number >= 0 and process not in self._liars
+            if number >= 0 and process not in self._byzantine
         )
         return next(filter(None, found), "")
 

@@ -10,13 +10,21 @@ import rayrdma
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.pools.members import POOLED_REF_MODULE
-from rayrdma.replication.pools.pool_machine import TOGETHER
+from rayrdma.replication.pools.pool_machine import TRANSACTION
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
-from rayrdma.replication.state_machine.context import call_inside
-from rayrdma.replication.state_machine.outbox import Mail
-from rayrdma.replication.state_machine.outbox_records import ITSELF, MAIL, Collect, Message, Receipt, Receive, Receiver
-from tests.actors.outbox import Outbox
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.replication.state_machine.context import call_within_pool
+from rayrdma.replication.state_machine.outbox import Outbox
+from rayrdma.replication.state_machine.outbox_records import (
+    ITSELF,
+    OUTBOX_PREFIX,
+    Collect,
+    Message,
+    Receipt,
+    Receive,
+    Receiver,
+)
+from tests.actors.outbox import OutboxHarness
 
 OTHER, TASK = Receiver("other"), Receiver(f"{__name__}.task", plain=True)
 
@@ -57,8 +65,8 @@ class Sender:
 
     def try_on(self, neighbour, word):
         with suppress(KeyError):
-            call_inside("neighbour", neighbour, "cancel_and_fail", pack((word,)))
-        return unpack(call_inside("neighbour", neighbour, "cancel", pack((word,))))
+            call_within_pool("neighbour", neighbour, "cancel_and_fail", pack((word,)))
+        return unpack(call_within_pool("neighbour", neighbour, "cancel", pack((word,))))
 
     def told(self):
         return self.notes
@@ -71,7 +79,7 @@ def pooled(request):
 
 @pytest.fixture
 def box(pooled):
-    return Outbox(Sender(), pooled)
+    return OutboxHarness(Sender(), pooled)
 
 
 @pytest.mark.parametrize("stage", ["timer", "due", "collected", "executed", "settled"])
@@ -163,7 +171,7 @@ def test_a_repeating_timer_in_flight_is_delivered_one_last_time(box):
 
 
 def test_a_rollback_undoes_a_cancellation_and_keeps_the_results_of_earlier_ones(pooled):
-    box = Outbox(Sender(), pooled, atomic=True)
+    box = OutboxHarness(Sender(), pooled, atomic=True)
     for word in "ab":
         box.call("send", word)
     box.call("cancel", "a")
@@ -174,14 +182,14 @@ def test_a_rollback_undoes_a_cancellation_and_keeps_the_results_of_earlier_ones(
 
 
 def test_a_transaction_cancels_all_or_nothing():
-    box = Outbox(Sender(), pooled=True, atomic=True)
+    box = OutboxHarness(Sender(), pooled=True, atomic=True)
     neighbour = box.led.make(Sender())
     for word in "abc":
         box.call("send", word)
     box.call("cancel", "a")
     calls = [("", box.origin, "cancel", pack("b")), ("", neighbour, "cancel", pack("b"))]
     with pytest.raises(KeyError):
-        box.led.ask(TOGETHER, calls)
+        box.led.ask(TRANSACTION, calls)
     assert box.led.call(neighbour, "try_on", box.origin, "c")
     box.deliver()
     assert box.call("told") == [("a", True), ("c", True), "b"]
@@ -189,24 +197,24 @@ def test_a_transaction_cancels_all_or_nothing():
 
 
 def test_commands_of_format_3_are_replayed_as_they_ran():
-    machine = ObjectMachine(Sender())
+    machine = ActorMachine(Sender())
 
     def call(method, *args):
         return unpack(machine.call(method, pack(args), Moment(10**9, len(machine.value.names))))
 
     call("send", "due")
     call("send", "timer", "note", {"after": 1})
-    call(MAIL, ENCODE(Collect(ITSELF, ())))
-    messages = [*machine.mail.due[ITSELF]]
+    call(OUTBOX_PREFIX, ENCODE(Collect(ITSELF, ())))
+    messages = [*machine.outbox.due[ITSELF]]
     assert call("cancel_all") == [None, None]
-    call(MAIL + "note", ENCODE(Receive("", messages)))
-    assert (machine.value.notes[-1], machine.mail.timers) == ("due", {})
+    call(OUTBOX_PREFIX + "note", ENCODE(Receive("", messages)))
+    assert (machine.value.notes[-1], machine.outbox.timers) == ("due", {})
 
 
 def test_a_snapshot_of_format_3_loads_with_its_due_messages_in_doubt():
     message = ["Message", "note", pack("a"), None, b"", b"", 7]
     timers = [["Timer", "repeats", 9, 5, OTHER, message, 0], ["Timer", "later", 9, 0, OTHER, [*message[:-1], 0], 0]]
-    mail = Mail(ENCODE((7, 1, [(OTHER, [message])], timers, {"sender": [Receipt(3)]}, 0, [])))
+    mail = Outbox(ENCODE((7, 1, [(OTHER, [message])], timers, {"sender": [Receipt(3)]}, 0, [])))
     outgoing = []
     assert [mail.cancel(name, outgoing) for name in ("repeats", "later")] == [False, True]
     mail.post(outgoing, 0)

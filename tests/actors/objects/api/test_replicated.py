@@ -26,7 +26,7 @@ from rayrdma.actors.objects.hosting import manager_actor
 from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.objects.refs import ray_calls
 from rayrdma.actors.objects.refs.endpoints import RemoteDialer
-from rayrdma.actors.objects.replica.status import ReplicaStatus, may_lose
+from rayrdma.actors.objects.replica.status import ReplicaStatus, tolerated_node_losses
 from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.consensus.entries import Command
@@ -293,7 +293,7 @@ def test_many_that_make_one_at_once_get_the_same(on_ray: str) -> None:
     ],
 )
 def test_it_says_how_many_machines_it_may_lose(answering: list[int], memories: int, spare: int) -> None:
-    assert may_lose(answering, memories) == spare
+    assert tolerated_node_losses(answering, memories) == spare
 
 
 @pytest.mark.live
@@ -350,7 +350,7 @@ def test_two_replicas_hold_a_large_state(
     }
     monkeypatch.setattr(manager_actor, "gateways_of", lambda name: hosts)
     status: Any = SimpleNamespace(replicas=replicas, size=sizes[0])
-    manager_actor.ObjectManager._spare(SimpleNamespace(_name="tally"), status)  # type: ignore[arg-type]
+    manager_actor.ActorManager._scale_replicas_to_state(SimpleNamespace(_name="tally"), status)  # type: ignore[arg-type]
     assert asked == told
 
 

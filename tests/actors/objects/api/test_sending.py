@@ -11,11 +11,19 @@ import rayrdma
 from rayrdma import UsageError
 from rayrdma.actors.objects.api import messages
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.consensus.interface import NEVER, UPGRADE, Moment
+from rayrdma.replication.consensus.interface import READ_MOMENT, UPGRADE, Moment
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.atomic import AtomicMachine
-from rayrdma.replication.state_machine.outbox_records import ITSELF, MAIL, Collect, FallDue, Message, Receipt, Receive
+from rayrdma.replication.state_machine.outbox_records import (
+    ITSELF,
+    OUTBOX_PREFIX,
+    Collect,
+    FallDue,
+    Message,
+    Receipt,
+    Receive,
+)
 
 
 class Diary:
@@ -33,7 +41,7 @@ class Diary:
 
 
 class Post:
-    def __init__(self, kind=ObjectMachine, upgraded=Diary):
+    def __init__(self, kind=ActorMachine, upgraded=Diary):
         self.machine = kind(Diary(), load=lambda version: upgraded if version else Diary)
         self.time, self.seeds = 1, count()
 
@@ -41,7 +49,7 @@ class Post:
         return unpack(self.machine.call(method, pack(args), Moment(self.time * 10**9, next(self.seeds), legacy=False)))
 
     def ask(self, command, answer=Message):
-        return msgspec.msgpack.decode(self.call(MAIL, ENCODE(command)), type=list[answer])
+        return msgspec.msgpack.decode(self.call(OUTBOX_PREFIX, ENCODE(command)), type=list[answer])
 
     def after(self, seconds):
         """The notes once all is delivered, by a replica that has just begun with a snapshot."""
@@ -85,7 +93,7 @@ def test_then_hears_answers_and_exceptions_and_the_status_hears_the_rest():
     assert post.machine.mail.failures == ["self.do: ZeroDivisionError: division by zero"]
 
 
-@pytest.mark.parametrize(("kind", "notes"), [(ObjectMachine, [1, 2, 3]), (AtomicMachine, [1])])
+@pytest.mark.parametrize(("kind", "notes"), [(ActorMachine, [1, 2, 3]), (AtomicMachine, [1])])
 def test_an_atomic_method_that_raises_sends_nothing(kind, notes):
     post = Post(kind)
     post.call("do", lambda self: rayrdma.send(self.note, 1))
@@ -105,7 +113,7 @@ def test_a_call_that_is_only_tried_sends_nothing():
 
 
 def test_messages_do_not_multiply_for_ever(monkeypatch):
-    monkeypatch.setattr(messages, "MOST", 50)
+    monkeypatch.setattr(messages, "MAX_PENDING_MESSAGES", 50)
     post = Post()
     with pytest.raises(UsageError, match="this actor already has 50 pending messages"):
         post.call("do", lambda self: [rayrdma.send(self.note, each) for each in count()])
@@ -144,7 +152,7 @@ def test_only_commands_send():
     with pytest.raises(UsageError, match="other than __init__"):
         rayrdma.send(Diary().note)
     with pytest.raises(UsageError, match="a read-only method cannot call"):
-        unpack(Post().machine.call("do", pack([lambda self: rayrdma.send(self.note)]), NEVER))
+        unpack(Post().machine.call("do", pack([lambda self: rayrdma.send(self.note)]), READ_MOMENT))
     with pytest.raises(UsageError, match="an upgrade cannot send"):
         Post(upgraded=Sending).call(UPGRADE, b"2")
 

@@ -8,29 +8,31 @@ from typing import Any
 import pytest
 
 from rayrdma.actors.objects.api.handle import Handle
-from rayrdma.actors.objects.refs.pooled_ref import MemberInfo
-from rayrdma.actors.objects.spec.arguments import packed
+from rayrdma.actors.objects.refs.pooled_ref import PooledRef
+from rayrdma.actors.objects.spec.arguments import pack_checked_arguments
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.serde.calls import raised
+from rayrdma.replication.serde.calls import pack_exception
 
 
-class Unloadable(MemberInfo):
+class Unloadable(PooledRef):
     """A member that is still in its pool. As in a real pool, only a command reveals why it cannot be loaded."""
 
     def __init__(self) -> None:
         reads = {"count": True}
-        self.name, self.address, self.waits = "tally", "@0", 0
-        self.spec = SimpleNamespace(reads=reads, only_reads=reads.get, skips_log=reads.get, pack=packed, origin="0")
+        self.name, self.method_suffix, self.waits = "tally", "@0", 0
+        self.spec = SimpleNamespace(
+            reads=reads, only_reads=reads.get, skips_log=reads.get, pack=pack_checked_arguments, origin="0"
+        )
         self.callers = SimpleNamespace(call=self.call)
 
     def call(self, method: str, arguments: bytes, reads: bool, *_: Any) -> bytes:
-        return raised(NotHere() if reads else ModuleNotFoundError("No module named 'shop'"))
+        return pack_exception(NotHere() if reads else ModuleNotFoundError("No module named 'shop'"))
 
     def wait(self, call: WaitCall, timeout: float) -> bytes:
         self.waits += 1
         assert self.waits < 10, "it retries forever"
-        return raised(NotHere())
+        return pack_exception(NotHere())
 
     def follow(self, timeout: float | None = None) -> Unloadable:
         return self

@@ -16,11 +16,11 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.code.bundle import code_of
-from rayrdma.actors.objects.code.upgrade_dry_run import try_upgrade
+from rayrdma.actors.objects.code.bundle import bundle_class
+from rayrdma.actors.objects.code.upgrade_dry_run import dry_run_upgrade
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.version import VERSION
 from tests.actors.heads import head
 from tests.actors.tally_versions import Counts, Pairs
@@ -103,12 +103,12 @@ def shop(*new: Any) -> type:
 @pytest.mark.live
 def test_a_dataclass_may_not_lose_a_field_by_an_upgrade() -> None:
     first, plain, made = (
-        code_of(kind, {"names": False})
+        bundle_class(kind, {"names": False})
         for kind in (shop(), shop(("price", int, 0)), shop(("tags", list, field(default_factory=list))))
     )
-    state = ObjectMachine(shop()()).snapshot()
-    assert isinstance(try_upgrade(first, ENCODE(plain), state, 60), int)
-    told = try_upgrade(first, ENCODE(made), state, 60)
+    state = ActorMachine(shop()()).snapshot()
+    assert isinstance(dry_run_upgrade(first, ENCODE(plain), state, 60), int)
+    told = dry_run_upgrade(first, ENCODE(made), state, 60)
     assert str(told).startswith("Item.tags is a new field, which existing Item instances would lack; ")
 
 

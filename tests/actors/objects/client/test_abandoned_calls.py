@@ -18,8 +18,8 @@ from ray.exceptions import GetTimeoutError
 from rayrdma.actors.objects.api.handle import Handle
 from rayrdma.actors.objects.client.abandoned_calls import AbandonedCommands
 from rayrdma.actors.objects.client.blocking import LogClient, result
-from rayrdma.actors.objects.client.session_pool import Callers
-from rayrdma.actors.objects.spec.arguments import packed
+from rayrdma.actors.objects.client.session_pool import SessionPool
+from rayrdma.actors.objects.spec.arguments import pack_checked_arguments
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.consensus.waits import WaitCall
 from tests.actors.leftovers import PATIENCE, wait_for
@@ -31,9 +31,11 @@ EVENT = WaitCall("get", b"", b"")
 
 def handle_of(double: LogDouble, birth: str) -> Any:
     """Return a handle with connections of its own, as one on another node has."""
-    spec = SimpleNamespace(reads=READS, only_reads=READS.get, skips_log=READS.get, pack=packed, storage=None)
+    spec = SimpleNamespace(
+        reads=READS, only_reads=READS.get, skips_log=READS.get, pack=pack_checked_arguments, storage=None
+    )
     spec.origin = birth
-    callers = Callers("journal", double, birth=birth)
+    callers = SessionPool("journal", double, birth=birth)
     return Handle(SimpleNamespace(name="journal", address="", awaited=0, spec=spec, callers=callers))
 
 
@@ -82,9 +84,9 @@ def cancel(journal: Any) -> None:
 
 
 async def add_when_ready(journal: Any, entry: str) -> Any:
-    waiter = journal._info.callers.take_in_loop()
+    waiter = journal._info.callers.take_async()
     try:
-        return result(await waiter.command("add", packed((entry,), {}), EVENT, math.inf, issued=[]))
+        return result(await waiter.command("add", pack_checked_arguments((entry,), {}), EVENT, math.inf, issued=[]))
     finally:
         journal._info.callers.release(waiter)
 
@@ -94,7 +96,7 @@ def cancel_wait(journal: Any) -> None:
 
 
 def add_while_session_is_taken(journal: Any) -> Any:
-    with journal._info.callers.one():  # as by another thread
+    with journal._info.callers.borrow():  # as by another thread
         return journal.add("later")
 
 

@@ -9,7 +9,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from rayrdma.actors.objects.client.blocking import PATIENCE, LogClient
+from rayrdma.actors.objects.client.blocking import INITIAL_ATTEMPT_TIMEOUT_S, LogClient
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Response
 from rayrdma.transports.sealed import new_key, public
@@ -19,7 +19,7 @@ from rayrdma.transports.tcp import TcpCaller
 def asking(monkeypatch: pytest.MonkeyPatch, told: list[Any], elected: Any = None) -> tuple[LogClient, Mock]:
     """A client whose tries end at once with these."""
     client = LogClient(Mock(moved=False), elected)
-    monkeypatch.setattr(client, "_try", tries := Mock(side_effect=told))
+    monkeypatch.setattr(client, "_attempt", tries := Mock(side_effect=told))
     return client, tries
 
 
@@ -27,7 +27,7 @@ def test_replicas_that_are_gone_do_not_make_it_wait_longer_for_the_next(monkeypa
     monkeypatch.setattr("rayrdma.actors.objects.client.blocking.time", Mock(monotonic=lambda: 0.0))
     client, tries = asking(monkeypatch, [None, None, Response(1, b"")])
     client.ask(ReadCall("get", b""))
-    assert [call.args[1] for call in tries.call_args_list] == [PATIENCE] * 3
+    assert [call.args[1] for call in tries.call_args_list] == [INITIAL_ATTEMPT_TIMEOUT_S] * 3
 
 
 def test_it_waits_for_answers_after_the_replica_beside_it_has_left(monkeypatch: pytest.MonkeyPatch) -> None:

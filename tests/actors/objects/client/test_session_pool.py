@@ -13,9 +13,9 @@ import msgspec
 import pytest
 
 from rayrdma.actors.objects.client.abandoned_calls import AbandonedCommands
-from rayrdma.actors.objects.client.async_session import AsyncCaller
-from rayrdma.actors.objects.client.blocking import LogClient, Teller
-from rayrdma.actors.objects.client.session_pool import Caller
+from rayrdma.actors.objects.client.async_session import AsyncSession
+from rayrdma.actors.objects.client.blocking import BestEffortSender, LogClient
+from rayrdma.actors.objects.client.session_pool import BlockingSession
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Response
 from rayrdma.replication.consensus.sessions import Opened, RequestRefused
@@ -64,8 +64,8 @@ class Leader:
         self._socket.close()
 
 
-def async_caller(path: Path, pid: int) -> AsyncCaller:
-    return AsyncCaller(Folder(path, pid), lambda: None, AbandonedCommands(), lambda: None)  # type: ignore[arg-type]
+def async_caller(path: Path, pid: int) -> AsyncSession:
+    return AsyncSession(Folder(path, pid), lambda: None, AbandonedCommands(), lambda: None)  # type: ignore[arg-type]
 
 
 class RefusingReplica:
@@ -76,7 +76,7 @@ class RefusingReplica:
     def __init__(self) -> None:
         self.full, self.carried_out = False, []
 
-    def ask(self, request: Any) -> Any:
+    def try_execute(self, request: Any) -> Any:
         if self.full:
             return RequestRefused("full")
         if isinstance(request, Command):
@@ -88,7 +88,7 @@ class RefusingReplica:
 def test_a_number_that_was_refused_twice_is_used_before_the_next_one(tmp_path: Path) -> None:
     """Else the log would wait for it, and refuse all later calls of that thread."""
     replica = RefusingReplica()
-    caller = Caller(Folder(tmp_path, 0), replica, lambda: None, AbandonedCommands())  # type: ignore[arg-type]
+    caller = BlockingSession(Folder(tmp_path, 0), replica, lambda: None, AbandonedCommands())  # type: ignore[arg-type]
     caller._session = 1
     replica.full = True
     assert [caller.command("add", b""), caller.command("add", b"")] == [RequestRefused("full")] * 2
@@ -171,7 +171,7 @@ def test_a_read_comes_after_what_waits_for_a_session(tmp_path: Path) -> None:
 
 def test_a_killed_leader_is_left_before_its_connection_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel takes some time to close what it had open."""
-    monkeypatch.setattr("rayrdma.actors.objects.client.async_session.PATIENCE", 60.0)
+    monkeypatch.setattr("rayrdma.actors.objects.client.async_session.INITIAL_ATTEMPT_TIMEOUT_S", 60.0)
 
     async def call() -> None:
         leader = Leader(tmp_path / "socket")
@@ -188,11 +188,11 @@ def test_a_killed_leader_is_left_before_its_connection_ends(tmp_path: Path, monk
 
 def test_threads_tell_one_leader_after_the_other(tmp_path: Path) -> None:
     leader, over = Leader(tmp_path / "socket"), False
-    teller = Teller(Folder(tmp_path / "socket", os.getpid()))  # type: ignore[arg-type]
+    teller = BestEffortSender(Folder(tmp_path / "socket", os.getpid()))  # type: ignore[arg-type]
 
     def tell() -> None:
         while not over:
-            teller.tell([Command(5, 1, 1, "add", b"")])
+            teller.send([Command(5, 1, 1, "add", b"")])
 
     with ThreadPoolExecutor() as threads:
         telling = [threads.submit(tell) for _ in range(3)]
@@ -216,8 +216,8 @@ def test_a_leader_that_died_before_it_was_connected_to_is_left(tmp_path: Path) -
             return super().connect(process)
 
     leader, command = Leader(tmp_path / "socket"), Command(5, 1, 1, "add", b"")
-    teller = Teller(Left(tmp_path / "socket", os.getpid()))  # type: ignore[arg-type]
+    teller = BestEffortSender(Left(tmp_path / "socket", os.getpid()))  # type: ignore[arg-type]
     for _ in range(2):
-        teller.tell([command])
+        teller.send([command])
     assert asyncio.run(leader.asked()).request == command
     leader.die()

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.objects.client.blocking import MOST_PATIENCE, result
-from rayrdma.actors.objects.client.session_pool import Callers
-from rayrdma.actors.objects.spec.arguments import packed
+from rayrdma.actors.objects.client.blocking import MAX_ATTEMPT_TIMEOUT_S, result
+from rayrdma.actors.objects.client.session_pool import SessionPool
+from rayrdma.actors.objects.spec.arguments import pack_checked_arguments
 from rayrdma.transports.tcp import TcpCaller, TcpServer
 from tests.actors.leftovers import PATIENCE
 from tests.actors.log_double import LogDouble, log  # noqa: F401
@@ -38,18 +38,18 @@ class RemoteDialer:
 def test_a_slow_replica_costs_no_further_key_exchange(log: LogDouble, in_loop: bool) -> None:  # noqa: F811
     """The last response takes longer than any one attempt, so a caller that reconnects would never get it."""
     folder = RemoteDialer(log)
-    callers = Callers("journal", folder)
+    callers = SessionPool("journal", folder)
 
     async def add(entry: str) -> Any:
         if in_loop:
-            return result(await callers.in_loop().call("add", packed((entry,), {}), False, False))
-        return result(callers.call("add", packed((entry,), {}), False, PATIENCE / 4))
+            return result(await callers.async_session().call("add", pack_checked_arguments((entry,), {}), False, False))
+        return result(callers.call("add", pack_checked_arguments((entry,), {}), False, PATIENCE / 4))
 
     async def calls() -> None:
         await add("fast")
         log.delay_s = 0.3
         await add("slow")
-        log.delay_s = MOST_PATIENCE + 0.1
+        log.delay_s = MAX_ATTEMPT_TIMEOUT_S + 0.1
         assert await add("slower") == ["fast", "slow", "slower"]
 
     asyncio.run(asyncio.wait_for(calls(), PATIENCE / 2))

@@ -1,4 +1,4 @@
-"""A call returns even if every response takes longer than `MOST_PATIENCE`, as it does on a busy disk.
+"""A call returns even if every response takes longer than `MAX_ATTEMPT_TIMEOUT_S`, as it does on a busy disk.
 
 A caller that retries closes its connection, and so loses the response. The retry has to wait for the storage again.
 """
@@ -15,11 +15,11 @@ from typing import Any
 import pytest
 
 from rayrdma.actors.objects.client import async_session, async_wait, blocking
-from rayrdma.actors.objects.client.async_wait import LoopClient
+from rayrdma.actors.objects.client.async_wait import AsyncLogClient
 from rayrdma.actors.objects.client.blocking import LogClient, result
-from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.node.dialing import LocalDialer
-from rayrdma.actors.objects.spec.arguments import NOTHING
+from rayrdma.actors.objects.spec.arguments import PACKED_NO_ARGUMENTS
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import pack
@@ -34,21 +34,21 @@ TIMEOUT_S = PATIENCE / 2
 @pytest.fixture(autouse=True)
 def short_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
     for module in blocking, async_session:
-        monkeypatch.setattr(module, "PATIENCE", DELAY_S / 10)
+        monkeypatch.setattr(module, "INITIAL_ATTEMPT_TIMEOUT_S", DELAY_S / 10)
     for module in blocking, async_wait:
-        monkeypatch.setattr(module, "MOST_PATIENCE", DELAY_S / 5)
+        monkeypatch.setattr(module, "MAX_ATTEMPT_TIMEOUT_S", DELAY_S / 5)
 
 
 @pytest.mark.parametrize("caller", ["joined", "thread", "event loop"])
 def test_a_call_returns_while_the_disk_is_slow(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caller: str) -> None:
     with held(restored(tmp_path)) as (replica, _), monkeypatch.context() as disk:
         disk.setattr(os, "fdatasync", lambda descriptor: time.sleep(DELAY_S))
-        callers = Callers(
-            "shop", LocalDialer(replica._supervisor.folder), replica.calls if caller == "joined" else None
+        callers = SessionPool(
+            "shop", LocalDialer(replica._supervisor.log_dir), replica.calls if caller == "joined" else None
         )
 
         async def sell() -> Any:
-            return await callers.in_loop().call("sell", pack([3]), False, False)
+            return await callers.async_session().call("sell", pack([3]), False, False)
 
         if caller == "event loop":
             assert result(asyncio.run(asyncio.wait_for(sell(), TIMEOUT_S))) == 3
@@ -60,10 +60,10 @@ def test_a_call_returns_while_the_disk_is_slow(tmp_path: Path, monkeypatch: pyte
 def test_a_waiting_command_gets_its_slow_response(log: LogDouble, in_loop: bool) -> None:  # noqa: F811
     client = LogClient(log)
     command = Command(client.open("nonce"), 1, 1, "add", pack(["entry"]))
-    wait = WaitCall("get", NOTHING, b"", command=command)
+    wait = WaitCall("get", PACKED_NO_ARGUMENTS, b"", command=command)
     log.delay_s = DELAY_S
     if in_loop:
-        response = asyncio.run(asyncio.wait_for(LoopClient(log).ask(wait), TIMEOUT_S))
+        response = asyncio.run(asyncio.wait_for(AsyncLogClient(log).ask(wait), TIMEOUT_S))
     else:
         response = client.ask(wait, TIMEOUT_S)
     assert result(response) == ["entry"]
@@ -76,13 +76,13 @@ def test_the_storage_thread_survives_a_response_that_cannot_be_sent(tmp_path: Pa
         send = incarnation.socket.send
 
         def fail_once(*arguments: Any) -> None:
-            if errors and threading.current_thread() is incarnation.stored:
+            if errors and threading.current_thread() is incarnation.wal_writer:
                 raise errors.pop()
             send(*arguments)
 
         incarnation.socket.send = fail_once
-        incarnation.stored._store_at_once = lambda: False  # as after a slow write
-        joined = Callers("shop", LocalDialer(replica._supervisor.folder), replica.calls)
+        incarnation.wal_writer._try_store_inline = lambda: False  # as after a slow write
+        joined = SessionPool("shop", LocalDialer(replica._supervisor.log_dir), replica.calls)
         assert result(joined.call("sell", pack([3]), False, TIMEOUT_S)) == 3
         assert not errors
         assert replica._supervisor.incarnation is incarnation

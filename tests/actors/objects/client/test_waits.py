@@ -15,11 +15,11 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.objects.client import blocking
-from rayrdma.actors.objects.primitives.barriers import PRESENCE, Gate
+from rayrdma.actors.objects.primitives.barriers import PARTY_LEASE_S, Gate
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 
 
 @pytest.mark.live
@@ -65,7 +65,7 @@ def test_who_gave_up_waiting_gets_nothing_and_holds_up_nobody(on_ray: str) -> No
 
 def interrupt_who_waits(jobs: rayrdma.Queue) -> None:
     """Ctrl-C in the main thread, once it waits there."""
-    while not blocking._waiting:
+    while not blocking._waiting_clients:
         jobs.qsize()
     main = threading.main_thread().ident
     assert main is not None
@@ -126,7 +126,7 @@ class Barrier:
     """The state of a barrier at times of the test's own."""
 
     def __init__(self, parties: int) -> None:
-        self.machine = ObjectMachine(Gate(parties))
+        self.machine = ActorMachine(Gate(parties))
 
     def at(self, seconds: float, method: str, *args: Any) -> Any:
         return unpack(self.machine.call(method, pack(args), Moment(int(seconds * 1e9), 0)))
@@ -135,7 +135,7 @@ class Barrier:
 def test_who_died_at_a_barrier_does_not_count_and_who_was_only_slow_gets_another_place() -> None:
     barrier = Barrier(2)
     assert tuple(barrier.at(1, "arrive", "dead")) == (0, 0)
-    later = 1 + PRESENCE
+    later = 1 + PARTY_LEASE_S
     assert tuple(barrier.at(later, "arrive", "a")) == (0, 0)
     assert barrier.at(later, "is_open", 0) is False
     assert barrier.at(later, "stay", "dead", 0, 0) == 1

@@ -9,9 +9,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from rayrdma.actors.objects.code.bundle import OtherCode
+from rayrdma.actors.objects.code.bundle import CodeUnavailable
 from rayrdma.actors.objects.hosting.gateway import Gateway
-from rayrdma.actors.objects.replica.status import NO_PART, ReplicaStatus
+from rayrdma.actors.objects.replica.status import NOT_PARTICIPATING, ReplicaStatus
 
 CLASS = """
 import helpers
@@ -293,14 +293,14 @@ def test_an_installed_package_stays_where_it_is(tmp_path: Path) -> None:
 
 def test_callers_are_told_of_other_code_only_if_nobody_else_can_answer(monkeypatch: pytest.MonkeyPatch) -> None:
     gateway = Gateway.__new__(Gateway)
-    gateway._excluded = "another version"
-    out = ReplicaStatus(NO_PART, 1, False, 0, 0.0, (), gateway._excluded)
+    gateway._exclusion_reason = "another version"
+    out = ReplicaStatus(NOT_PARTICIPATING, 1, False, 0, 0.0, (), gateway._exclusion_reason)
     monkeypatch.setattr(gateway, "_ask_all", lambda: {"payments": [out]}, raising=False)
     # a process that has joined the object
-    gateway._folder = SimpleNamespace(membership=SimpleNamespace(alive=lambda: iter([0])))
+    gateway._log_directory = SimpleNamespace(membership=SimpleNamespace(alive=lambda: iter([0])))
     gateway.expect_replica()
-    gateway._folder = SimpleNamespace(membership=SimpleNamespace(alive=lambda: iter([])))
-    with pytest.raises(OtherCode, match=r"^another version$"):
+    gateway._log_directory = SimpleNamespace(membership=SimpleNamespace(alive=lambda: iter([])))
+    with pytest.raises(CodeUnavailable, match=r"^another version$"):
         gateway.expect_replica()
 
 

@@ -13,10 +13,10 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.directory.create import leave_pool
-from rayrdma.actors.objects.hosting.placement import end
-from rayrdma.actors.objects.refs.actor_ref import find
+from rayrdma.actors.objects.hosting.placement import stop_helper_actors
+from rayrdma.actors.objects.refs.actor_ref import find_running_actor
 from rayrdma.actors.objects.services import pool_controller
-from rayrdma.replication.pools.pool_machine import WHERE
+from rayrdma.replication.pools.pool_machine import LOCATE_MEMBER
 from tests.actors.handle_features import Scene, Tally
 from tests.actors.leftovers import wait_for
 
@@ -33,9 +33,9 @@ def stored(on_ray: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iter
 
 def lose(name: str) -> None:
     """End all of an actor but its storage, in the order in which its manager does after the loss of a majority."""
-    info = find(name)
-    end(name)
-    info.folder().remove()
+    info = find_running_actor(name)
+    stop_helper_actors(name)
+    info.log_directory().remove()
     ray.kill(info.gateways.manager)
 
 
@@ -65,16 +65,16 @@ def test_a_late_mover_does_not_stop_an_actor_that_was_lost_after_its_move(monkey
     """The caller and the pool's controller both move a member. The pool forgets it while the slower one is at work."""
     pooled = rayrdma.replicated(shares="pool")(Tally)
     tally, neighbour = (pooled.options(name=name).remote() for name in ("tally", "neighbour"))
-    member, as_alone = tally._info, pool_controller.as_alone
+    member, as_alone = tally._info, pool_controller.convert_to_stand_alone
 
     def overtaken(*args: object) -> object:
         exported = as_alone(*args)
         assert tally.add("key") == 1
         lose("tally")
-        wait_for(lambda: member.pool.ask(WHERE, member.facts.origin) is False, "the pool to forget the member")
+        wait_for(lambda: member.pool.ask(LOCATE_MEMBER, member.facts.origin) is False, "the pool to forget the member")
         return exported
 
-    monkeypatch.setattr(pool_controller, "as_alone", overtaken)
+    monkeypatch.setattr(pool_controller, "convert_to_stand_alone", overtaken)
     leave_pool(member, "a test")
     try:
         assert tally.add("key") == 2

@@ -13,19 +13,19 @@ import pytest
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.objects.api.cluster_status import overview
+from rayrdma.actors.objects.api.cluster_status import collect_statuses
 from rayrdma.actors.objects.directory import pool_registry
-from rayrdma.actors.objects.persistence.pool_replay import PREFIX
-from rayrdma.actors.objects.refs.pooled_ref import MemberInfo
+from rayrdma.actors.objects.persistence.pool_replay import POOL_NAME_PREFIX
+from rayrdma.actors.objects.refs.pooled_ref import PooledRef
 from rayrdma.actors.objects.replica.status import Failure
-from rayrdma.actors.objects.replica.wal_writer import JOB
+from rayrdma.actors.objects.replica.wal_writer import WAL_JOB
 from rayrdma.model.errors import EnvironmentProblem
 from tests.actors.leftovers import wait_for
 from tests.actors.objects.persistence.test_storing import small_disk  # noqa: F401
 from tests.actors.shop import Shop
 
 FULL = "No space left on device"
-MEMBER = MemberInfo.__new__(MemberInfo)
+MEMBER = PooledRef.__new__(PooledRef)
 
 
 @dataclass
@@ -33,11 +33,11 @@ class FakePool:
     """A pool that needs ``delay_s`` for each lookup. Waiting advances the clock of its cluster."""
 
     cluster: FakeCluster
-    result: MemberInfo | bool
+    result: PooledRef | bool
     delay_s: float
     failures: list[Failure]
 
-    def find(self, name: str, short: str, timeout: float) -> MemberInfo | bool:
+    def find(self, name: str, short: str, timeout: float) -> PooledRef | bool:
         self.cluster.now += min(timeout, self.delay_s)
         if timeout < self.delay_s:
             raise GetTimeoutError
@@ -49,13 +49,15 @@ class FakeCluster:
     now: float = 0.0
     actors: dict[str, Any] = field(default_factory=dict)
 
-    def add_pool(self, shares: str, result: MemberInfo | bool, delay_s: float = 0.0, cause: str = "") -> None:
-        self.actors[PREFIX + shares] = FakePool(self, result, delay_s, [Failure(JOB, cause, 1)] if cause else [])
+    def add_pool(self, shares: str, result: PooledRef | bool, delay_s: float = 0.0, cause: str = "") -> None:
+        self.actors[POOL_NAME_PREFIX + shares] = FakePool(
+            self, result, delay_s, [Failure(WAL_JOB, cause, 1)] if cause else []
+        )
 
     def add_stand_alone(self, moved: str) -> None:
         self.actors["ledger"] = SimpleNamespace(spec=SimpleNamespace(moved=moved))
 
-    def look_up(self) -> MemberInfo | None:
+    def look_up(self) -> PooledRef | None:
         return pool_registry.find_member("ledger", "ledger", set(self.actors))
 
 
@@ -65,10 +67,12 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
     cluster = FakeCluster()
     monkeypatch.setattr(pool_registry, "time", SimpleNamespace(monotonic=lambda: cluster.now))
     monkeypatch.setattr(pool_registry, "gateways_of", lambda name: {name: cluster.actors[name]})
-    monkeypatch.setattr(pool_registry, "failures_in", lambda found: [each for pool in found for each in pool.failures])
-    monkeypatch.setattr(pool_registry, "known_pool", cluster.actors.get)
-    monkeypatch.setattr(pool_registry, "find", cluster.actors.__getitem__)
-    monkeypatch.setattr(pool_registry, "named", lambda: set(cluster.actors))
+    monkeypatch.setattr(
+        pool_registry, "collect_failures", lambda found: [each for pool in found for each in pool.failures]
+    )
+    monkeypatch.setattr(pool_registry, "cached_pool", cluster.actors.get)
+    monkeypatch.setattr(pool_registry, "find_running_actor", cluster.actors.__getitem__)
+    monkeypatch.setattr(pool_registry, "actor_names", lambda: set(cluster.actors))
     cluster.add_pool("full", False, math.inf, FULL)
     return cluster
 
@@ -76,7 +80,7 @@ def fake(monkeypatch: pytest.MonkeyPatch) -> FakeCluster:
 def test_a_member_of_another_pool_is_found_in_the_first_round(fake: FakeCluster) -> None:
     fake.add_pool("healthy", MEMBER)
     assert fake.look_up() is MEMBER
-    assert fake.now == pool_registry.FIRST_TIMEOUT_S
+    assert fake.now == pool_registry.FIRST_ROUND_TIMEOUT_S
 
 
 @pytest.mark.parametrize("moved", ["", "it is slow"])
@@ -84,7 +88,7 @@ def test_a_stand_alone_actor_ends_the_lookup_after_the_first_round(fake: FakeClu
     fake.add_pool("healthy", bool(moved))
     fake.add_stand_alone(moved)
     assert fake.look_up() is None
-    assert fake.now == pool_registry.FIRST_TIMEOUT_S
+    assert fake.now == pool_registry.FIRST_ROUND_TIMEOUT_S
 
 
 @pytest.mark.parametrize("moving", [False, True])
@@ -92,7 +96,9 @@ def test_a_name_that_the_failing_pool_may_have_raises(fake: FakeCluster, moving:
     fake.add_pool("healthy", False)
     if moving:
         fake.add_stand_alone("it is slow")
-    with pytest.raises(EnvironmentProblem, match=f"^cannot look up 'ledger', .*'{PREFIX}full'.*: {FULL}; try again"):
+    with pytest.raises(
+        EnvironmentProblem, match=f"^cannot look up 'ledger', .*'{POOL_NAME_PREFIX}full'.*: {FULL}; try again"
+    ):
         fake.look_up()
     assert pool_registry.SLOW_LOOKUP_S <= fake.now < 10
 
@@ -101,7 +107,7 @@ def test_a_busy_pool_is_awaited_with_one_warning(fake: FakeCluster, caplog: pyte
     fake.add_pool("slow", MEMBER, delay_s=100)
     assert fake.look_up() is MEMBER
     assert caplog.messages == [
-        f"looking up the name 'ledger' waits for the pool '{PREFIX}slow'; `rayrdma status` shows why"
+        f"looking up the name 'ledger' waits for the pool '{POOL_NAME_PREFIX}slow'; `rayrdma status` shows why"
     ]
 
 
@@ -131,15 +137,15 @@ def test_a_full_disk_fails_only_the_lookups_that_depend_on_it(
                 while True:  # the last page of the stream has some room
                     shop.sell.options(timeout=0.5)(1)
             status = shop.status()
-            return status.unstored > 0 and any(each.job == JOB and FULL in each.cause for each in status.failures)
+            return status.unstored > 0 and any(each.job == WAL_JOB and FULL in each.cause for each in status.failures)
 
         wait_for(is_stuck, "a call that cannot be stored")
         wait_for(lambda: (status := shop.status()).failures and not status.whole, "the actor to count as unhealthy")
         assert rayrdma.get_actor("alone").sell(1) == 1
         assert rayrdma.get_actor("pooled").sell(1) == 1
         assert pooled.options(name="pooled", get_if_exists=True).remote().sell(1) == 2
-        wait_for(lambda: FULL in str(overview(None)), "the cause in the status of all actors")
-        wait_for(lambda: FULL in str(overview("stored")), "the cause in the status of the member")
+        wait_for(lambda: FULL in str(collect_statuses(None)), "the cause in the status of all actors")
+        wait_for(lambda: FULL in str(collect_statuses("stored")), "the cause in the status of the member")
         for depends in (
             lambda: rayrdma.get_actor("stored"),
             lambda: rayrdma.get_actor("unknown"),
@@ -147,7 +153,9 @@ def test_a_full_disk_fails_only_the_lookups_that_depend_on_it(
             pooled.options(name="stored").remote,
             alone.options(name="new").remote,
         ):
-            with pytest.raises(EnvironmentProblem, match=rf"^cannot look up .*'{PREFIX}full\.\w+'.*{FULL}.*works$"):
+            with pytest.raises(
+                EnvironmentProblem, match=rf"^cannot look up .*'{POOL_NAME_PREFIX}full\.\w+'.*{FULL}.*works$"
+            ):
                 depends()
 
         filler.unlink()

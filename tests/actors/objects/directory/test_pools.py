@@ -14,21 +14,21 @@ from ray.util.queue import Full
 
 import rayrdma
 from rayrdma import UsageError
-from rayrdma.actors.objects.api.decorator import _as_pooled
+from rayrdma.actors.objects.api.decorator import _describe_for_pool
 from rayrdma.actors.objects.code.bundle import NO_CODE
-from rayrdma.actors.objects.code.cross_version import REFUSED
-from rayrdma.actors.objects.code.importer import ObjectModules, pool_loading
-from rayrdma.actors.objects.common.subprocess_call import elsewhere
-from rayrdma.actors.objects.directory.namespaces import names
-from rayrdma.actors.objects.persistence.pool_replay import in_stored, replay_pool
+from rayrdma.actors.objects.code.cross_version import FOREIGN_CODE_MESSAGE
+from rayrdma.actors.objects.code.importer import BundleImporter, make_pool_class_loader
+from rayrdma.actors.objects.common.subprocess_call import call_in_subprocess
+from rayrdma.actors.objects.directory.namespaces import running_actor_names
+from rayrdma.actors.objects.persistence.pool_replay import call_on_stored_pool, replay_pool
 from rayrdma.actors.objects.persistence.records import Snapshot
-from rayrdma.actors.objects.spec.settings import POOL
+from rayrdma.actors.objects.spec.settings import POOL_KIND
 from rayrdma.cli import main
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.pools.member_record import MemberRecord, read_class
 from rayrdma.replication.pools.members import pack_state
 from rayrdma.replication.pools.pool_machine import Pool
-from rayrdma.storage.journal import Stored
+from rayrdma.storage.journal import StoredState
 from tests.actors.bank import Account
 from tests.actors.leftovers import wait_for
 from tests.actors.objects.persistence.test_storing import lose
@@ -46,7 +46,7 @@ def test_they_are_found_shown_and_stopped_by_their_names(on_ray, capfd):
     assert [counter.add(place) for place, counter in enumerate(counters)] == [
         rayrdma.get_actor(name).get() for name in odd
     ]
-    assert names() == ["rayrdma.pool.default"]
+    assert running_actor_names() == ["rayrdma.pool.default"]
     for other in (
         lambda: rayrdma.Lock("a/b"),
         lambda: rayrdma.Dict("a/b", shares="other"),
@@ -158,7 +158,7 @@ def test_ttl_ends_what_nobody_calls_holds_or_waits_for(on_ray):
     with pytest.raises(ActorDiedError, match="'idle' was stopped, or has had no call for its ttl of 2 s"):
         idle.add()
     assert rayrdma.Counter("idle", ttl=0.1).add() == 1
-    wait_for(lambda: not names(), "all to end")
+    wait_for(lambda: not running_actor_names(), "all to end")
     with pytest.raises(ActorDiedError):
         own.add()
 
@@ -242,7 +242,7 @@ def test_the_next_cluster_has_each_of_them_and_each_has_a_backup(on_ray, tmp_pat
     assert (a.get(), b.get()) == (1, 6)
     for each in a, b:
         each.stop()
-    wait_for(lambda: not names(), "the pool to end")
+    wait_for(lambda: not running_actor_names(), "the pool to end")
     assert gone("a")
 
 
@@ -252,16 +252,16 @@ def test_another_python_takes_the_classes_of_members_from_their_modules(has_modu
         def get(self):
             return 5
 
-    value, pool = Account._kind(5) if has_module else Local(), Pool(pool_loading(ObjectModules()))
-    key, pooled, _ = _as_pooled(type(value), state := pack_state(value), False)
+    value, pool = Account._kind(5) if has_module else Local(), Pool(make_pool_class_loader(BundleImporter()))
+    key, pooled, _ = _describe_for_pool(type(value), state := pack_state(value), False)
     pool.add(MemberRecord("a", "0" * 16, "Account", "", False, 1 << 20, 0.0, key, True, state), read_class(pooled))
-    stored = Stored(1, 0, ENCODE(Snapshot(POOL, NO_CODE, pool.snapshot(), b"", 0, python="3.0")), (), {})
-    restored = elsewhere(partial(replay_pool, stored, "pool"))
+    stored = StoredState(1, 0, ENCODE(Snapshot(POOL_KIND, NO_CODE, pool.snapshot(), b"", 0, python="3.0")), (), {})
+    restored = call_in_subprocess(partial(replay_pool, stored, "pool"))
     if has_module:
         stored = stored._replace(state=ENCODE(restored))
-        assert in_stored("here", stored, lambda pool: pool.wake("0" * 16).value.get()) == 5
+        assert call_on_stored_pool("here", stored, lambda pool: pool.load_member("0" * 16).value.get()) == 5
     else:
-        assert restored == REFUSED
+        assert restored == FOREIGN_CODE_MESSAGE
 
 
 @live

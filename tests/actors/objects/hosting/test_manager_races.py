@@ -10,11 +10,11 @@ import pytest
 
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.hosting import manager_actor
-from rayrdma.actors.objects.hosting.manager_actor import ObjectManager
+from rayrdma.actors.objects.hosting.manager_actor import ActorManager
 
 
 def manager_of(actor_id: str, removed: bool = False) -> Any:
-    manager: Any = object.__new__(ObjectManager)
+    manager: Any = object.__new__(ActorManager)
     manager._spec, manager._stopped = SimpleNamespace(origin=actor_id, machines=("a", "b", "c")), threading.Event()
     manager._folder = SimpleNamespace(removed=removed)
     return manager
@@ -47,5 +47,7 @@ def test_a_stop_during_a_placement_check_is_not_taken_for_lost_memories(monkeypa
     manager, steps = manager_of("stopped"), []
     manager._spec.memories, manager._spec.storage = 3, "a storage"
     manager._folder.mark_majority_lost, manager._release = lambda: steps.append("mark"), lambda: steps.append("release")
-    manager._mend(SimpleNamespace(find_emptied=manager._stopped.set, left=lambda: 0, lose=lambda: steps.append("lose")))
+    manager._repair_placement(
+        SimpleNamespace(find_emptied=manager._stopped.set, left=lambda: 0, lose=lambda: steps.append("lose"))
+    )
     assert steps == []

@@ -17,7 +17,7 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.ray_support.nodes import named
+from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.cli import main
 from tests.actors.leftovers import runs, wait_for, wait_until_gone
 from tests.actors.shop import Shop
@@ -34,7 +34,7 @@ def failures(shop: Any) -> dict[str, str]:
 
 def directory_of(shop: Any) -> Path:
     info = shop._info
-    return (info.pool.info if hasattr(info, "pool") else info).folder().path
+    return (info.pool.ref if hasattr(info, "pool") else info).folder().path
 
 
 def remove_shared_memory(shop: Any) -> None:
@@ -88,8 +88,8 @@ def test_a_stop_that_cannot_reach_the_storage_is_completed_later(on_ray: str, tm
     with moved_away(storage):
         with pytest.raises(rayrdma.EnvironmentProblem, match=r"^[^\n]*will finish stopping when it can: [^\n]*$"):
             shop.stop()
-        assert "shop" in named()
-    wait_for(lambda: "shop" not in named(), "the stop to complete")
+        assert "shop" in actor_names()
+    wait_for(lambda: "shop" not in actor_names(), "the stop to complete")
     with pytest.raises(ValueError, match="there is no replicated actor 'shop'"):
         rayrdma.get_actor("shop", storage_path=storage)
 
@@ -110,7 +110,7 @@ def test_a_stored_actor_comes_back_after_its_shared_memory_was_removed(
             pids = {replica.pid for replica in shop.status().replicas.values() if replica}
             remove_shared_memory(shop)
             if shares:  # a pool's replicas serve open connections until they exit, which is after Ray frees their names
-                wait_until_gone(lambda: named() | set(filter(runs, pids)))  # noqa: B023
+                wait_until_gone(lambda: actor_names() | set(filter(runs, pids)))  # noqa: B023
             assert (found := find()).sell(1) == sold + 1
             sold += 1
             with suppress(ray.exceptions.ActorDiedError):  # a call that meets the loss cannot know its outcome

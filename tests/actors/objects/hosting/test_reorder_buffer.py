@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from concurrent.futures import ThreadPoolExecutor
 
-from rayrdma.actors.objects.hosting.reorder_buffer import Turns
+from rayrdma.actors.objects.hosting.reorder_buffer import ReorderBuffer
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.sessions import AskAgain
 
@@ -22,10 +22,10 @@ def test_each_has_its_turn_though_few_can_wait() -> None:
         last = max(last, command.number)
         return command.number
 
-    turns = Turns(ask, THREADS // 2, overflow_timeout=0.001)
+    turns = ReorderBuffer(ask, THREADS // 2, overflow_timeout=0.001)
     with ThreadPoolExecutor(THREADS) as threads:
         for _ in range(2):
-            calls = {number: threads.submit(turns.answer, Command(1, number, 1, "", b"")) for number in waiting}
+            calls = {number: threads.submit(turns.execute, Command(1, number, 1, "", b"")) for number in waiting}
             waiting = []
             for number, call in calls.items():
                 try:

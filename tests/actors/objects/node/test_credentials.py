@@ -14,13 +14,13 @@ import ray
 from pyarrow import fs
 
 import rayrdma
-from rayrdma.actors.objects.directory.namespaces import names
+from rayrdma.actors.objects.directory.namespaces import running_actor_names
 from rayrdma.cli import main
 from rayrdma.model.errors import UsageError
 from rayrdma.storage.credentials import keyring
-from rayrdma.storage.files import files_in
+from rayrdma.storage.files import open_storage_files
 from rayrdma.storage.operations import Get, Put
-from rayrdma.storage.paths import absolute
+from rayrdma.storage.paths import normalize_storage_path
 from tests.actors.leftovers import wait_for
 from tests.actors.objects.persistence.test_bucket import USER, Server, server  # noqa: F401 - a fixture
 from tests.actors.objects.persistence.test_storing import Shop, begin, lose, spec_of
@@ -79,7 +79,7 @@ def test_a_secret_is_seen_nowhere_and_can_be_rotated(
     assert [index for index, data in enumerate(seen) if SECRET.encode() in data or ROTATED.encode() in data] == []
     for name in "sender", "shop", "other":
         rayrdma.get_actor(name, storage_path=rotated).stop()
-    wait_for(lambda: not names(), "the pool to end")
+    wait_for(lambda: not running_actor_names(), "the pool to end")
 
 
 def test_a_pickled_class_has_no_secret(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -101,9 +101,11 @@ def test_backups_and_stored_files_are_for_their_owner_only(tmp_path: Path) -> No
 @pytest.mark.live
 @pytest.mark.skipif(not shutil.which("minio"), reason="needs minio, an S3 server")
 def test_the_bucket_decides_whether_a_later_at_sign_belongs_to_the_path(server: Server) -> None:  # noqa: F811
-    files_in(absolute(server.uri.replace("/shops", "/a@b"))).carry_out(Put("file", b"data"))
-    assert files_in(absolute(server.uri.replace("/shops", "/a%40b"))).carry_out(Get("file")) == [b"data"]
+    open_storage_files(normalize_storage_path(server.uri.replace("/shops", "/a@b"))).execute(Put("file", b"data"))
+    assert open_storage_files(normalize_storage_path(server.uri.replace("/shops", "/a%40b"))).execute(Get("file")) == [
+        b"data"
+    ]
     for secret in "a@objects/hunter2", "a@missing/hunter2", "a@b/hunter2":
         with pytest.raises(UsageError, match="has credentials and a later @") as refusal:
-            absolute(server.uri.replace(SECRET, secret))
+            normalize_storage_path(server.uri.replace(SECRET, secret))
         assert "hunter2" not in str(refusal.value)

@@ -11,7 +11,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.node import ray_user, segments
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.node.log_directory import LogDirectory
@@ -82,14 +82,14 @@ def test_a_replica_takes_it_for_removed_and_leaves_it_alone(
 def test_callers_that_knew_the_actor_refuse_it_and_send_nothing(
     folder: LogDirectory, replica: LocalSocket, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    callers = Callers("tally", LocalDialer(folder))
+    callers = SessionPool("tally", LocalDialer(folder))
 
     async def call_in_loop() -> None:
-        in_loop = callers.in_loop()
+        in_loop = callers.async_session()
         become_another_user(monkeypatch)
         await in_loop.call("add", b"", reads=False, stale=False)
 
-    with callers.one() as caller:
+    with callers.borrow() as caller:
         with pytest.raises(UntrustedPath, match=FOREIGN):
             asyncio.run(call_in_loop())
         with pytest.raises(UntrustedPath, match=FOREIGN):

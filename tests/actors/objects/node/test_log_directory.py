@@ -16,9 +16,9 @@ import pytest
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.objects.spec.limits import shape_for
-from rayrdma.actors.process.omega import goes_on
+from rayrdma.actors.process.omega import is_process_running
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.entries import MemorySet
 from rayrdma.transports.local_socket import LocalSocket
@@ -37,10 +37,10 @@ def test_a_folder_made_after_ray_has_ended_is_removed() -> None:
 def test_the_next_object_of_a_name_does_not_find_the_memories_of_the_last_one() -> None:
     """Who stops an object while its machine is busy may leave them there for a while."""
     one, next_one = (
-        ObjectSpec("Tally", {}, b"", replicas=3, memories=3, shape=shape_for(1), machines=("here",)) for _ in range(2)
+        ActorSpec("Tally", {}, b"", replicas=3, memories=3, shape=shape_for(1), machines=("here",)) for _ in range(2)
     )
-    assert one.folder("tally", "here") == one.folder("tally", "here")
-    assert one.folder("tally", "here") != next_one.folder("tally", "here")
+    assert one.shared_memory_name("tally", "here") == one.shared_memory_name("tally", "here")
+    assert one.shared_memory_name("tally", "here") != next_one.shared_memory_name("tally", "here")
 
 
 def test_nobody_connects_to_a_process_that_stands_still(tmp_path: Path) -> None:
@@ -51,7 +51,7 @@ def test_nobody_connects_to_a_process_that_stands_still(tmp_path: Path) -> None:
         (tmp_path / "0.pid").write_text(str(process.pid))
         LocalDialer(folder).connect(0).close()
         os.kill(process.pid, signal.SIGSTOP)
-        wait_for(lambda: not goes_on(process.pid), "it to stop")
+        wait_for(lambda: not is_process_running(process.pid), "it to stop")
         with pytest.raises(ProcessLookupError, match="process 0 has exited or is paused"):
             LocalDialer(folder).connect(0)
         process.kill()

@@ -16,8 +16,8 @@ import pytest
 from ray.exceptions import GetTimeoutError
 
 import rayrdma
-from rayrdma.actors.objects.directory.namespaces import names
-from rayrdma.actors.objects.refs.actor_ref import find
+from rayrdma.actors.objects.directory.namespaces import running_actor_names
+from rayrdma.actors.objects.refs.actor_ref import find_running_actor
 from tests.actors.leftovers import wait_for
 from tests.actors.objects.persistence.test_storing import Shop, lose
 
@@ -81,7 +81,7 @@ def test_calls_wait_for_a_bucket_and_nothing_is_lost(on_ray: str, server: Server
     )
     server.start()
     assert shop.sell(16) == 31
-    lose("shop", find("shop").status().leader.pid)
+    lose("shop", find_running_actor("shop").status().leader.pid)
     shop = rayrdma.replicated(storage_path=server.uri)(Shop).options(name="shop", get_if_exists=True).remote()
     assert shop.sell(32) == 63
     shop.stop()
@@ -96,4 +96,4 @@ def test_a_pool_is_found_in_a_bucket_by_the_name_of_one_of_its_objects(on_ray: s
     shop = rayrdma.get_actor("shop", storage_path=uri)
     assert shop.sell(2) == 3
     shop.stop()
-    wait_for(lambda: not names(), "the pool to end, which takes its storage")
+    wait_for(lambda: not running_actor_names(), "the pool to end, which takes its storage")

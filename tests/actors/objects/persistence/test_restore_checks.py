@@ -20,32 +20,32 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.client.blocking import LogClient, result
-from rayrdma.actors.objects.code.bundle import NO_CODE, code_of
-from rayrdma.actors.objects.code.importer import USERS, ObjectModules
+from rayrdma.actors.objects.code.bundle import NO_CODE, bundle_class
+from rayrdma.actors.objects.code.importer import USER_PROCESS_MODULES, BundleImporter
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.common.subprocess_call import begin_step, elsewhere
+from rayrdma.actors.objects.common.subprocess_call import begin_step, call_in_subprocess
 from rayrdma.actors.objects.node.dialing import LocalDialer
-from rayrdma.actors.objects.persistence.backups import stored_objects
+from rayrdma.actors.objects.persistence.backups import list_stored_actors
 from rayrdma.actors.objects.persistence.ownership import begin_epoch
-from rayrdma.actors.objects.persistence.pool_replay import PREFIX, USUAL, read_last
+from rayrdma.actors.objects.persistence.pool_replay import DEFAULT_SETTINGS, POOL_NAME_PREFIX, read_stored_state
 from rayrdma.actors.objects.replica import checkpoints
 from rayrdma.actors.objects.replica.runner import LocalReplica
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Storage
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, POOL_SHAPE, shape_for
-from rayrdma.actors.objects.spec.settings import POOL
+from rayrdma.actors.objects.spec.settings import POOL_KIND
 from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.consensus.serving import ReadCall
-from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, key_of
+from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
 from rayrdma.replication.pools.members import pack_state
-from rayrdma.replication.pools.pool_machine import EMPTY, MAKE, TOGETHER
+from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, EMPTY_POOL_SNAPSHOT, TRANSACTION
 from rayrdma.replication.serde import pickling
 from rayrdma.replication.serde.calls import pack
 from rayrdma.storage import files as storage_files
-from rayrdma.storage.paths import place_of
+from rayrdma.storage.paths import actor_path_of
 from tests.actors.leftovers import wait_for
 from tests.actors.objects.persistence.test_storing import log_of
 from tests.actors.volatile import LIBRARY, Declined, Volatile
@@ -54,7 +54,7 @@ METHODS = dict.fromkeys((name for name in vars(Volatile) if not name.startswith(
 IDS = {"ledger": "0" * 16, "neighbour": "1" * 16}
 
 
-class ImportedModules(ObjectModules):
+class ImportedModules(BundleImporter):
     """Lets a pool run in this process without replacing the modules of the tests."""
 
     def use(self, code, alone=True):
@@ -68,21 +68,23 @@ class Cluster:
 
     def __init__(self, path, pooled):
         self.path, self.pooled = str(path), pooled
-        self.name = PREFIX + "test" if pooled else "ledger"
-        self.place = place_of(path, self.name)
-        self.code = code_of(Volatile, METHODS, Volatile())
+        self.name = POOL_NAME_PREFIX + "test" if pooled else "ledger"
+        self.place = actor_path_of(path, self.name)
+        self.code = bundle_class(Volatile, METHODS, Volatile())
 
     @contextmanager
     def run(self):
         """Restore the actor, and afterwards end its replica without warning."""
-        storage = Storage(self.name, self.place, USUAL, take_over=True)
-        spec = ObjectSpec("Volatile", METHODS, pickling.dumps(Volatile()), 1, 3, shape_for(NO_LIMIT), ("here",))
+        storage = Storage(self.name, self.place, DEFAULT_SETTINGS, take_over=True)
+        spec = ActorSpec("Volatile", METHODS, pickling.dumps(Volatile()), 1, 3, shape_for(NO_LIMIT), ("here",))
         spec = replace(spec, code=self.code, present=self.code, storage=storage)
         if self.pooled:
-            spec = replace(spec, kind=POOL, first=EMPTY, shape=POOL_SHAPE, code=NO_CODE, present=NO_CODE)
+            spec = replace(
+                spec, kind=POOL_KIND, first=EMPTY_POOL_SNAPSHOT, shape=POOL_SHAPE, code=NO_CODE, present=NO_CODE
+            )
         self.spec = spec = begin_epoch(spec, storage)
         with log_of(spec) as folder:
-            modules = ImportedModules() if self.pooled else USERS
+            modules = ImportedModules() if self.pooled else USER_PROCESS_MODULES
             self.replica = LocalReplica(folder, spec, partial(folder.membership.claim_id, process=0), modules=modules)
             try:
                 self._client, self._numbers = LogClient(LocalDialer(folder)), count(1)
@@ -97,9 +99,18 @@ class Cluster:
         pooled = ENCODE(PooledClass(ENCODE(self.code), self.code.version, METHODS))
         for name, origin in IDS.items():
             record = MemberRecord(
-                name, origin, "Volatile", "", False, 1 << 20, self.ttl, key_of(pooled), True, pack_state(Volatile())
+                name,
+                origin,
+                "Volatile",
+                "",
+                False,
+                1 << 20,
+                self.ttl,
+                pooled_class_key(pooled),
+                True,
+                pack_state(Volatile()),
             )
-            self.ask(MAKE, ENCODE(record), pooled)
+            self.ask(CREATE_MEMBER, ENCODE(record), pooled)
 
     def ask(self, method, *args):
         number = next(self._numbers)
@@ -116,7 +127,7 @@ class Cluster:
         return main([*words, "--storage-path", self.path])
 
     def troubles(self):
-        return {each.name: each.trouble for each in stored_objects(self.path) if each.trouble}
+        return {each.name: each.trouble for each in list_stored_actors(self.path) if each.trouble}
 
 
 @pytest.fixture(params=["stand-alone", "pooled"])
@@ -125,7 +136,7 @@ def cluster(request, tmp_path, monkeypatch):
     monkeypatch.setattr(
         "rayrdma.replication.lifecycle.replay.DIGEST_TIME_DIVISOR", 0
     )  # a busy machine must not skip digests
-    monkeypatch.setattr("rayrdma.actors.objects.persistence.records.ALIVE", 0)
+    monkeypatch.setattr("rayrdma.actors.objects.persistence.records.OWNER_HEARTBEAT_TIMEOUT_S", 0)
     monkeypatch.setenv(LIBRARY, "1")
     return Cluster(tmp_path / "storage", request.param == "pooled")
 
@@ -228,7 +239,7 @@ def test_the_ttl_of_an_actor_that_is_withheld_does_not_run(cluster, monkeypatch)
     monkeypatch.setenv(LIBRARY, "2")
     with cluster.run(), cluster.replica._supervisor.lock:
         pool, later = cluster.replica._supervisor.incarnation.machine, Moment(time.time_ns() + 7_200 * 10**9, 0)
-        assert [record.name for record in pool.records.values() if pool.is_over(record, later)] == ["neighbour"]
+        assert [record.name for record in pool.records.values() if pool.is_expired(record, later)] == ["neighbour"]
 
 
 @pooled_only
@@ -241,13 +252,13 @@ def test_a_downtime_does_not_count_against_a_ttl_after_a_second_restore(cluster,
         with cluster.run(), cluster.replica._supervisor.lock:
             incarnation = cluster.replica._supervisor.incarnation
             pool, now = incarnation.machine, incarnation.replica.state.moment()
-            assert [pool.is_over(record, now) for record in pool.records.values()] == [False, False]
+            assert [pool.is_expired(record, now) for record in pool.records.values()] == [False, False]
 
 
 @pooled_only
 def test_a_transaction_that_differs_refuses_the_pool(cluster, monkeypatch):
     with cluster.run():
-        cluster.ask(TOGETHER, [(name, origin, "scale", pack((3,))) for name, origin in IDS.items()])
+        cluster.ask(TRANSACTION, [(name, origin, "scale", pack((3,))) for name, origin in IDS.items()])
     monkeypatch.setenv(LIBRARY, "2")
     with pytest.raises(EnvironmentProblem, match=rf"the transaction with Volatile\.scale .*replay {cluster.name}`$"):
         cluster.rows()
@@ -268,13 +279,13 @@ def test_an_idle_actor_is_restored_without_a_replay(cluster, monkeypatch):
     with cluster.run():
         cluster.call("scale", 3)
         monkeypatch.setattr(checkpoints, "IDLE_AFTER_S", 0)
-        wait_for(lambda: not read_last(cluster.place).batches, "the snapshot")
+        wait_for(lambda: not read_stored_state(cluster.place).batches, "the snapshot")
     monkeypatch.setenv(LIBRARY, "gone")
     assert cluster.rows() == [3]
 
 
 def test_calls_continue_while_a_snapshot_does_not_fit_on_the_disk(cluster, monkeypatch, caplog):
-    is_full, carry_out = True, storage_files.Folder.carry_out
+    is_full, carry_out = True, storage_files.Folder.execute
 
     def without_room(files, operation):
         if is_full and getattr(operation, "name", "").endswith(".snapshot") and hasattr(operation, "data"):
@@ -290,7 +301,7 @@ def test_calls_continue_while_a_snapshot_does_not_fit_on_the_disk(cluster, monke
         assert failures == {checkpoints.SNAPSHOT_JOB: "No space left on device"}
         cluster.call("scale", 4)
         is_full = False
-        wait_for(lambda: not read_last(cluster.place).batches, "the snapshot")
+        wait_for(lambda: not read_stored_state(cluster.place).batches, "the snapshot")
         wait_for(lambda: not background_failures.failures(cluster.spec.origin), "the failure to clear")
     assert caplog.messages == ["storing a snapshot failed: No space left on device"]
     assert cluster.rows() == [3, 4]
@@ -336,7 +347,7 @@ def test_a_step_that_hangs_is_named():
         while True:
             pass
 
-    assert elsewhere(hang) == "replaying Ledger.add does not end"
+    assert call_in_subprocess(hang) == "replaying Ledger.add does not end"
 
 
 @pytest.mark.parametrize("cluster", ["stand-alone"], indirect=True)
@@ -361,7 +372,9 @@ def test_a_program_that_owns_its_ray_leaves_nothing_to_replay(authenticated, tmp
     """
     environment = os.environ | {"RAYRDMA_STORAGE_PATH": str(tmp_path), "RAY_TMPDIR": str(authenticated)}
     subprocess.run([sys.executable, "-c", program], cwd=Path(__file__).parents[4], env=environment, check=True)
-    assert [read_last(place_of(tmp_path, name)).batches for name in ("ledger", PREFIX + "test")] == [(), ()]
+    assert [
+        read_stored_state(actor_path_of(tmp_path, name)).batches for name in ("ledger", POOL_NAME_PREFIX + "test")
+    ] == [(), ()]
 
 
 @pytest.mark.live

@@ -29,55 +29,60 @@ from ray.experimental.internal_kv import _internal_kv_del
 
 import rayrdma
 from rayrdma.actors.objects.client.blocking import LogClient, result
-from rayrdma.actors.objects.code.bundle import code_of
-from rayrdma.actors.objects.directory.namespaces import names
-from rayrdma.actors.objects.hosting.placement import end
+from rayrdma.actors.objects.code.bundle import bundle_class
+from rayrdma.actors.objects.directory.namespaces import running_actor_names
+from rayrdma.actors.objects.hosting.placement import stop_helper_actors
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
 from rayrdma.actors.objects.persistence import storage_config
-from rayrdma.actors.objects.persistence.ownership import begin_epoch, end_epoch, expect_stored_here, show_life
-from rayrdma.actors.objects.persistence.records import last_sign, read_snapshot, similar_names
-from rayrdma.actors.objects.persistence.storage_config import TOLD, tell_that_it_ends
-from rayrdma.actors.objects.refs.actor_ref import find
+from rayrdma.actors.objects.persistence.ownership import (
+    begin_epoch,
+    check_storage_is_shared,
+    end_epoch,
+    write_first_heartbeat,
+)
+from rayrdma.actors.objects.persistence.records import read_last_heartbeat, read_snapshot, similar_stored_names
+from rayrdma.actors.objects.persistence.storage_config import NOT_STORED_WARNING_KEY, warn_not_stored
+from rayrdma.actors.objects.refs.actor_ref import find_running_actor
 from rayrdma.actors.objects.replica.runner import LocalReplica
-from rayrdma.actors.objects.replica.wal_writer import StoredLog
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec, Storage
+from rayrdma.actors.objects.replica.wal_writer import WalWriter
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.spec.settings import Settings
-from rayrdma.actors.process.omega import is_ending
+from rayrdma.actors.process.omega import is_process_dead
 from rayrdma.actors.ray_support.nodes import NAMESPACE
 from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.entries import Batch, Command, MemorySet, Open
-from rayrdma.replication.consensus.interface import UPGRADE, OtherCode
+from rayrdma.replication.consensus.interface import UPGRADE, CodeUnavailable
 from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.lifecycle.replay import read_stored_batch
 from rayrdma.replication.serde.calls import pack
-from rayrdma.storage.epochs import claim
+from rayrdma.storage.epochs import claim_epoch
 from rayrdma.storage.file_names import snapshot_name
-from rayrdma.storage.files import files_in, run
+from rayrdma.storage.files import open_storage_files, run_storage_steps
 from rayrdma.storage.journal import Moved, SignOfLife
 from rayrdma.storage.journal_reader import read_epoch
-from rayrdma.storage.journal_writer import Journal
+from rayrdma.storage.journal_writer import JournalWriter
 from rayrdma.storage.operations import Get, Put
-from rayrdma.storage.paths import place_of
+from rayrdma.storage.paths import actor_path_of
 from tests.actors import decorated_shop
 from tests.actors.leftovers import wait_for
 from tests.actors.shop import Shop, next_version
 from tests.actors.storage_kills import StorageKills
 
 
-def spec_of(place: Path, kind: type = Shop) -> ObjectSpec:
+def spec_of(place: Path, kind: type = Shop) -> ActorSpec:
     shop = kind()
-    code = code_of(kind, {"sell": False}, shop)
-    storage = Storage("shop", place_of(str(place), "shop"))
+    code = bundle_class(kind, {"sell": False}, shop)
+    storage = Storage("shop", actor_path_of(str(place), "shop"))
     first = cloudpickle.dumps(shop)
-    return ObjectSpec("Shop", {"sell": False}, first, 3, 3, shape_for(NO_LIMIT), ("here",), code=code, storage=storage)
+    return ActorSpec("Shop", {"sell": False}, first, 3, 3, shape_for(NO_LIMIT), ("here",), code=code, storage=storage)
 
 
-def begin(spec: ObjectSpec) -> tuple[ObjectSpec, int]:
+def begin(spec: ActorSpec) -> tuple[ActorSpec, int]:
     """The object as a cluster begins with it, and how much it has sold."""
     assert spec.storage is not None
     begun = begin_epoch(spec, spec.storage)
@@ -88,16 +93,16 @@ HOUR = 3_600 * 10**9
 """In nanoseconds."""
 
 
-def sell(spec: ObjectSpec, *numbers: int) -> None:
+def sell(spec: ActorSpec, *numbers: int) -> None:
     """As the leader of a cluster: one number an hour, from now on."""
     assert spec.storage is not None
     now = time.time_ns()
     batches = [Batch(now, 0, (Open("a"),))]
     for number, sold in enumerate(numbers, 1):
         batches.append(Batch(now + number * HOUR, 0, (Command(1 << 20, number, number, "sell", pack((sold,))),)))
-    files, journal = files_in(spec.storage.place), Journal(spec.storage.epoch, "leader")
-    run(files, journal.begin(0))
-    run(files, journal.store([*map(ENCODE, batches)]))
+    files, journal = open_storage_files(spec.storage.place), JournalWriter(spec.storage.epoch, "leader")
+    run_storage_steps(files, journal.recover(0))
+    run_storage_steps(files, journal.store([*map(ENCODE, batches)]))
 
 
 def test_the_next_cluster_has_what_was_answered_until_the_object_is_stopped(tmp_path: Path) -> None:
@@ -128,7 +133,7 @@ def test_states_are_kept_until_somebody_says_another_time(tmp_path: Path) -> Non
 
 
 @contextmanager
-def log_of(spec: ObjectSpec) -> Iterator[LogDirectory]:
+def log_of(spec: ActorSpec) -> Iterator[LogDirectory]:
     """The log of an object, on three memories of this machine; it needs no Ray."""
     folder = LogDirectory(f"rayrdma-{secrets.token_hex(8)}")
     folder.create(spec.shape, spec.processes, owner_pid=os.getpid())
@@ -167,18 +172,18 @@ def test_who_asks_in_the_leaders_process_hears_only_what_is_stored(tmp_path: Pat
                     replica.propose()
                 return super().get()
 
-        monkeypatch.setattr(replica, "ask", partial(replica.ask, more=True))
+        monkeypatch.setattr(replica, "ask", partial(replica.submit, more=True))
         monkeypatch.setattr("rayrdma.actors.objects.replica.local_calls.SimpleQueue", DecidedLater)
-        assert result(local.calls.ask(Command(session, 1, 1, "sell", pack((3,))))) == 3
+        assert result(local.calls.try_execute(Command(session, 1, 1, "sell", pack((3,))))) == 3
         local.leave()
     assert begin(spec_of(tmp_path))[1] == 3
 
 
-def leading(spec: ObjectSpec, slots: Sequence[int]) -> StoredLog:
+def leading(spec: ActorSpec, slots: Sequence[int]) -> WalWriter:
     """What stores the log of a replica that was told of these slots, and leads now. Its thread does not run."""
     assert spec.storage is not None
     last = slots[-1]
-    log = StoredLog(
+    log = WalWriter(
         replace(spec.storage, flush_seconds=1_000), None, lambda: (last, b""), lambda: False, lambda: None, ""
     )
     leader = SimpleNamespace(tail=last, prepared=SimpleNamespace(done=True))
@@ -190,30 +195,30 @@ def leading(spec: ObjectSpec, slots: Sequence[int]) -> StoredLog:
     return log
 
 
-def stored_slots(spec: ObjectSpec) -> tuple[int, list[int]]:
+def stored_slots(spec: ActorSpec) -> tuple[int, list[int]]:
     """The slot of the snapshot, and what the batches after it were said to be when they were decided."""
     assert spec.storage is not None
-    there = run(files_in(spec.storage.place), read_epoch(spec.storage.epoch))
+    there = run_storage_steps(open_storage_files(spec.storage.place), read_epoch(spec.storage.epoch))
     return there.slot, [read_stored_batch(batch)[0].time for batch in there.batches]
 
 
 def test_what_a_replica_has_from_a_snapshot_is_no_batch(tmp_path: Path) -> None:
     first, _ = begin(spec_of(tmp_path))
     log = leading(first, [1, 2, 5, 6])
-    log._awaited = True
-    log._go_on()
+    log._has_waiter = True
+    log._store_and_release()
     assert stored_slots(first) == (6, [])
 
 
 def test_what_a_predecessor_has_stored_is_not_stored_as_what_follows(tmp_path: Path) -> None:
     first, _ = begin(spec_of(tmp_path))
     before = leading(first, [1, 2])
-    before._awaited = True
-    before._go_on()
+    before._has_waiter = True
+    before._store_and_release()
     log = leading(first, [1, 2, 3])
-    log._go_on()
-    log._quick = True
-    log._store_at_once()
+    log._store_and_release()
+    log._last_write_was_fast = True
+    log._try_store_inline()
     assert stored_slots(first) in [(0, [1, 2]), (0, [1, 2, 3])]
 
 
@@ -241,10 +246,12 @@ def test_who_does_not_wait_for_the_storage_is_told_nothing_by_a_cluster_that_was
         replica = LocalReplica(folder, first, partial(folder.membership.claim_id, process=0))
         client = LogClient(LocalDialer(folder))
         session = client.open("a")
-        run(files_in(first.storage.place), claim("another cluster"))
+        run_storage_steps(open_storage_files(first.storage.place), claim_epoch("another cluster"))
         wait_for((folder.path / "elsewhere").exists, "the first cluster to look")
         command = Command(session, 1, 1, "sell", pack((3,)))
-        assert isinstance(replica.calls.ask(command), AskAgain), "who has joined the object hears the same as others"
+        assert isinstance(replica.calls.try_execute(command), AskAgain), (
+            "who has joined the object hears the same as others"
+        )
         with pytest.raises(Moved):
             client.ask(command)
         replica.leave()
@@ -254,10 +261,10 @@ def test_the_next_cluster_has_the_class_that_the_object_was_upgraded_to(tmp_path
     first, _ = begin(spec_of(tmp_path))
     sell(first, 3)
     assert first.storage is not None
-    upgrade = Command(1 << 20, 2, 2, UPGRADE, pack((ENCODE(code_of(next_version(), {"count": True})),)))
-    files, journal = files_in(first.storage.place), Journal(first.storage.epoch, "successor")
-    run(files, journal.begin(0))
-    run(files, journal.store([ENCODE(Batch(3, 0, (upgrade,)))]))
+    upgrade = Command(1 << 20, 2, 2, UPGRADE, pack((ENCODE(bundle_class(next_version(), {"count": True})),)))
+    files, journal = open_storage_files(first.storage.place), JournalWriter(first.storage.epoch, "successor")
+    run_storage_steps(files, journal.recover(0))
+    run_storage_steps(files, journal.store([ENCODE(Batch(3, 0, (upgrade,)))]))
     for _ in range(2):
         second, sold = begin(spec_of(tmp_path))
         assert (sold, second.reads) == (3, {"count": True})
@@ -269,14 +276,14 @@ NO_PROCESS = 1 << 30
 
 
 @contextmanager
-def alive(spec: ObjectSpec) -> Iterator[None]:
+def alive(spec: ActorSpec) -> Iterator[None]:
     """As a cluster in another container, which has this host's name but not its processes."""
     assert spec.storage is not None
-    ended, files = threading.Event(), files_in(spec.storage.place)
+    ended, files = threading.Event(), open_storage_files(spec.storage.place)
     name = f"{spec.storage.epoch:08}/alive-leader"
 
     def show(count: int) -> None:
-        files.carry_out(Put(name, ENCODE(SignOfLife(socket.gethostname(), NO_PROCESS, time.time() + count))))
+        files.execute(Put(name, ENCODE(SignOfLife(socket.gethostname(), NO_PROCESS, time.time() + count))))
 
     def go_on() -> None:
         for count in range(1, 1_000):
@@ -302,7 +309,7 @@ def test_a_cluster_that_lives_keeps_its_objects_unless_they_are_taken_over(tmp_p
             begin(again)
         begin(replace(again, storage=replace(again.storage, take_over=True)))
     with pytest.raises(Moved):
-        show_life(first)
+        write_first_heartbeat(first)
 
 
 def forget_files(place: Path) -> None:
@@ -343,12 +350,12 @@ def test_a_class_that_is_gone_and_another_class_are_named(tmp_path: Path) -> Non
         begin(replace(spec, kind="Cart"))
 
 
-def as_another_python(spec: ObjectSpec) -> None:
+def as_another_python(spec: ActorSpec) -> None:
     """Have another version of Python have stored the object, which has pickled code that does not run here."""
     assert spec.storage is not None
-    files, name = files_in(spec.storage.place), snapshot_name(spec.storage.epoch, 0)
-    (state,) = files.carry_out(Get(name))
-    files.carry_out(Put(name, ENCODE(msgspec.structs.replace(read_snapshot(state), python="3.0"))))
+    files, name = open_storage_files(spec.storage.place), snapshot_name(spec.storage.epoch, 0)
+    (state,) = files.execute(Get(name))
+    files.execute(Put(name, ENCODE(msgspec.structs.replace(read_snapshot(state), python="3.0"))))
 
 
 def test_another_python_takes_classes_from_their_modules(tmp_path: Path) -> None:
@@ -372,12 +379,12 @@ def test_another_python_refuses_a_class_that_no_module_has(tmp_path: Path) -> No
 
 def test_of_two_clusters_that_begin_at_once_one_hears_of_the_other(tmp_path: Path) -> None:
     first, _ = begin(replace(spec_of(tmp_path), birth="first"))
-    show_life(first)
+    write_first_heartbeat(first)
     assert first.storage is not None
-    assert last_sign(files_in(first.storage.place)).pid == os.getpid(), "there is no leader yet"
-    run(files_in(first.storage.place), claim("second"))
+    assert read_last_heartbeat(open_storage_files(first.storage.place)).pid == os.getpid(), "there is no leader yet"
+    run_storage_steps(open_storage_files(first.storage.place), claim_epoch("second"))
     with pytest.raises(Moved):
-        show_life(first)
+        write_first_heartbeat(first)
 
 
 @pytest.mark.live
@@ -406,17 +413,19 @@ def test_a_file_in_place_of_the_storage_is_refused_before_a_ray_is_started(
 )
 def test_what_only_looks_like_a_folder_is_refused(path: Path | str, told: str) -> None:
     with pytest.raises(UsageError, match=told):
-        place_of(path, "shop")
+        actor_path_of(path, "shop")
 
 
 def test_a_machine_that_has_another_folder_there_begins_nothing(tmp_path: Path) -> None:
     """A machine that is lost would else leave the object to one that has nothing of it."""
     storage = begin(spec_of(tmp_path / "here"))[0].storage
     assert storage is not None
-    expect_stored_here(storage)
-    there = replace(storage, place=place_of(tmp_path / "there", "shop"))
-    with pytest.raises(OtherCode, match=r"cannot run a replica: 'shop' is not in .*/there/shop-\w+ on this node; "):
-        expect_stored_here(there)
+    check_storage_is_shared(storage)
+    there = replace(storage, place=actor_path_of(tmp_path / "there", "shop"))
+    with pytest.raises(
+        CodeUnavailable, match=r"cannot run a replica: 'shop' is not in .*/there/shop-\w+ on this node; "
+    ):
+        check_storage_is_shared(there)
     with pytest.raises(EnvironmentProblem, match=r"^'shop' is not in .* on this node; use a storage_path that all "):
         begin_epoch(spec_of(tmp_path / "there"), there, again=True)
     assert not (tmp_path / "there").exists()
@@ -442,11 +451,11 @@ def lose(name: str, pid: int) -> None:
     Args:
         pid: of the process that leads.
     """
-    info = find(name)
-    end(name)
+    info = find_running_actor(name)
+    stop_helper_actors(name)
     ray.kill(info.gateways.manager)
-    info.folder().remove()
-    wait_for(lambda: is_ending(pid), "who led to end")
+    info.log_directory().remove()
+    wait_for(lambda: is_process_dead(pid), "who led to end")
 
 
 @pytest.mark.live
@@ -458,19 +467,19 @@ def test_the_next_cluster_finds_an_object_by_its_name(
     settings["rate"] = 0.1
     assert not caplog.messages
     assert rayrdma.Dict("settings", storage_path=tmp_path / "other")["rate"] == 0.1
-    place, other = (place_of(path, "settings") for path in (tmp_path, tmp_path / "other"))
+    place, other = (actor_path_of(path, "settings") for path in (tmp_path, tmp_path / "other"))
     (told,) = caplog.messages
     assert told.startswith(f"'settings' is already running and is stored in {place}; the requested path {other} is ")
     shop = rayrdma.replicated(replicas=2)(Shop).options(name="shop").remote()
     assert shop.sell(3) == 3
-    assert find("settings").spec.storage.settings.keep == 0, "as init said"
+    assert find_running_actor("settings").spec.storage.settings.keep == 0, "as init said"
     rayrdma.replicated(replicas=2, keep=60)(Shop).options(name="shop", get_if_exists=True).remote()
     assert caplog.messages[1:] == ["'shop' is already running with keep=0; keep=60 applies from the next Ray cluster"]
-    assert shop.status().storage == place_of(tmp_path, "shop")
+    assert shop.status().storage == actor_path_of(tmp_path, "shop")
     assert main(["status", "shop"]) == 0
-    assert f"{place_of(tmp_path, 'shop')}, 0 calls not yet stored" in " ".join(capfd.readouterr().out.split())
+    assert f"{actor_path_of(tmp_path, 'shop')}, 0 calls not yet stored" in " ".join(capfd.readouterr().out.split())
     for name in ("settings", "shop"):
-        lose(name, find(name).status().leader.pid)
+        lose(name, find_running_actor(name).status().leader.pid)
     with pytest.raises(ValueError, match=r"no replicated actor 'shpo'; .*; similar stored names: shop$"):
         rayrdma.get_actor("shpo")
     again = rayrdma.Dict("settings")
@@ -478,7 +487,7 @@ def test_the_next_cluster_finds_an_object_by_its_name(
     again.stop()
     rayrdma.init(storage_path=tmp_path, keep=60)
     shop = rayrdma.get_actor("shop")
-    assert find("shop").spec.storage.keep == 60
+    assert find_running_actor("shop").spec.storage.keep == 60
     assert (shop.sell(4), len(shop.status().replicas)) == (7, 2)
     shop.stop()
     with pytest.raises(ValueError, match="there is no replicated actor 'shop'"):
@@ -495,7 +504,7 @@ def test_a_handle_goes_on_with_an_object_that_was_lost(
     assert (shop.sell(1), idle.sell(1), ray.get(remote.sell.remote(1))) == (1, 2, 3)
     status = wait_for(lambda: (status := shop.status()).whole and status, "all replicas")
     lose(status.pool or "shop", status.leader.pid)
-    wait_for(lambda: all(is_ending(replica.pid) for replica in status.replicas.values()), "all of them to end")
+    wait_for(lambda: all(is_process_dead(replica.pid) for replica in status.replicas.values()), "all of them to end")
     monkeypatch.setattr("rayrdma.actors.objects.directory.call_router.PROBE_AFTER_IDLE_S", 3_600)
     with pytest.raises(ray.exceptions.ActorDiedError, match=r"^'shop' was lost during this call and has been restored"):
         shop.sell(100)
@@ -514,12 +523,12 @@ def test_what_another_cluster_took_is_found_again_when_that_has_ended(stored_job
     parts = rayrdma.Counter("parts")
     assert parts.add() == 1
     pool = parts._actor.status().pool
-    spec = find(pool).spec_to_begin()
+    spec = find_running_actor(pool).fetch_full_spec()
     assert spec.storage is not None
     begin_epoch(replace(spec, birth="another"), replace(spec.storage, take_over=True))
     with pytest.raises(Moved, match="another cluster owns this actor now; get a new handle"):
         parts.add()
-    wait_for(lambda: pool not in names(), "the cluster to give way")
+    wait_for(lambda: pool not in running_actor_names(), "the cluster to give way")
     with pytest.raises(Moved):  # a handle does not take it back
         parts.add()
     parts = rayrdma.Counter("parts")
@@ -529,11 +538,11 @@ def test_what_another_cluster_took_is_found_again_when_that_has_ended(stored_job
 
 @pytest.mark.live
 def test_that_objects_end_is_said_once(on_ray: str, caplog: pytest.LogCaptureFixture) -> None:
-    _internal_kv_del(TOLD, namespace=NAMESPACE)
-    storage_config._asked.clear()
+    _internal_kv_del(NOT_STORED_WARNING_KEY, namespace=NAMESPACE)
+    storage_config._seen_warning_keys.clear()
     for name, storage_path in ("knows it", ""), ("first", None):
         rayrdma.Counter(name, storage_path=storage_path).stop()
-    tell_that_it_ends("second")
+    warn_not_stored("second")
     (said,) = caplog.messages
     assert said.startswith("'first' is not stored, and will be lost when this Ray cluster stops; ")
 
@@ -561,12 +570,12 @@ def test_the_next_cluster_has_what_a_group_agreed_on(stored_job: None) -> None:
 def test_a_similar_name_is_found_in_a_bucket_as_in_a_folder(tmp_path: Path) -> None:
     begin(spec_of(tmp_path))
     for path in (str(tmp_path), tmp_path.as_uri()):
-        assert [similar_names(place_of(path, name)) for name in ("sh/op", "cart")] == [["shop"], []]
+        assert [similar_stored_names(actor_path_of(path, name)) for name in ("sh/op", "cart")] == [["shop"], []]
 
 
 def test_names_that_differ_only_in_case_have_different_places() -> None:
-    assert place_of("/a", "Shop").lower() != place_of("/a", "shop").lower()
-    assert place_of("s3://bucket/a/", "a/b\n").startswith("s3://bucket/a/a-b--")
+    assert actor_path_of("/a", "Shop").lower() != actor_path_of("/a", "shop").lower()
+    assert actor_path_of("s3://bucket/a/", "a/b\n").startswith("s3://bucket/a/a-b--")
 
 
 READY_MADE = (
@@ -611,7 +620,7 @@ def test_calls_wait_while_the_disk_is_full(on_ray: str, small_disk: Path) -> Non
     wait_for(lambda: "No space left on device" in str(shop.status()), "the status to say why nobody is answered")
     others.unlink()
     sold = shop.sell(1)
-    lose("shop", find("shop").status().leader.pid)
+    lose("shop", find_running_actor("shop").status().leader.pid)
     shop = rayrdma.replicated(storage_path=small_disk)(Shop).options(name="shop", get_if_exists=True).remote()
     assert shop.sell(1) == sold + 1
     shop.stop()
@@ -631,5 +640,5 @@ def test_a_failover_during_the_first_slot_keeps_the_first_snapshot(tmp_path: Pat
     log = leading(first, [0])
     log._batches.clear()
     log._replica.leader.tail = 1
-    log._go_on()
-    assert (log.trouble, begin(first)[1]) == ("", 0)
+    log._store_and_release()
+    assert (log.last_error, begin(first)[1]) == ("", 0)

@@ -17,22 +17,22 @@ from rayrdma.actors.objects.persistence.backups import back_up, restore
 from rayrdma.actors.objects.primitives import base, locks
 from rayrdma.actors.objects.primitives.locks import Leases
 from rayrdma.actors.objects.primitives.queues import Items
-from rayrdma.actors.objects.refs.pooled_ref import MemberInfo
+from rayrdma.actors.objects.refs.pooled_ref import PooledRef
 from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import mutate
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 
 pytest_plugins = ["tests.actors.nearby"]
 START_S = 1_800_000_000
 
 
-def call(machine: ObjectMachine, seconds: float, method: str, *args: Any) -> Any:
+def call(machine: ActorMachine, seconds: float, method: str, *args: Any) -> Any:
     return unpack(machine.call(method, pack(args), Moment(int((START_S + seconds) * 1e9), 0)))
 
 
-def token_at(machine: ObjectMachine, seconds: float, log: str) -> int:
+def token_at(machine: ActorMachine, seconds: float, log: str) -> int:
     token: int = call(machine, seconds, "acquire_fenced", log, "me", 1.0, None, 0)[0]
     assert call(machine, seconds, "release", "me")
     return token
@@ -49,7 +49,7 @@ def test_tokens_rise_after_a_backup_is_restored(restored_at: float) -> None:
 
 
 def check_restored_backup(kind: type, restored_at: float = 100.0) -> None:
-    machine = ObjectMachine(kind(1))
+    machine = ActorMachine(kind(1))
     tokens = [token_at(machine, seconds, "first log") for seconds in (1, 2)]
     backup = copy.deepcopy(vars(machine.value))
     tokens += [token_at(machine, seconds, "first log") for seconds in range(3, 50)]
@@ -60,8 +60,8 @@ def check_restored_backup(kind: type, restored_at: float = 100.0) -> None:
 def test_tokens_do_not_depend_on_the_clock_of_the_creator(monkeypatch: pytest.MonkeyPatch) -> None:
     with monkeypatch.context() as patch:
         patch.setattr(locks, "now", lambda: START_S + 86_400.0)
-        created_with_a_wrong_clock = ObjectMachine(Leases(1))
-    assert token_at(created_with_a_wrong_clock, 1, "pool") < token_at(ObjectMachine(Leases(1)), 2, "pool")
+        created_with_a_wrong_clock = ActorMachine(Leases(1))
+    assert token_at(created_with_a_wrong_clock, 1, "pool") < token_at(ActorMachine(Leases(1)), 2, "pool")
 
 
 def test_tokens_rise_in_a_log_whose_time_is_behind() -> None:
@@ -69,7 +69,7 @@ def test_tokens_rise_in_a_log_whose_time_is_behind() -> None:
 
 
 def check_log_that_is_behind(kind: type) -> None:
-    machine = ObjectMachine(kind(1))
+    machine = ActorMachine(kind(1))
     assert token_at(machine, 100, "pool") < token_at(machine, 1, "a log of its own")
 
 
@@ -89,17 +89,17 @@ def test_a_process_gets_higher_tokens_from_a_new_lock_after_the_clock_was_set_ba
 
 
 def test_a_repeated_grant_returns_what_the_holder_has() -> None:
-    permits, items = ObjectMachine(Leases(2)), ObjectMachine(Items(0))
+    permits, items = ActorMachine(Leases(2)), ActorMachine(Items(0))
     first, second = (call(permits, 0, "acquire_fenced", log, "me", 1.0, None, 0) for log in ("lost", "restored"))
     assert (first, len(permits.value.held)) == (second, 1)
     call(items, 0, "put", [1, 2])
     assert call(items, 0, "lend", "me", 1.0) == call(items, 0, "lend", "me", 1.0) == [1]
 
 
-def as_released(kind: type, **state: Any) -> ObjectMachine:
+def as_released(kind: type, **state: Any) -> ActorMachine:
     value: Any = object.__new__(kind)
     vars(value).update(state)
-    return ObjectMachine(pickle.loads(pickle.dumps(value)))
+    return ActorMachine(pickle.loads(pickle.dumps(value)))
 
 
 def test_calls_that_an_earlier_release_stored_replay_as_they_ran() -> None:
@@ -131,7 +131,7 @@ def test_tokens_rise_across_a_move_a_stop_and_a_restored_backup(on_ray: str, tmp
     back_up(str(storage), "fenced", backup)
     tokens += [token_of(lock) for _ in range(5)]
     with lock._actor.join():
-        assert not isinstance(lock._actor._info, MemberInfo)
+        assert not isinstance(lock._actor._info, PooledRef)
     tokens.append(token_of(lock))
     lock.stop()
     restore(str(storage), "fenced", backup)

@@ -14,7 +14,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.node.segments import ACTIVE_SET_FILE
-from rayrdma.actors.objects.primitives.group_registers import StoredGroup, in_log
+from rayrdma.actors.objects.primitives.group_registers import StoredGroup, log_backed_registers
 from rayrdma.model.errors import EnvironmentProblem, NoSuchRegister, UsageError
 from rayrdma.protocols import FastAndRobust, PaxosTwoPhase, ProtectedMemoryPaxos
 from rayrdma.transports import SHARED_MEMORY
@@ -101,7 +101,7 @@ def test_who_comes_late_to_a_run_is_told_its_decision(trainers: list[Any]) -> No
 
 def test_stored_registers_are_those_of_the_model() -> None:
     group = StoredGroup(2, (rayrdma.Region("lamp", registers=3, permission=rayrdma.everyone(2)),))
-    first, second = (in_log(group, rank) for rank in (0, 1))  # type: ignore[arg-type]
+    first, second = (log_backed_registers(group, rank) for rank in (0, 1))  # type: ignore[arg-type]
     assert first.write(0, "lamp", 0, "on") is rayrdma.ACK
     assert first.write_range(0, "lamp", 1, ["a", "b"]) is rayrdma.ACK
     assert second.compare_and_swap(0, "lamp", 1, "a", "c") == "a"

@@ -100,7 +100,7 @@ def check_lock(lock: rayrdma.Lock, error: type[BaseException]) -> None:
     for _ in each_step(lock.acquire, error):
         assert not lock.locked()
         assert not lock._held
-        assert not lock._renewals()._held
+        assert not lock._lease_renewer()._held
     lock.release()
 
 
@@ -139,7 +139,7 @@ def test_an_interrupted_release_completes_or_can_be_repeated(near: None) -> None
     lock = rayrdma.Lock()
     lock.acquire()
     for _ in each_step(lock.release):
-        assert lock.locked() == bool(lock._held) == bool(lock._renewals()._held)
+        assert lock.locked() == bool(lock._held) == bool(lock._lease_renewer()._held)
         lock.acquire(blocking=False)
 
 
@@ -170,7 +170,7 @@ def test_a_signal_handler_may_release_a_permit_during_another_call(near: None, o
                 return finished.append(step)
             held = {permit.holder for permit in permits._held}
             assert len(held) == (2 if operation == "acquire" else 0)
-            assert held == {*permits._actor.machine.value.held} == {*permits._renewals()._held}
+            assert held == {*permits._actor.machine.value.held} == {*permits._lease_renewer()._held}
 
     finished: list[int] = []
     thread = threading.Thread(target=at_each_step, daemon=True)
@@ -243,7 +243,7 @@ def test_a_refused_rollback_is_reported_and_retried(near: None, monkeypatch: pyt
     with pytest.raises(ModuleNotFoundError):
         jobs.get()
     actor_id = jobs._actor._info.spec.origin
-    wait_until(lambda: background_failures.failures(actor_id) == {claims.JOB: "the state is full"})
+    wait_until(lambda: background_failures.failures(actor_id) == {claims.CLEANUP_JOB: "the state is full"})
     has_room.set()
     wait_until(lambda: jobs.qsize() == 1 and not background_failures.failures(actor_id))
 

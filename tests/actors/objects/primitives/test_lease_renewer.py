@@ -13,16 +13,16 @@ import pytest
 
 import rayrdma
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.node.errors import ObjectStopped
+from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.primitives import lease_renewer as renewals_module
-from rayrdma.actors.objects.primitives.barriers import PRESENCE, Gate
-from rayrdma.actors.objects.primitives.lease_renewer import JOB, Renewal, Renewals
+from rayrdma.actors.objects.primitives.barriers import PARTY_LEASE_S, Gate
+from rayrdma.actors.objects.primitives.lease_renewer import RENEWAL_JOB, LeaseRenewer, Renewal
 from rayrdma.actors.objects.primitives.locks import Leases
 from rayrdma.actors.objects.primitives.queues import Items
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.serde.calls import pack, unpack
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 
 pytest_plugins = ["tests.actors.nearby"]
 SECOND_NS = 10**9
@@ -37,7 +37,7 @@ def wait_until(condition: Callable[[], object]) -> None:
 
 @pytest.mark.parametrize("blocked", [1, 20])
 def test_a_blocked_renewal_does_not_hold_up_the_others(blocked: int) -> None:
-    renewals, unblock, calls = Renewals(), threading.Event(), Counter[str]()
+    renewals, unblock, calls = LeaseRenewer(), threading.Event(), Counter[str]()
 
     def renew(holder: str, _: float) -> bool:
         calls[holder] += 1
@@ -57,7 +57,7 @@ def test_a_blocked_renewal_does_not_hold_up_the_others(blocked: int) -> None:
 
 
 def test_leases_are_renewed_in_a_process_that_is_out_of_threads(monkeypatch: pytest.MonkeyPatch) -> None:
-    renewals, calls, free_threads, start = Renewals(), [], [], renewals_module.start_new_thread
+    renewals, calls, free_threads, start = LeaseRenewer(), [], [], renewals_module.start_new_thread
     renewal = Renewal("actor", 0.03, lambda holder, _: calls.append(holder) is None)
 
     def start_if_free(*args: Any) -> None:
@@ -94,7 +94,7 @@ def test_a_failing_renewal_is_logged_once_and_retried(
     broken.set()
     with caplog.at_level(logging.WARNING), lock:
         wait_until(lambda: len(failures) >= 3)
-        assert background_failures.failures(actor_id) == {JOB: background_failures.describe(error)}
+        assert background_failures.failures(actor_id) == {RENEWAL_JOB: background_failures.describe(error)}
         broken.clear()
         wait_until(lambda: not background_failures.failures(actor_id))
         broken.set()
@@ -108,11 +108,11 @@ def test_the_renewals_of_a_stopped_lock_end_silently(near: None) -> None:
 
     def before(method: str) -> None:
         if method == "renew":
-            raise ObjectStopped
+            raise ActorStopped
 
     lock._actor.before = before
     lock.acquire()
-    wait_until(lambda: not lock._renewals()._held)
+    wait_until(lambda: not lock._lease_renewer()._held)
     assert not background_failures.failures(lock._actor._info.spec.origin)
 
 
@@ -125,13 +125,13 @@ def one_item() -> Items:
 @pytest.mark.parametrize(
     ("state", "grant", "is_held"),
     [
-        (lambda: Leases(1), ("acquire_fenced", "log", "me", PRESENCE, None, 0), lambda call: call("holders")),
-        (one_item, ("lend", "me", PRESENCE), lambda call: not call("get", 1)),
+        (lambda: Leases(1), ("acquire_fenced", "log", "me", PARTY_LEASE_S, None, 0), lambda call: call("holders")),
+        (one_item, ("lend", "me", PARTY_LEASE_S), lambda call: not call("get", 1)),
         (lambda: Gate(2), ("arrive", "me"), lambda call: call("state")[0]),
     ],
 )
 def test_an_outage_does_not_count_against_a_lease(state: Any, grant: tuple[Any, ...], is_held: Any) -> None:
-    machine = ObjectMachine(state())
+    machine = ActorMachine(state())
 
     def at(seconds: float) -> Callable[..., Any]:
         outages = ((101 * SECOND_NS, 161 * SECOND_NS),) if seconds > 101 else ()
@@ -139,5 +139,5 @@ def test_an_outage_does_not_count_against_a_lease(state: Any, grant: tuple[Any, 
         return lambda method, *args: unpack(machine.call(method, pack(args), moment))
 
     at(100)(*grant)
-    assert is_held(at(160 + PRESENCE - 0.1))
-    assert not is_held(at(160 + PRESENCE + 0.1))
+    assert is_held(at(160 + PARTY_LEASE_S - 0.1))
+    assert not is_held(at(160 + PARTY_LEASE_S + 0.1))

@@ -13,7 +13,7 @@ def test_a_policy_is_asked_about_ranks() -> None:
     assert region.permission == Permission(read=(1, 2, 4, 5), readwrite=(0, 3))
     assert not region.one_writer  # but one for each machine, as far as memories can tell
     for process in (1, 4):
-        assert ranks.of(process) == 1
+        assert ranks.rank_of(process) == 1
         for rank in range(3):
             wanted = ranks.permission(exclusive_writer(rank, 3))
             assert region.legal_change(process, "lamp", region.permission, wanted) == (rank == 1)

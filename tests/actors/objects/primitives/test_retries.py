@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from rayrdma.actors.objects.primitives import barriers, locks, queues
-from rayrdma.actors.objects.primitives.barriers import PRESENCE, Gate
+from rayrdma.actors.objects.primitives.barriers import PARTY_LEASE_S, Gate
 from rayrdma.actors.objects.primitives.locks import Leases
 from rayrdma.actors.objects.primitives.queues import Items
 
@@ -73,7 +73,7 @@ def test_a_party_that_runs_again_counts_once(parties: int, acts: bool, steps: li
         for number, what in steps:
             task = tasks[number % parties]
             if what == "pause":  # the others say meanwhile that they live
-                for _ in range(int(PRESENCE) + 1):
+                for _ in range(int(PARTY_LEASE_S) + 1):
                     clock.time += SECOND
                     for other in tasks:
                         if other is not task and other.waits is not None and not gate.is_open(other.waits[0]):

@@ -6,7 +6,7 @@ import threading
 import weakref
 
 from rayrdma.actors.objects.common.background_failures import failures
-from rayrdma.actors.objects.refs.ray_calls import Watch
+from rayrdma.actors.objects.refs.ray_calls import InFlightMonitor
 from tests.actors.leftovers import wait_for, wait_until_gone
 
 
@@ -31,7 +31,7 @@ class Failing:
 
 
 def test_a_failure_is_reported_and_retried_until_it_is_over() -> None:
-    Watch().add(calls := Failing())
+    InFlightMonitor().add(calls := Failing())
     assert wait_for(lambda: failures("failing"), "the report") == {
         "resending of .remote() calls": "OSError: no descriptor"
     }
@@ -40,7 +40,7 @@ def test_a_failure_is_reported_and_retried_until_it_is_over() -> None:
 
 
 def test_it_keeps_nothing_of_a_handle_that_it_has_looked_after() -> None:
-    Watch().add(calls := Answered())
+    InFlightMonitor().add(calls := Answered())
     assert calls.looked.wait(60)
     kept = weakref.WeakSet([calls])
     del calls

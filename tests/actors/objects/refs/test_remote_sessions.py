@@ -40,7 +40,7 @@ def spy(monkeypatch: pytest.MonkeyPatch, name: str) -> list[Any]:
 
 
 def open_sessions(tally: Any, count: int) -> None:
-    with tally._info.callers.one() as caller:
+    with tally._info.callers.borrow() as caller:
         for _ in range(count):
             caller.client.open(uuid.uuid4().hex)
 
@@ -48,7 +48,7 @@ def open_sessions(tally: Any, count: int) -> None:
 @pytest.mark.parametrize("tally", [None, "pool"], indirect=True)
 def test_sessions_are_reused_and_kept_alive(tally: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rayrdma.actors.objects.refs.ray_calls.SESSION_CHECK_AFTER_S", 0)
-    monkeypatch.setattr("rayrdma.actors.objects.refs.pooled_ref.FRESH", 0)
+    monkeypatch.setattr("rayrdma.actors.objects.refs.pooled_ref.SHARED_SESSION_CHECK_INTERVAL_S", 0)
     most, opened, filled = tally._info.spec.shape.sessions, spy(monkeypatch, "open"), spy(monkeypatch, "fill")
     assert ray.get(tally.add.remote("idle")) == 1
     opened.clear()

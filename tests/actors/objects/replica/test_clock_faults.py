@@ -18,14 +18,14 @@ from ray.exceptions import ActorDiedError, GetTimeoutError
 
 import rayrdma
 from rayrdma.actors.objects.client.blocking import LogClient
-from rayrdma.actors.objects.code.bundle import code_of
+from rayrdma.actors.objects.code.bundle import bundle_class
 from rayrdma.actors.objects.common.background_failures import failures
-from rayrdma.actors.objects.hosting.ttl import end_after_ttl
+from rayrdma.actors.objects.hosting.ttl import stop_after_ttl
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.replica import clock as node_clock
 from rayrdma.actors.objects.replica.clock import elapsed_ns, synchronize
 from rayrdma.actors.objects.replica.runner import LocalReplica
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
 from rayrdma.actors.process.robust_mutex import RobustMutex
 from rayrdma.replication.consensus.entries import Command
@@ -46,8 +46,8 @@ def set_clock(monkeypatch):
 
 
 def lease_spec():
-    first, code = cloudpickle.dumps(OneLease()), code_of(OneLease, {})
-    return ObjectSpec("OneLease", {}, first, 3, 3, shape_for(NO_LIMIT), ("here",), code=code, present=code)
+    first, code = cloudpickle.dumps(OneLease()), bundle_class(OneLease, {})
+    return ActorSpec("OneLease", {}, first, 3, 3, shape_for(NO_LIMIT), ("here",), code=code, present=code)
 
 
 @contextmanager
@@ -79,8 +79,8 @@ def test_a_replica_that_starts_after_a_clock_step_continues_the_log_time(set_clo
 
 
 def test_a_replica_on_a_node_with_another_clock_adopts_the_leaders_time(monkeypatch):
-    monkeypatch.setattr(node_clock, "SYNC_TIMEOUT_SECONDS", 0.5)
-    monkeypatch.setattr(node_clock, "SYNC_RETRY_SECONDS", 0.01)
+    monkeypatch.setattr(node_clock, "SYNC_TIMEOUT_S", 0.5)
+    monkeypatch.setattr(node_clock, "SYNC_RETRY_DELAY_S", 0.01)
     clock = LogClock(lambda: time.time_ns() + DAY * SECOND, elapsed_ns)
     with log_of(spec := lease_spec()) as folder:
         arguments = weakref.ref(clock), folder, "skewed"
@@ -94,12 +94,12 @@ def test_a_replica_on_a_node_with_another_clock_adopts_the_leaders_time(monkeypa
 
 @pytest.mark.parametrize("step", [-DAY, DAY])
 def test_the_wait_for_the_leaders_mutex_ignores_the_wall_clock(tmp_path, set_clock, step):
-    mutex, held, done = RobustMutex.make(tmp_path / "mutex"), threading.Event(), threading.Event()
+    mutex, held, done = RobustMutex.create(tmp_path / "mutex"), threading.Event(), threading.Event()
     (holder := threading.Thread(target=lambda: (mutex.hold(), held.set(), done.wait(PATIENCE)))).start()
     held.wait()
     set_clock(step)
     began = time.monotonic()
-    outlived = mutex.outlives(0.05)
+    outlived = mutex.wait_for_holder_death(0.05)
     done.set()
     holder.join()
     assert not outlived
@@ -110,7 +110,7 @@ def test_an_actor_is_deleted_only_after_the_log_has_decided_its_expiry():
     stopped = threading.Event()
     with log_of(spec := lease_spec()) as folder, closing(LogClient(LocalDialer(folder))) as client:
         arguments = replace(spec, ttl=0.2), lambda: client, stopped, stopped.set
-        manager = threading.Thread(target=end_after_ttl, args=arguments)
+        manager = threading.Thread(target=stop_after_ttl, args=arguments)
         try:
             with serving(folder, spec) as call:
                 call("grant", 1.0)

@@ -34,7 +34,7 @@ def run_everywhere(pool: Any, function: Any, *args: object) -> None:
 def test_a_member_shows_its_own_failures_and_those_of_its_pool(on_ray: str, capsys: pytest.CaptureFixture[str]) -> None:
     pooled = rayrdma.replicated(shares="mall")(Shop)
     first, second = (pooled.options(name=name).remote() for name in ("first", "second"))
-    pool, origin = first._info.pool.info, first._info.spec.origin
+    pool, origin = first._info.pool.ref, first._info.spec.origin
     try:
         status = wait_for(lambda: (now := first.status()).whole and now, "all replicas")
         pids = {replica.pid for replica in status.replicas.values()}
@@ -74,7 +74,7 @@ def test_a_failing_tcp_server_shows_until_it_recovers(
 def test_the_watchdog_outlives_an_unexpected_error(tmp_path: Path) -> None:
     (directory := tmp_path / "log").mkdir()
     (stray := directory / "note-of-nobody").touch()
-    watchdog = notes.Watchdog(directory, actor_id="pool")
+    watchdog = notes.PoolWatchdog(directory, actor_id="pool")
     assert "ValueError" in wait_for(lambda: background_failures.failures("pool"), "the report")["pool watchdog"]
     stray.unlink()
     wait_for(lambda: not background_failures.failures("pool"), "the watchdog to work again")
@@ -87,7 +87,7 @@ def test_the_pool_controller_outlives_an_unexpected_error(monkeypatch: pytest.Mo
     ask = Mock(side_effect=KeyError("chores"))
     pool = SimpleNamespace(ask=ask, info=SimpleNamespace(spec=SimpleNamespace(origin="pool")))
     monkeypatch.setattr(pool_controller, "pool_of", lambda info: pool)
-    keeper = pool_controller.PoolKeeper(Mock(), "pool", Mock(), "", Mock(), Mock())
+    keeper = pool_controller.PoolController(Mock(), "pool", Mock(), "", Mock(), Mock())
     wait_for(lambda: ask.call_count > 1, "a second attempt")
     assert background_failures.failures("pool") == {"pool maintenance": "KeyError: 'chores'"}
     ask.side_effect = SystemExit

@@ -7,8 +7,8 @@ from collections.abc import Mapping
 import pytest
 
 from rayrdma.actors.objects.replica import idle_heartbeats
-from rayrdma.actors.objects.replica.idle_heartbeats import CALM_PERIOD, WAKES, CalmOmega
-from rayrdma.actors.objects.replica.incarnation import FAR_PATIENCE, FAR_PERIOD
+from rayrdma.actors.objects.replica.idle_heartbeats import IDLE_HEARTBEAT_INTERVAL_S, WAKE_UP_TIMEOUT_S, IdleAwareOmega
+from rayrdma.actors.objects.replica.incarnation import MULTI_NODE_HEARTBEAT_INTERVAL_S, MULTI_NODE_MAX_MISSED_HEARTBEATS
 from tests.actors.leftovers import wait_for
 
 QUICK, SLOW = 2, 3
@@ -28,40 +28,46 @@ class Shown:
 
 def seconds_until_suspected(count: int, sent_there: int | None = None) -> float:
     """For an alert observer, after the last heartbeat of the leader."""
-    omega = CalmOmega(2, 3, Shown(), FAR_PERIOD, patience=FAR_PATIENCE)
+    omega = IdleAwareOmega(2, 3, Shown(), MULTI_NODE_HEARTBEAT_INTERVAL_S, patience=MULTI_NODE_MAX_MISSED_HEARTBEATS)
     omega.step({0: count, 1: SLOW})
     steps = 0
     while omega.leader == 0:
         if sent_there is not None:
-            omega.expect(sent_there)
+            omega.expect_fast_heartbeats(sent_there)
         omega.step({0: count, 1: SLOW})
         steps += 1
-    return steps * FAR_PERIOD
+    return steps * MULTI_NODE_HEARTBEAT_INTERVAL_S
 
 
 @pytest.mark.parametrize(
     ("count", "sent_there", "seconds"),
     [
-        (QUICK, None, FAR_PATIENCE * FAR_PERIOD),
-        (SLOW, None, FAR_PATIENCE * CALM_PERIOD),
-        (SLOW, 0, WAKES),
-        (SLOW, 1, FAR_PATIENCE * CALM_PERIOD),
+        (QUICK, None, MULTI_NODE_MAX_MISSED_HEARTBEATS * MULTI_NODE_HEARTBEAT_INTERVAL_S),
+        (SLOW, None, MULTI_NODE_MAX_MISSED_HEARTBEATS * IDLE_HEARTBEAT_INTERVAL_S),
+        (SLOW, 0, WAKE_UP_TIMEOUT_S),
+        (SLOW, 1, MULTI_NODE_MAX_MISSED_HEARTBEATS * IDLE_HEARTBEAT_INTERVAL_S),
     ],
 )
 def test_a_calm_leader_has_more_time_unless_a_caller_was_sent_there(
     count: int, sent_there: int | None, seconds: float
 ) -> None:
-    assert seconds_until_suspected(count, sent_there) == pytest.approx(seconds, abs=1.5 * FAR_PERIOD)
+    assert seconds_until_suspected(count, sent_there) == pytest.approx(
+        seconds, abs=1.5 * MULTI_NODE_HEARTBEAT_INTERVAL_S
+    )
 
 
 def test_a_process_says_that_it_is_calm_before_it_slows_down_and_a_request_wakes_it(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    for name, seconds in {"ALERT": 0.05, "ANNOUNCED": 0.05, "CALM_PERIOD": 3_600}.items():
+    for name, seconds in {
+        "ACTIVE_PERIOD_S": 0.05,
+        "IDLE_ANNOUNCEMENT_S": 0.05,
+        "IDLE_HEARTBEAT_INTERVAL_S": 3_600,
+    }.items():
         monkeypatch.setattr(idle_heartbeats, name, seconds)
-    omega = CalmOmega(0, 1, board := Shown(), 0.001)
+    omega = IdleAwareOmega(0, 1, board := Shown(), 0.001)
     omega.start()
-    wait_for(lambda: omega.calm and board.counts[-1] % 2, "it to be calm")
+    wait_for(lambda: omega.idle and board.counts[-1] % 2, "it to be calm")
     before = len(board.counts)
     omega.wake()
     wait_for(lambda: any(count % 2 == 0 for count in board.counts[before:]), "a quick heartbeat")

@@ -12,13 +12,13 @@ import pytest
 import rayrdma
 from rayrdma.actors.objects.client import blocking
 from rayrdma.actors.objects.client.blocking import result
-from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.persistence.ownership import begin_epoch
 from rayrdma.actors.objects.replica.runner import LocalReplica
-from rayrdma.actors.objects.spec.arguments import NOTHING
+from rayrdma.actors.objects.spec.arguments import PACKED_NO_ARGUMENTS
 from rayrdma.replication.serde.calls import pack
-from rayrdma.storage.paths import place_of
+from rayrdma.storage.paths import actor_path_of
 from tests.actors import hard_shop
 from tests.actors.leftovers import wait_for
 from tests.actors.objects.persistence.test_storing import begin, log_of, spec_of
@@ -35,10 +35,10 @@ def held(spec):
     with log_of(spec) as folder:
         replica, callers = (
             LocalReplica(folder, spec, partial(folder.membership.claim_id, process=0)),
-            Callers("shop", LocalDialer(folder)),
+            SessionPool("shop", LocalDialer(folder)),
         )
         try:
-            yield replica, lambda method, arguments=NOTHING: result(callers.call(method, arguments, False))
+            yield replica, lambda method, arguments=PACKED_NO_ARGUMENTS: result(callers.call(method, arguments, False))
         finally:
             replica.leave()
 
@@ -75,16 +75,16 @@ def test_a_message_that_a_whole_cluster_never_got_past_is_held_back(tmp_path):
 
 
 def test_a_slow_read_gets_its_time_in_the_end():
-    patience = waited = blocking.PATIENCE
+    patience = waited = blocking.INITIAL_ATTEMPT_TIMEOUT_S
     for _ in range(15):
-        waited += (patience := blocking.more_patience(patience, waited))
-    assert (patience > 60, blocking.more_patience(patience, 0.0)) == (True, blocking.MOST_PATIENCE)
+        waited += (patience := blocking.next_attempt_timeout(patience, waited))
+    assert (patience > 60, blocking.next_attempt_timeout(patience, 0.0)) == (True, blocking.MAX_ATTEMPT_TIMEOUT_S)
 
 
 @pytest.mark.live
 def test_a_folder_under_another_name_is_not_taken_for_its_original(on_ray, tmp_path):
     restored(tmp_path)
-    shutil.copytree(place_of(tmp_path, "shop"), place_of(tmp_path, "copy"))
+    shutil.copytree(actor_path_of(tmp_path, "shop"), actor_path_of(tmp_path, "copy"))
     with pytest.raises(rayrdma.EnvironmentProblem, match="has the files of 'shop'; to copy an actor, use"):
         rayrdma.get_actor("copy", storage_path=tmp_path)
 
@@ -95,18 +95,18 @@ def test_a_thread_may_hurry_a_replica_while_another_one_steps_it(tmp_path):
     with held(spec) as (leader, call):
         call("sell", pack([1]))
         follower = LocalReplica(
-            leader._supervisor.folder, spec, partial(leader._supervisor.folder.membership.claim_id, process=1)
+            leader._supervisor.log_dir, spec, partial(leader._supervisor.log_dir.membership.claim_id, process=1)
         )
         process = follower._supervisor.incarnation.process
         try:
-            wait_for(lambda: follower.leader == 0 and process._lookers, "it to follow")
+            wait_for(lambda: follower.leader == 0 and process._pollers, "it to follow")
             with follower._supervisor.lock:
-                process.look_now()
+                process.poll_now()
                 sys.setprofile(lambda frame, event, argument: event == "return" and process.step())  # the other thread
-                process.look_now()
+                process.poll_now()
                 sys.setprofile(None)
-                assert process._lookers
-                assert not any(change.done for _, change, _ in process._lookers)
+                assert process._pollers
+                assert not any(change.done for _, change, _ in process._pollers)
         finally:
             sys.setprofile(None)
             follower.leave()

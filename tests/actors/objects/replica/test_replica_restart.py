@@ -18,7 +18,7 @@ from unittest.mock import Mock
 import pytest
 
 from rayrdma.actors.objects.client.blocking import result
-from rayrdma.actors.objects.client.session_pool import Callers
+from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.node.membership import Membership
@@ -26,10 +26,10 @@ from rayrdma.actors.objects.node.segments import Segments
 from rayrdma.actors.objects.persistence.ownership import begin_epoch
 from rayrdma.actors.objects.replica import incarnation, supervisor
 from rayrdma.actors.objects.replica.runner import LocalReplica
-from rayrdma.actors.objects.replica.status import NO_PART
+from rayrdma.actors.objects.replica.status import NOT_PARTICIPATING
 from rayrdma.actors.objects.replica.supervisor import RESTART_JOB, RUN_JOB
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
-from rayrdma.actors.objects.spec.arguments import NOTHING
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
+from rayrdma.actors.objects.spec.arguments import PACKED_NO_ARGUMENTS
 from rayrdma.replication.serde.calls import pack
 from tests.actors.interrupted_shop import InterruptedShop, pending
 from tests.actors.leftovers import wait_for
@@ -42,18 +42,18 @@ NO_SPACE = OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 class Cluster:
     """A leader and a follower in this process."""
 
-    def __init__(self, stack: ExitStack, spec: ObjectSpec) -> None:
+    def __init__(self, stack: ExitStack, spec: ActorSpec) -> None:
         self.spec, self.folder = spec, stack.enter_context(log_of(spec))
         self.leader = LocalReplica(self.folder, spec, partial(self.folder.membership.claim_id, process=0))
         stack.callback(self.leader.leave)
         self.follower = LocalReplica(self.folder, spec, partial(self.folder.membership.claim_id, process=1))
         stack.callback(self.follower.leave)
         self.remote, self.joined = (
-            Callers("shop", LocalDialer(self.folder)),
-            Callers("shop", LocalDialer(self.folder), self.leader.calls),
+            SessionPool("shop", LocalDialer(self.folder)),
+            SessionPool("shop", LocalDialer(self.folder), self.leader.calls),
         )
         assert self.sell(1) == 1
-        wait_for(lambda: self.leader.leads, "a leader")
+        wait_for(lambda: self.leader.is_leader, "a leader")
 
     def sell(self, number: int) -> int:
         return result(self.remote.call("sell", pack([number]), False, TIMEOUT_S))
@@ -83,17 +83,17 @@ def test_an_interrupt_in_a_method_of_a_joined_leader_blocks_no_caller(
 ) -> None:
     if phase == "apply":  # the leader tries only the first calls of a method on a copy
         for _ in range(20):
-            cluster.joined.call("sell_two", NOTHING, False, TIMEOUT_S)
+            cluster.joined.call("sell_two", PACKED_NO_ARGUMENTS, False, TIMEOUT_S)
     before = cluster.sell(0)
     pending.append(interrupt)
     with pytest.raises(interrupt) as raised:
-        result(cluster.joined.call("sell_two", NOTHING, False, TIMEOUT_S))
+        result(cluster.joined.call("sell_two", PACKED_NO_ARGUMENTS, False, TIMEOUT_S))
     assert phase in [frame.name for frame in raised.traceback]
     sold = cluster.sell(0)
     assert sold in (before, before + 2), "the interrupted call is applied entirely or not at all"
-    assert result(cluster.joined.call("count", NOTHING, True, TIMEOUT_S)) == sold
+    assert result(cluster.joined.call("count", PACKED_NO_ARGUMENTS, True, TIMEOUT_S)) == sold
     assert result(cluster.joined.call("sell", pack([10]), False, TIMEOUT_S)) == sold + 10
-    wait_for(lambda: cluster.leader.leads, "the replica to lead again")
+    wait_for(lambda: cluster.leader.is_leader, "the replica to lead again")
     assert cluster.failures() == {}
     if cluster.spec.storage is not None:
         cluster.leader.leave()
@@ -102,23 +102,23 @@ def test_an_interrupt_in_a_method_of_a_joined_leader_blocks_no_caller(
 
 
 def test_an_interrupt_while_a_follower_catches_up_leaves_no_half_applied_call(cluster: Cluster) -> None:
-    joined, follower = Callers("shop", LocalDialer(cluster.folder), cluster.follower.calls), cluster.follower
+    joined, follower = SessionPool("shop", LocalDialer(cluster.folder), cluster.follower.calls), cluster.follower
     parked, resume = threading.Event(), threading.Event()
-    follower._supervisor.incarnation.rest = lambda seconds: (
+    follower._supervisor.incarnation.wait_for_work = lambda seconds: (
         parked.set() or resume.wait()
     )  # only the caller steps it now
     try:
         wait_for(parked.is_set, "the follower's thread to pause")
-        assert result(cluster.remote.call("sell_two", NOTHING, False, TIMEOUT_S)) == 3
+        assert result(cluster.remote.call("sell_two", PACKED_NO_ARGUMENTS, False, TIMEOUT_S)) == 3
         pending.append(KeyboardInterrupt)
         with pytest.raises(KeyboardInterrupt):
-            joined.call("count", NOTHING, True, TIMEOUT_S)
-        assert result(joined.call("count", NOTHING, True, TIMEOUT_S)) == 3
+            joined.call("count", PACKED_NO_ARGUMENTS, True, TIMEOUT_S)
+        assert result(joined.call("count", PACKED_NO_ARGUMENTS, True, TIMEOUT_S)) == 3
         assert follower.snapshot() is None
     finally:
         resume.set()
     wait_for(lambda: not follower.reporter.status().restarting, "the follower to restart")
-    assert result(joined.call("count", NOTHING, True, TIMEOUT_S)) == 3
+    assert result(joined.call("count", PACKED_NO_ARGUMENTS, True, TIMEOUT_S)) == 3
 
 
 @pytest.mark.parametrize("cluster", ["stored"], indirect=True)
@@ -128,7 +128,7 @@ def test_an_interrupt_while_a_follower_catches_up_leaves_no_half_applied_call(cl
         (Membership, "_try_lock"),
         (Segments, "attach"),
         (incarnation, "LocalSocket"),
-        (incarnation, "connect_pulses"),
+        (incarnation, "connect_heartbeats"),
         (Membership, "register"),
     ],
 )
@@ -140,12 +140,12 @@ def test_a_restart_that_fails_is_shown_and_retried(
         cluster.leader._supervisor.incarnation.process.step = Mock(side_effect=RuntimeError("a bug"))
         wait_for(lambda: failing.call_count > 3, "several restarts")
         status = cluster.leader.reporter.status()
-        assert (status.process, status.leads, status.restarting) == (NO_PART, False, True)
+        assert (status.process, status.leads, status.restarting) == (NOT_PARTICIPATING, False, True)
         assert status.trouble.startswith("/dev/shm is full on ")
         assert cluster.failures() == {RUN_JOB: "RuntimeError: a bug", RESTART_JOB: status.trouble}
         assert cluster.sell(2) == 3
         assert result(cluster.joined.call("sell", pack([4]), False, TIMEOUT_S)) == 7
-    wait_for(lambda: cluster.leader.leads and not cluster.failures(), "the replica to recover")
+    wait_for(lambda: cluster.leader.is_leader and not cluster.failures(), "the replica to recover")
     assert cluster.sell(1) == 8
     assert [record.getMessage().partition(":")[0] for record in caplog.records] == [
         "replica failed",
@@ -157,8 +157,8 @@ def test_a_restart_that_fails_is_shown_and_retried(
 
 def test_an_error_between_two_steps_does_not_end_the_replica(cluster: Cluster) -> None:
     before = cluster.leader._supervisor.incarnation
-    before.rest = Mock(side_effect=OSError(errno.EMFILE, os.strerror(errno.EMFILE)))
-    wait_for(lambda: cluster.leader._supervisor.incarnation is not before and cluster.leader.leads, "a restart")
+    before.wait_for_work = Mock(side_effect=OSError(errno.EMFILE, os.strerror(errno.EMFILE)))
+    wait_for(lambda: cluster.leader._supervisor.incarnation is not before and cluster.leader.is_leader, "a restart")
     assert "Too many open files" in cluster.leader.reporter.status().trouble
     assert cluster.sell(1) == 2
 
@@ -167,8 +167,8 @@ def test_an_error_between_two_steps_does_not_end_the_replica(cluster: Cluster) -
 @pytest.mark.parametrize("thread", ["heartbeat", "storage"])
 def test_a_replica_restarts_if_one_of_its_threads_has_ended(cluster: Cluster, thread: str) -> None:
     before = cluster.leader._supervisor.incarnation
-    (before.omega.stop if thread == "heartbeat" else before.stored.close)()
-    wait_for(lambda: cluster.leader._supervisor.incarnation is not before and cluster.leader.leads, "a restart")
+    (before.omega.stop if thread == "heartbeat" else before.wal_writer.close)()
+    wait_for(lambda: cluster.leader._supervisor.incarnation is not before and cluster.leader.is_leader, "a restart")
     assert cluster.sell(1) == 2
 
 
@@ -191,7 +191,7 @@ from unittest.mock import Mock
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.client.blocking import LogClient
-from rayrdma.actors.objects.replica.watchdog import SharedNotes
+from rayrdma.actors.objects.replica.watchdog import SharedMarkers
 from tests.actors.leftovers import wait_for
 from tests.actors.objects.persistence.test_storing import log_of, spec_of
 
@@ -206,7 +206,7 @@ with log_of(spec) as folder:
         while True:
             filler.write(bytes(1 << 20))
     try:
-        SharedNotes(folder.path)  # must not die of SIGBUS
+        SharedMarkers(folder.path)  # must not die of SIGBUS
     except OSError as error:
         print(error.strerror)
     wait_for(lambda: replica.reporter.status().trouble.startswith("/dev/shm is full"), "the failed restart")

@@ -11,7 +11,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.hosting.gateway import gateways_of
-from rayrdma.actors.objects.services.outbox_dispatcher import PROBE_VALID_SECONDS
+from rayrdma.actors.objects.services.outbox_dispatcher import PROBE_VALID_S
 from rayrdma.cli import main
 from tests.actors.leftovers import wait_for
 from tests.actors.message_kills import MessageKills
@@ -169,7 +169,7 @@ def test_a_message_for_a_receiver_that_is_missing_or_down_can_be_cancelled(relay
     pid = receiver.status().leader.pid
     os.kill(pid, signal.SIGSTOP)
     try:
-        name = relay.tell("absent", "note", "while it is down", after=2 * PROBE_VALID_SECONDS)
+        name = relay.tell("absent", "note", "while it is down", after=2 * PROBE_VALID_S)
         wait_for(lambda: relay.status().messages.due, "the message to fall due")
         assert relay.cancel(name)
     finally:

@@ -13,10 +13,10 @@ import pytest
 import ray
 
 import rayrdma
-from rayrdma.actors.objects.refs.actor_ref import find
-from rayrdma.actors.objects.replica.watchdog import SharedNotes, Watchdog
+from rayrdma.actors.objects.refs.actor_ref import find_running_actor
+from rayrdma.actors.objects.replica.watchdog import PoolWatchdog, SharedMarkers
 from rayrdma.cli import main
-from rayrdma.replication.pools.dry_run import LARGE
+from rayrdma.replication.pools.dry_run import MAX_MEMBER_BYTES
 from tests.actors.bank import Account
 from tests.actors.leftovers import wait_for
 from tests.actors.objects.persistence.test_storing import lose
@@ -29,7 +29,7 @@ def moved(neighbour, name):
 
     def why():
         neighbour.put(1)
-        told = find(neighbour.status().pool).status().objects.moved.get(name, "")
+        told = find_running_actor(neighbour.status().pool).status().objects.moved.get(name, "")
         return ";" not in told and told
 
     return wait_for(why, f"{name} to move")
@@ -45,7 +45,7 @@ def test_calls_follow_an_object_that_never_ends_once_and_in_their_order(on_ray, 
         return await asyncio.gather(*(again.keep.call_async(1) for _ in range(5)))
 
     answers = [slow.put.remote(1), slow.wait_for.remote(tmp_path / "go"), *(slow.put.remote(1) for _ in range(5))]
-    wait_for(lambda: find(neighbour.status().pool).status().objects.moved, "the move to begin")
+    wait_for(lambda: find_running_actor(neighbour.status().pool).status().objects.moved, "the move to begin")
     with ThreadPoolExecutor() as threads:
         in_loop = threads.submit(asyncio.run, later())
         try:
@@ -92,14 +92,18 @@ def test_an_object_that_kills_whoever_holds_it_keeps_its_state_and_kills_its_own
 @live
 def test_a_queue_that_grows_takes_who_waits_along_and_outlives_who_has_moved_it(on_ray):
     jobs, neighbour = rayrdma.Queue(1, name="jobs"), rayrdma.Counter()
-    large = bytes(LARGE // 2)
+    large = bytes(MAX_MEMBER_BYTES // 2)
     jobs.put(large)
     with ThreadPoolExecutor() as threads:
         waiting = [threads.submit(jobs.put, large + large)]
         wait_for(lambda: not jobs._actor.status().pool, "it to move")
         for handle in neighbour._actor, jobs._actor:  # the first one has started the second one
             os.kill(wait_for(lambda handle=handle: handle.status().leader, "a leader").pid, signal.SIGKILL)
-        assert [len(jobs.get()), len(jobs.get()), waiting[0].result()] == [LARGE // 2, LARGE, None]
+        assert [len(jobs.get()), len(jobs.get()), waiting[0].result()] == [
+            MAX_MEMBER_BYTES // 2,
+            MAX_MEMBER_BYTES,
+            None,
+        ]
     wait_for(lambda: jobs._actor.status().replicas.get("jobs"), "its manager to be back")
     assert jobs._actor.status().moved == "it has grown to more than 4 MB"
     for each in jobs, neighbour:
@@ -108,7 +112,7 @@ def test_a_queue_that_grows_takes_who_waits_along_and_outlives_who_has_moved_it(
 
 def die_in(folder, method, arguments):
     if (child := os.fork()) == 0:
-        SharedNotes(folder).note("0" * 16, method, 1.0, arguments)
+        SharedMarkers(folder).start_call("0" * 16, method, 1.0, arguments)
         os._exit(0)
     os.waitpid(child, 0)
 
@@ -116,12 +120,12 @@ def die_in(folder, method, arguments):
 @pytest.mark.filterwarnings("ignore:.*use of fork:DeprecationWarning")
 def test_only_two_deaths_in_one_call_make_a_suspect(tmp_path):
     die_in(tmp_path, "divide", b"by 0")
-    notes = SharedNotes(tmp_path)
+    notes = SharedMarkers(tmp_path)
     for arguments in b"by 0", b"by 1":  # the first one shows that somebody else has killed the process
-        notes.note("0" * 16, "divide", 1.0, arguments)
-        notes.clear()
+        notes.start_call("0" * 16, "divide", 1.0, arguments)
+        notes.end_call()
         die_in(tmp_path, "divide", b"by 0")
-        notes.look()
+        notes.refresh_suspects()
         assert notes.suspects == ({} if arguments == b"by 0" else {"0" * 16: "divide crashed its process twice"})
 
 
@@ -129,13 +133,13 @@ def test_only_two_deaths_in_one_call_make_a_suspect(tmp_path):
 def test_a_process_that_takes_note_after_note_is_not_killed(tmp_path):
     """Half of a note once looked like one whose time was over."""
     program = (
-        "import pathlib, sys; from rayrdma.actors.objects.replica.watchdog import SharedNotes\n"
-        "notes = SharedNotes(pathlib.Path(sys.argv[1]))\n"
+        "import pathlib, sys; from rayrdma.actors.objects.replica.watchdog import SharedMarkers\n"
+        "notes = SharedMarkers(pathlib.Path(sys.argv[1]))\n"
         "for _ in range(500_000): notes.note('0' * 16, 'add', 1e9); notes.clear()"
     )
     (folder := tmp_path / "log").mkdir()
-    watchdog = Watchdog(folder)
-    watchdog._tick = 0.0
+    watchdog = PoolWatchdog(folder)
+    watchdog._interval_s = 0.0
     assert subprocess.run([sys.executable, "-c", program, folder]).returncode == 0
     shutil.rmtree(folder)
     watchdog.join()

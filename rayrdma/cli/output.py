@@ -13,16 +13,15 @@ import msgspec
 from rich.console import Console, RenderableType
 from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
+from rayrdma.cli.codes import INTERRUPTED
 from rayrdma.inputs.scenario import ENGINES
 from rayrdma.model.errors import RayrdmaError
 from rayrdma.results import terminal
 
-from .codes import INTERRUPTED
-
 T = TypeVar("T")
-Tell = Callable[[str, int, int], None]
+ReportProgress = Callable[[str, int, int], None]
 """A progress callback. Its arguments are a description of the current activity, the parts done and the total parts."""
-SILENT_SECONDS = 10.0
+PROGRESS_LOG_INTERVAL_S = 10.0
 """Seconds between progress lines when standard error is not a terminal."""
 
 
@@ -44,7 +43,7 @@ class _Bar(Progress):
 
 
 @contextmanager
-def working(lines: bool, above: Callable[[], RenderableType] | None = None) -> Iterator[Tell]:
+def progress_reporter(lines: bool, above: Callable[[], RenderableType] | None = None) -> Iterator[ReportProgress]:
     """Yield a callback that reports progress on standard error, and convert Ctrl-C into `Interrupted`.
 
     Args:
@@ -61,7 +60,7 @@ def working(lines: bool, above: Callable[[], RenderableType] | None = None) -> I
                 task = bar.add_task("", total=None)
                 yield lambda what, done, steps: bar.update(task, description=what, completed=done, total=steps)
         elif lines:
-            with _logging(console) as tell:
+            with _progress_log(console) as tell:
                 yield tell
         else:
             yield lambda what, done, steps: None
@@ -70,7 +69,7 @@ def working(lines: bool, above: Callable[[], RenderableType] | None = None) -> I
 
 
 @contextmanager
-def _logging(console: Console) -> Iterator[Tell]:
+def _progress_log(console: Console) -> Iterator[ReportProgress]:
     """Yield a progress callback that prints a line for each new activity, and a progress line every ten seconds."""
     now, started_at, finished = ("working", 0, 1), time.monotonic(), threading.Event()
 
@@ -81,7 +80,7 @@ def _logging(console: Console) -> Iterator[Tell]:
         now = what, done, steps
 
     def report_periodically() -> None:
-        while not finished.wait(SILENT_SECONDS):
+        while not finished.wait(PROGRESS_LOG_INTERVAL_S):
             what, done, steps = now
             console.print(
                 f"{what} ({done} of {steps} parts done, {time.monotonic() - started_at:.0f} s)", soft_wrap=True
@@ -116,7 +115,7 @@ def warn_unused(engine: str, ray_options: Mapping[str, object], simulator_option
         warn(f"{this} ignores {' and '.join(given)}; did you mean --engine {other}?")
 
 
-def put(found: T, as_json: bool, show: Callable[[Console, T], None]) -> None:
+def print_command_result(found: T, as_json: bool, show: Callable[[Console, T], None]) -> None:
     """Print a command's result: as one line of JSON if ``as_json`` is set, otherwise by calling ``show``."""
     if as_json:
         encoded = msgspec.json.encode(found) + b"\n"

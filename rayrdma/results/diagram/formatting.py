@@ -10,7 +10,7 @@ import msgspec
 from rayrdma.model.operations import (
     CHANGE_PERMISSION,
     COMPARE_AND_SWAP,
-    NAMES,
+    OPERATION_NAMES,
     READ_RANGE,
     READ_REGION,
     WRITE_RANGE,
@@ -35,45 +35,45 @@ from rayrdma.replication.consensus.entries import (
 from rayrdma.replication.consensus.serving import ClientRequest, Redirect, Response
 from rayrdma.replication.consensus.sessions import Opened
 
-BYTES_TOLD = 6
-NESTED = 8
+MAX_SHOWN_BYTES = 6
+MAX_SHOWN_DEPTH = 8
 """The maximum nesting depth that is formatted. A Byzantine process can nest a value arbitrarily deep."""
 
 
-def tell(value: Any, most: int = 400, levels: int = NESTED) -> str:
+def format_trace_value(value: Any, most: int = 400, levels: int = MAX_SHOWN_DEPTH) -> str:
     """Format a value for display, in at most ``most`` characters and without control characters."""
-    return shorten(_tell(value, levels, most), most)
+    return shorten(_format_value(value, levels, most), most)
 
 
-def _tell(value: Any, levels: int, most: int) -> str:
+def _format_value(value: Any, levels: int, most: int) -> str:
     """Format a value. Only the first ``most`` characters of the result are accurate, so the caller must truncate it."""
     if value is None:
         return "-"
     if isinstance(value, Outcome):
         return value.value
     if isinstance(value, Permission):
-        return f"{tell_parties(f'p{writer}' for writer in sorted(value.writers)) or 'nobody'} may write"
+        return f"{format_parties(f'p{writer}' for writer in sorted(value.writers)) or 'nobody'} may write"
     if isinstance(value, bytes):
-        return f"0x{value[:BYTES_TOLD].hex()}{'...' if len(value) > BYTES_TOLD else ''}"
+        return f"0x{value[:MAX_SHOWN_BYTES].hex()}{'...' if len(value) > MAX_SHOWN_BYTES else ''}"
     if isinstance(value, Record | tuple | list) and levels == 0:
         return "..."
     if isinstance(value, Signed):
-        return f"{_tell(value.value, levels - 1, most)} signed by p{value.signer}"
+        return f"{_format_value(value.value, levels - 1, most)} signed by p{value.signer}"
     if isinstance(value, Record):
-        if (text := tell_record(value)) is not None:
+        if (text := format_log_record(value)) is not None:
             return text
         name = type(value).__name__
-        return f"{name}({_tell_parts(msgspec.structs.astuple(value), levels - 1, most - len(name))})"
+        return f"{name}({_format_items(msgspec.structs.astuple(value), levels - 1, most - len(name))})"
     if isinstance(value, tuple | list):
-        return f"[{_tell_parts(value, levels - 1, most)}]"
+        return f"[{_format_items(value, levels - 1, most)}]"
     return repr(value)
 
 
-def _tell_parts(parts: Iterable[Any], levels: int, most: int) -> str:
+def _format_items(parts: Iterable[Any], levels: int, most: int) -> str:
     """Format items until ``most`` characters are used. Values can be huge: a proof contains all earlier proofs."""
     texts = []
     for part in parts:
-        texts.append(_tell(part, levels, most))
+        texts.append(_format_value(part, levels, most))
         most -= len(texts[-1]) + 2
         if most < -2:
             break
@@ -85,62 +85,66 @@ def shorten(text: str, most: int) -> str:
     return text if len(text) <= most else f"{text[: most - 1]}…"
 
 
-def tell_parties(parties: Iterable[str]) -> str:
+def format_parties(parties: Iterable[str]) -> str:
     """Join names into an English list, such as ``m0, m1 and m2``."""
     listed = list(parties)
     return " and ".join(filter(None, (", ".join(listed[:-1]), *listed[-1:])))
 
 
-def tell_place(operation: Kind, region: str, register: int) -> str:
+def format_target(operation: Kind, region: str, register: int) -> str:
     """Format an operation's target: a register (``slots[2]``), a region (``slots``) or a range (``slots[2...]``)."""
     if operation in (READ_REGION, CHANGE_PERMISSION):
         return region
     return f"{region}[{register}{'...' if operation in (READ_RANGE, WRITE_RANGE) else ''}]"
 
 
-def tell_operation(operation: Kind, region: str, register: int, argument: Any) -> list[str]:
+def operation_labels(operation: Kind, region: str, register: int, argument: Any) -> list[str]:
     """Return alternative labels for an operation, from the longest to the shortest."""
-    name = NAMES[operation]
-    place = f"{name} {tell_place(operation, region, register)}"
+    name = OPERATION_NAMES[operation]
+    place = f"{name} {format_target(operation, region, register)}"
     if operation is CHANGE_PERMISSION:
-        return [f"{name} of {region}: {tell(argument, 40)}", f"{name} of {region}", name]
+        return [f"{name} of {region}: {format_trace_value(argument, 40)}", f"{name} of {region}", name]
     if isinstance(argument, Entry):
-        return [f"{name} {tell(argument, 40)}", f"{name} slot {argument.index}", name]
+        return [f"{name} {format_trace_value(argument, 40)}", f"{name} slot {argument.index}", name]
     if operation is READ_RANGE:
         return [f"{place}: {argument} registers", place, name]
     if operation is COMPARE_AND_SWAP:
-        return [f"{place} {tell(argument[0], 16)} → {tell(argument[1], 16)}", place, name]
-    return [f"{place}: {tell(argument, 40)}", place, name] if argument is not None else [place, name]
+        return [f"{place} {format_trace_value(argument[0], 16)} → {format_trace_value(argument[1], 16)}", place, name]
+    return [f"{place}: {format_trace_value(argument, 40)}", place, name] if argument is not None else [place, name]
 
 
-def tell_record(value: Any) -> str | None:
+def format_log_record(value: Any) -> str | None:
     """Format one of the replicated log's own record types. Return None for any other value."""
     match value:
         case Entry():
-            text = tell_record(read_batch(value.batch))
+            text = format_log_record(read_batch(value.batch))
             return f"slot {value.index}: {text} (number {value.number}, commit {value.commit})"
         case Batch():
-            return "; ".join(tell_record(request) or "" for request in value.requests) or "nothing"
+            return "; ".join(format_log_record(request) or "" for request in value.requests) or "nothing"
         case Command():
-            return f"{value.method} {tell_text(value.arguments)}"
+            return f"{value.method} {format_payload(value.arguments)}"
         case CommandPart():
             return f"part {value.index + 1} of {value.parts} of a command"
         case Open():
             return "open a session"
         case Configure():
-            return f"move to {tell_memories(value.memories)}"
+            return f"move to {format_memories(value.memories)}"
         case ClientRequest():
-            return f"request {value.number}: {tell_record(value.request) or 'read'}"
+            return f"request {value.number}: {format_log_record(value.request) or 'read'}"
         case Response():
             answer = value.answer
-            text = tell_text(answer) if isinstance(answer, bytes) else tell_record(answer) or type(answer).__name__
+            text = (
+                format_payload(answer)
+                if isinstance(answer, bytes)
+                else format_log_record(answer) or type(answer).__name__
+            )
             return f"answer {value.number}: {text}"
         case Redirect():
             return f"ask {value.number} again"
         case Opened():
             return f"session {value.session}"
         case MemorySet():
-            return f"{tell_memories(value.memories)} after slot {value.base}"
+            return f"{format_memories(value.memories)} after slot {value.base}"
         case SnapshotHeader():
             return f"snapshot up to slot {value.slot}"
         case Chunk():
@@ -148,12 +152,12 @@ def tell_record(value: Any) -> str | None:
     return None
 
 
-def tell_text(data: bytes) -> str:
+def format_payload(data: bytes) -> str:
     """Format a command's arguments or result: as a string if the bytes are printable, otherwise as their length."""
     text = data.decode("ascii", "replace")
     return repr(text) if text.isprintable() else f"{len(data)} bytes"
 
 
-def tell_memories(memories: Sequence[int]) -> str:
+def format_memories(memories: Sequence[int]) -> str:
     """Format memory numbers as ``m3, m4, m5``."""
     return ", ".join(f"m{memory}" for memory in memories)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from rayrdma.checks.observation import Observation
-from rayrdma.model.operations import CHANGE_PERMISSION, NAMES, READS, WRITE_RANGE
+from rayrdma.model.operations import CHANGE_PERMISSION, OPERATION_NAMES, READ_KINDS, WRITE_RANGE
 from rayrdma.model.permissions import Permission
 from rayrdma.model.trace import (
     Crashed,
@@ -23,21 +23,26 @@ from rayrdma.model.trace import (
     Sent,
     TookEffect,
 )
-
-from ..holders import memories_of, tell_writers
-from ..story import tell_happening
-from ..words import shorten, tell, tell_operation, tell_parties, tell_place
+from rayrdma.results.diagram.exchanges import describe_party_event
+from rayrdma.results.diagram.formatting import (
+    format_parties,
+    format_target,
+    format_trace_value,
+    operation_labels,
+    shorten,
+)
+from rayrdma.results.diagram.permissions import memories_of, writer_labels
 
 SECTIONS = ("", "awaiting response", "last received", "noted", "fields", "tasks", "permissions", "registers")
-STATE, ASKED, HEARD, NOTED, FIELDS, TASKS, PERMISSIONS, REGISTERS = range(len(SECTIONS))
-LONGEST = 200
+STATE, AWAITING, RECEIVED, NOTED, FIELDS, TASKS, PERMISSIONS, REGISTERS = range(len(SECTIONS))
+MAX_VALUE_CHARACTERS = 200
 """The maximum length of a displayed value, in characters."""
 
 Row = tuple[str, int, str]
 """The key of a row: its party, the index of its section, and its name."""
 
 
-class Knowledge:
+class StateTable:
     """The displayed state of every process and memory, updated one event at a time.
 
     A run on Ray does not record the contents of its memories, so they have no register or permission rows.
@@ -64,7 +69,7 @@ class Knowledge:
         if value is None:
             rows.pop(name, None)
         else:
-            rows[name] = shorten(value, LONGEST)
+            rows[name] = shorten(value, MAX_VALUE_CHARACTERS)
 
     def replace(self, party: str, section: int, rows: Mapping[str, str]) -> None:
         """Replace all rows of one section of a party."""
@@ -80,27 +85,27 @@ class Knowledge:
         touched, self._before = self._before, {}
         return [(row, now) for row, before in touched.items() if (now := self._rows[row[:2]].get(row[2])) != before]
 
-    def take(self, event: Event) -> str:
+    def apply_event(self, event: Event) -> str:
         """Apply an event to the rows, and return a sentence that describes it."""
         party = f"p{getattr(event, 'process', '')}"
         match event:
             case Issued():
                 self._issued[event.process, event.number] = event
-                self.put(party, ASKED, f"m{event.memory}", _asked(event))
-                return f"{party} asks m{event.memory}: {_asked(event)}"
+                self.put(party, AWAITING, f"m{event.memory}", _describe_request(event))
+                return f"{party} asks m{event.memory}: {_describe_request(event)}"
             case TookEffect():
                 self._apply(event)
-                return f"m{event.memory} gets from {party}: {_answered(event, event)}"
+                return f"m{event.memory} gets from {party}: {_describe_response(event, event)}"
             case Responded():
-                answer = _answered(self._issued.pop((event.process, event.number), None), event)
-                self.put(party, ASKED, f"m{event.memory}", None)
-                self.put(party, HEARD, f"m{event.memory}", answer)
+                answer = _describe_response(self._issued.pop((event.process, event.number), None), event)
+                self.put(party, AWAITING, f"m{event.memory}", None)
+                self.put(party, RECEIVED, f"m{event.memory}", answer)
                 return f"{party} hears from m{event.memory}: {answer}"
             case Sent():
-                return f"{party} sends to p{event.to}: {tell(event.message, LONGEST)}"
+                return f"{party} sends to p{event.to}: {format_trace_value(event.message, MAX_VALUE_CHARACTERS)}"
             case Delivered():
-                message = tell(event.message, LONGEST)
-                self.put(party, HEARD, f"p{event.sender}", message)
+                message = format_trace_value(event.message, MAX_VALUE_CHARACTERS)
+                self.put(party, RECEIVED, f"p{event.sender}", message)
                 return f"{party} hears from p{event.sender}: {message}"
             case Paused() | Resumed():
                 self.put(party, STATE, "paused", "yes" if isinstance(event, Paused) else None)
@@ -109,21 +114,23 @@ class Knowledge:
                 self.put(f"{event.what[0]}{event.number}", STATE, "has crashed", "yes")
             case Restarted():
                 self.put(party, STATE, "decided", None)
-                for section in (HEARD, NOTED):
+                for section in (RECEIVED, NOTED):
                     self.replace(party, section, {})
             case LeaderChanged():
                 self.put(party, STATE, "leader", f"p{event.leader}")
             case Decided():
-                self.put(party, STATE, "decided", f"slot {event.slot}: " * bool(event.slot) + tell(event.value))
+                self.put(
+                    party, STATE, "decided", f"slot {event.slot}: " * bool(event.slot) + format_trace_value(event.value)
+                )
             case Noted():
-                self.put(party, NOTED, shorten(str(event.what), 40), tell(event.value))
+                self.put(party, NOTED, shorten(str(event.what), 40), format_trace_value(event.value))
             case Refused():
                 self.put(party, NOTED, f"refused p{event.liar}", event.why)
-        return shorten(tell_happening(event), 2 * LONGEST)
+        return shorten(describe_party_event(event), 2 * MAX_VALUE_CHARACTERS)
 
     def _apply(self, event: TookEffect) -> None:
         """Apply an operation to the model memory, and update the rows of the affected registers or permission."""
-        if event.operation in READS:
+        if event.operation in READ_KINDS:
             return
         party, memory = f"m{event.memory}", self._memories[event.memory]
         memory.apply(event.process, event.operation, event.region, event.register, event.argument)
@@ -136,21 +143,27 @@ class Knowledge:
         count = len(event.argument) if event.operation is WRITE_RANGE else 1
         for register in range(event.register, event.register + count):
             value = region.registers[register]
-            self.put(party, REGISTERS, f"{event.region}[{register}]", None if value is None else tell(value))
+            self.put(
+                party, REGISTERS, f"{event.region}[{register}]", None if value is None else format_trace_value(value)
+            )
 
     def _permission(self, permission: Permission) -> str:
-        writers = tell_writers(permission, self._n)[0]
+        writers = writer_labels(permission, self._n)[0]
         if len(permission.readers) == self._n:
             return writers
-        return f"{writers}; {tell_parties(f'p{id}' for id in sorted(permission.readers)) or 'nobody'} may read"
+        return f"{writers}; {format_parties(f'p{id}' for id in sorted(permission.readers)) or 'nobody'} may read"
 
 
-def _asked(event: Issued) -> str:
-    return tell_operation(event.operation, event.region, event.register, event.argument)[0]
+def _describe_request(event: Issued) -> str:
+    return operation_labels(event.operation, event.region, event.register, event.argument)[0]
 
 
-def _answered(asked: Issued | TookEffect | None, answer: TookEffect | Responded) -> str:
+def _describe_response(asked: Issued | TookEffect | None, answer: TookEffect | Responded) -> str:
     if asked is None:
-        return tell(answer.response, LONGEST)
-    what = f"{NAMES[asked.operation]} {tell_place(asked.operation, asked.region, asked.register)}"
-    return what if asked.operation is CHANGE_PERMISSION else f"{what} → {tell(answer.response, LONGEST)}"
+        return format_trace_value(answer.response, MAX_VALUE_CHARACTERS)
+    what = f"{OPERATION_NAMES[asked.operation]} {format_target(asked.operation, asked.region, asked.register)}"
+    return (
+        what
+        if asked.operation is CHANGE_PERMISSION
+        else f"{what} → {format_trace_value(answer.response, MAX_VALUE_CHARACTERS)}"
+    )

@@ -12,12 +12,11 @@ from rayrdma.model.operations import CHANGE_PERMISSION
 from rayrdma.model.permissions import Permission, static
 from rayrdma.model.regions import Region
 from rayrdma.model.trace import Event, TookEffect
-
-from .words import tell_parties
+from rayrdma.results.diagram.formatting import format_parties
 
 
 @dataclass(frozen=True)
-class Change:
+class PermissionChange:
     """The effect of one permission change: a region's permission before and after the event at ``position``."""
 
     position: int
@@ -27,7 +26,7 @@ class Change:
     after: Permission
 
 
-def dynamic(region: Region) -> bool:
+def has_dynamic_permission(region: Region) -> bool:
     """Return whether the region's permission can ever change."""
     policy: Any = region.legal_change
     return not region.covers and getattr(policy, "policy", policy) is not static
@@ -41,7 +40,7 @@ def memories_of(observation: Observation) -> list[Memory]:
     ]
 
 
-def changes(observation: Observation, events: Sequence[Event]) -> list[Change]:
+def permission_changes(observation: Observation, events: Sequence[Event]) -> list[PermissionChange]:
     """Return every permission change that reached a memory. An illegal change has ``before == after``."""
     memories, found = memories_of(observation), []
     for position, event in enumerate(events):
@@ -50,16 +49,16 @@ def changes(observation: Observation, events: Sequence[Event]) -> list[Change]:
             before = memory.regions[event.region].permission
             memory.apply(event.process, event.operation, event.region, event.register, event.argument)
             after = memory.regions[event.region].permission
-            found.append(Change(position, event.memory, event.region, before, after))
+            found.append(PermissionChange(position, event.memory, event.region, before, after))
     return found
 
 
-def tell_writers(permission: Permission, n: int) -> list[str]:
+def writer_labels(permission: Permission, n: int) -> list[str]:
     """Return alternative labels that say who may write, from the longest to the shortest."""
     writers = sorted(permission.writers)
     if not writers:
         return ["nobody may write", "nobody", "-"]
     if len(writers) == n > 1:
         return ["everybody may write", "all"]
-    who = tell_parties(f"p{writer}" for writer in writers)
+    who = format_parties(f"p{writer}" for writer in writers)
     return [f"{who} may write", who]

@@ -23,10 +23,10 @@ def processors() -> int:
 
 def bytes_available() -> int:
     """Return the bytes of RAM that this process can still allocate, given the host's free memory and cgroup limits."""
-    return max(0, min([_bytes_of_host(), *cgroups.free_bytes()]))
+    return max(0, min([_host_available_bytes(), *cgroups.free_bytes()]))
 
 
-def _bytes_of_host() -> int:
+def _host_available_bytes() -> int:
     """Return the kernel's estimate of the bytes that can be allocated without swapping."""
     try:
         for line in Path("/proc/meminfo").read_text(encoding="ascii").splitlines():
@@ -45,10 +45,12 @@ def require_bytes(needed: int, what: str) -> None:
     """
     available = bytes_available()
     if needed > available:
-        raise UsageError(f"{what} would take about {tell_bytes(needed)}, but only {tell_bytes(available)} are free")
+        raise UsageError(
+            f"{what} would take about {format_byte_count(needed)}, but only {format_byte_count(available)} are free"
+        )
 
 
-def tell_bytes(count: int) -> str:
+def format_byte_count(count: int) -> str:
     """Format a byte count in binary units, such as ``37.3 GiB``."""
     size, unit = float(count), "bytes"
     for larger in ("KiB", "MiB", "GiB", "TiB", "PiB"):

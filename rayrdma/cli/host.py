@@ -7,11 +7,10 @@ from typing import Annotated
 import typer
 
 from rayrdma.benchmarks.terminal import show_bench
-from rayrdma.inputs.scenario import choose
+from rayrdma.cli.options import AsJson
+from rayrdma.cli.output import print_command_result, progress_reporter
+from rayrdma.inputs.scenario import check_choice
 from rayrdma.studies.doctor import examine, show_findings
-
-from .options import AsJson
-from .working import put, working
 
 
 def bench(
@@ -21,15 +20,15 @@ def bench(
     as_json: AsJson = False,
 ) -> int:
     """Benchmark this host, and show each cost next to a baseline measured in the same run."""
-    choose("transport", transport, ("any", "verbs"))
+    check_choice("transport", transport, ("any", "verbs"))
     if transport == "verbs":
         # Imported separately: the verbs benchmark does not need the compiled kernels.
         from rayrdma.benchmarks.verbs import run_verbs_bench as run_bench
     else:
         from rayrdma.benchmarks.bench import run_bench  # imported late: loads compiled kernels
-    with working(lines=not as_json) as report:
+    with progress_reporter(lines=not as_json) as report:
         measured = run_bench(report)
-    put(measured, as_json, show_bench)
+    print_command_result(measured, as_json, show_bench)
     return 0
 
 
@@ -38,14 +37,14 @@ def compare(as_json: AsJson = False) -> int:
     from rayrdma.benchmarks.compare import compare as run_compare
     from rayrdma.benchmarks.compare import show
 
-    with working(lines=True) as report:
+    with progress_reporter(lines=True) as report:
         measured = run_compare(report)
-    put(measured, as_json, show)
+    print_command_result(measured, as_json, show)
     return 0
 
 
 def doctor(as_json: AsJson = False) -> int:
     """Check which features work on this host, and explain those that do not."""
     findings = examine()
-    put(findings, as_json, show_findings)
+    print_command_result(findings, as_json, show_findings)
     return 0

@@ -8,26 +8,26 @@ from collections.abc import Iterable
 from types import FrameType
 
 _PACKAGE = __file__.rpartition("/model/")[0]
-_PROTOCOLS = tuple(f"{_PACKAGE}/{package}/" for package in ("protocols", "replication", "faults"))
-_LIBRARIES = (f"{_PACKAGE}/", "<", *(f"{sysconfig.get_path(name)}/" for name in ("stdlib", "purelib", "platlib")))
+_PROTOCOL_PATHS = tuple(f"{_PACKAGE}/{package}/" for package in ("protocols", "replication", "faults"))
+_LIBRARY_PATHS = (f"{_PACKAGE}/", "<", *(f"{sysconfig.get_path(name)}/" for name in ("stdlib", "purelib", "platlib")))
 
 Line = tuple[FrameType, int]
 
 
-def place(lines: Iterable[Line]) -> str:
+def protocol_source_location(lines: Iterable[Line]) -> str:
     """Return the file, line, function and source text of the innermost frame that is protocol code.
 
     ``lines`` lists the stack, outermost frame first. If no frame is protocol code, the innermost frame is described.
     """
     lines = list(lines)
-    frame, number = next((line for line in reversed(lines) if is_protocols(line)), lines[-1])
+    frame, number = next((line for line in reversed(lines) if is_protocol_frame(line)), lines[-1])
     file = frame.f_code.co_filename
     where = f"{file}, line {number}, in {frame.f_code.co_name}"
     source = linecache.getline(file, number).strip()
     return f"{where}: {source}" if source else where
 
 
-def is_protocols(line: Line) -> bool:
+def is_protocol_frame(line: Line) -> bool:
     """Return whether a frame is protocol code: a user's file, or this library's protocols, replication or faults."""
     file = line[0].f_code.co_filename
-    return file.startswith(_PROTOCOLS) or not file.startswith(_LIBRARIES)
+    return file.startswith(_PROTOCOL_PATHS) or not file.startswith(_LIBRARY_PATHS)

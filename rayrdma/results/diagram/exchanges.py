@@ -9,7 +9,7 @@ from itertools import zip_longest
 from operator import itemgetter
 from typing import Any
 
-from rayrdma.model.operations import COMPARE_AND_SWAP, NAMES, WRITE, Kind
+from rayrdma.model.operations import COMPARE_AND_SWAP, OPERATION_NAMES, WRITE, Kind
 from rayrdma.model.trace import (
     Crashed,
     Decided,
@@ -24,11 +24,10 @@ from rayrdma.model.trace import (
     Sent,
     TookEffect,
 )
+from rayrdma.results.diagram.formatting import format_target, format_trace_value
+from rayrdma.results.diagram.permissions import PermissionChange
 
-from .holders import Change
-from .words import tell, tell_place
-
-When = Callable[[int], str]
+FormatTime = Callable[[int], str]
 """A function that formats the time of the event at a trace position."""
 
 
@@ -119,12 +118,14 @@ def messages_of(trace: Sequence[Event]) -> list[Message]:
     return [message for _, message in sorted(found, key=itemgetter(0))]
 
 
-def tell_exchange(exchange: Exchange, when: When, change: Change | None) -> str:
+def describe_exchange(exchange: Exchange, when: FormatTime, change: PermissionChange | None) -> str:
     """Return an operation's tooltip: its arguments, the times of its issue, effect and response, and its result."""
-    what = f"{NAMES[exchange.operation]} {tell_place(exchange.operation, exchange.region, exchange.register)}"
+    what = (
+        f"{OPERATION_NAMES[exchange.operation]} {format_target(exchange.operation, exchange.region, exchange.register)}"
+    )
     lines = [f"p{exchange.process} → m{exchange.memory}: {what}"]
     if exchange.argument is not None:
-        lines.append(f"value: {tell(exchange.argument)}")
+        lines.append(f"value: {format_trace_value(exchange.argument)}")
     moments = [f"issued at {when(exchange.issued)} as its operation {exchange.number}"]
     if exchange.effect is not None:
         moments.append(f"took effect at {when(exchange.effect)}")
@@ -135,20 +136,20 @@ def tell_exchange(exchange: Exchange, when: When, change: Change | None) -> str:
     lines.append("; ".join(moments))
     if change is not None:
         changed = "from then on" if change.before != change.after else "it changed nothing: as before"
-        lines.append(f"{changed} {tell(change.after)}")
+        lines.append(f"{changed} {format_trace_value(change.after)}")
     elif exchange.effect is not None or exchange.responded is not None:
-        lines.append(f"response: {tell(exchange.response)}")
+        lines.append(f"response: {format_trace_value(exchange.response)}")
     return "\n".join(lines)
 
 
-def tell_message(message: Message, when: When) -> str:
+def describe_message(message: Message, when: FormatTime) -> str:
     """Return a message's tooltip: its content, and the times at which it was sent and delivered."""
     sent = "sent more than once" if message.sent is None else f"sent at {when(message.sent)}"
     got = "not delivered" if message.delivered is None else f"delivered at {when(message.delivered)}"
-    return f"p{message.sender} → p{message.to}: {tell(message.message)}\n{sent}; {got}"
+    return f"p{message.sender} → p{message.to}: {format_trace_value(message.message)}\n{sent}; {got}"
 
 
-def tell_happening(event: Event) -> str:
+def describe_party_event(event: Event) -> str:
     """Describe a crash, restart, decision, leader change, note or refusal. Return an empty string for other events."""
     match event:
         case Crashed():
@@ -157,11 +158,11 @@ def tell_happening(event: Event) -> str:
             return f"p{event.process} restarts with {event.writes} writes"
         case Decided():
             slot = f" in slot {event.slot}" if event.slot else ""
-            return f"p{event.process} decides {tell(event.value)}{slot}, {event.depth} delays deep"
+            return f"p{event.process} decides {format_trace_value(event.value)}{slot}, {event.depth} delays deep"
         case LeaderChanged():
             return f"omega names p{event.leader} to p{event.process}"
         case Noted():
-            return f"p{event.process} notes {event.what}: {tell(event.value)}"
+            return f"p{event.process} notes {event.what}: {format_trace_value(event.value)}"
         case Refused():
             return f"p{event.process} does not believe p{event.liar}: {event.why}"
     return ""

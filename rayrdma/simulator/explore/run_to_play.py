@@ -17,22 +17,28 @@ from pathlib import Path
 from msgspec.structs import astuple
 
 from rayrdma.faults.plan import Crash
-from rayrdma.inputs.reference import refer
+from rayrdma.inputs.reference import reference_to
 from rayrdma.inputs.scenario import Scenario
 from rayrdma.model.errors import RayrdmaError
-from rayrdma.model.graph import complete, joined
+from rayrdma.model.graph import complete, graph_from_edges
 from rayrdma.model.trace import Crashed, Event, LeaderChanged, Paused, Restarted
-from rayrdma.simulator.engine import Choices, kernel_of
-from rayrdma.simulator.stepper import Entry, Follow, Given, Stepper
-
-from .pending import EFFECT, RESTART, UNDER_WAY, what
-from .play import ACCURATE, first_leaders, has_no_line, play_of, say, write_headers
+from rayrdma.simulator.engine import Choices, create_kernel
+from rayrdma.simulator.explore.pending import EFFECT, IN_FLIGHT_KINDS, RESTART, describe_pending
+from rayrdma.simulator.explore.play import (
+    OMEGA_ACCURATE_LINE,
+    first_leaders,
+    is_header_fault,
+    play_line,
+    play_of,
+    write_headers,
+)
+from rayrdma.simulator.stepper import Entry, ReplayChoices, ScriptedOmega, Stepper
 
 OMEGA = "omega"
 
 
 @dataclass(frozen=True)
-class Happening:
+class HandledEvent:
     """One handled event of the simulator, or the start of a run, with the part of the trace that it produced.
 
     Attributes:
@@ -72,12 +78,12 @@ class Option:
 
 
 @dataclass(frozen=True)
-class Retold:
+class ConvertedPlay:
     """A run converted to a play.
 
     Attributes:
         headers: the play's header lines.
-        lines: the play lines for each `Happening`, as far as the play reproduces the run.
+        lines: the play lines for each `HandledEvent`, as far as the play reproduces the run.
         options: the possible next lines, keyed by the number of happenings that precede them.
         why: a clause that explains why the play stops early. Empty if it covers the whole run.
     """
@@ -88,44 +94,50 @@ class Retold:
     why: str
 
 
-class _Enough(Exception):
+class _StopRun(Exception):
     """Raised by a chooser to stop a run between two events."""
 
 
-def run_again(scenario: Scenario, choices: Choices, see: Callable[[Stepper, Happening], bool]) -> Sequence[Event]:
+def replay_first_round(
+    scenario: Scenario, choices: Choices, see: Callable[[Stepper, HandledEvent], bool]
+) -> Sequence[Event]:
     """Replay the first round, calling ``see`` after each happening until it returns False. Return the trace so far."""
-    stepper, follow = kernel_of(Stepper, scenario, choices.schedule()), Follow(choices.order or ())
+    stepper, follow = create_kernel(Stepper, scenario, choices.schedule()), ReplayChoices(choices.order or ())
     trace, lines = stepper.trace or [], _Lines()
     stepper.trace = trace
-    coming = Happening(None, 0, 0, 0)
+    coming = HandledEvent(None, 0, 0, 0)
 
     def choose(pending: Sequence[Entry]) -> int:
         nonlocal coming
         if not see(stepper, replace(coming, last=len(trace))):
-            raise _Enough
+            raise _StopRun
         choice = follow(pending)
         alike = lines.alike(pending, lines.of(pending[choice]))
-        coming = Happening(pending[choice], sum(entry[1] < pending[choice][1] for entry in alike), len(trace), 0)
+        coming = HandledEvent(pending[choice], sum(entry[1] < pending[choice][1] for entry in alike), len(trace), 0)
         return choice
 
     with closing(stepper):
-        with suppress(_Enough):
-            (stepper.run_shown if choices.order is None else stepper.run_by)(choose, choices.events)
+        with suppress(_StopRun):
+            (stepper.run_with_observer if choices.order is None else stepper.run_with_chooser)(choose, choices.events)
             see(stepper, replace(coming, last=len(trace)))
         return tuple(trace)
 
 
-def retell(
-    scenario: Scenario, choices: Choices, happenings: Sequence[Happening], trace: Sequence[Event], asked: Container[int]
-) -> Retold:
+def convert_to_play(
+    scenario: Scenario,
+    choices: Choices,
+    happenings: Sequence[HandledEvent],
+    trace: Sequence[Event],
+    asked: Container[int],
+) -> ConvertedPlay:
     """Convert a run to a play, and list the possible next lines after each number of happenings in ``asked``."""
-    if why := _beyond_headers(scenario):
-        return Retold((), (), {}, why)
-    header_scenario = replace(scenario, faults=tuple(filter(has_no_line, scenario.faults)), rounds=1)
+    if why := _header_limitation(scenario):
+        return ConvertedPlay((), (), {}, why)
+    header_scenario = replace(scenario, faults=tuple(filter(is_header_fault, scenario.faults)), rounds=1)
     first = first_leaders(choices.leaderships, scenario.n)
     planned, why = _plan(header_scenario, happenings, trace)
     case = play_of(header_scenario, first, list(enumerate((line for lines in planned for line in lines), 1))).case
-    stepper = kernel_of(Stepper, case.scenario, Given(case.leaderships, case.stabilises))
+    stepper = create_kernel(Stepper, case.scenario, ScriptedOmega(case.leaderships, case.stabilises))
     lines, verified, options = _Lines(), list[list[str]](), dict[int, list[Option]]()
 
     def choosing() -> Iterator[int]:
@@ -134,34 +146,39 @@ def retell(
             for line in bare:
                 pending = stepper.pending()
                 alike = lines.alike(pending, line)
-                older = happening.older if _is_under_way(happening.entry) else 0
+                older = happening.older if _is_in_flight(happening.entry) else 0
                 if older >= len(alike):
                     return
-                entry = sorted(alike, key=lambda entry: entry[1])[older] if _is_under_way(alike[0]) else alike[0]
+                entry = sorted(alike, key=lambda entry: entry[1])[older] if _is_in_flight(alike[0]) else alike[0]
                 event_lines.append(line if entry is alike[0] else f"{line} ({alike.index(entry) + 1})")
                 yield pending.index(entry)
-            if not _same((stepper.trace or [])[happening.first :], trace[happening.first : happening.last]):
+            if not _equal_except_times(
+                (stepper.trace or [])[happening.first :], trace[happening.first : happening.last]
+            ):
                 return
             verified.append(event_lines)
             if len(verified) in asked:
-                options[len(verified)] = [*_under_way(stepper, lines), *_faults(stepper, header_scenario)]
+                options[len(verified)] = [
+                    *_in_flight_options(stepper, lines),
+                    *_fault_options(stepper, header_scenario),
+                ]
 
     chosen = choosing()
 
     def choose(_: Sequence[Entry]) -> int:
         if (choice := next(chosen, None)) is None:
-            raise _Enough
+            raise _StopRun
         return choice
 
     # The chooser is still called after the last line, because Omega's stabilisation stays pending: no line selects it.
-    with suppress(_Enough, RayrdmaError), closing(stepper):
-        stepper.run_by(choose)
+    with suppress(_StopRun, RayrdmaError), closing(stepper):
+        stepper.run_with_chooser(choose)
     if len(verified) < len(planned):
         why = "a play with the same events produces a different run"
-    return Retold(write_headers(header_scenario, choices.leaderships), verified, options, why)
+    return ConvertedPlay(write_headers(header_scenario, choices.leaderships), verified, options, why)
 
 
-def _beyond_headers(scenario: Scenario) -> str:
+def _header_limitation(scenario: Scenario) -> str:
     """Return the reason why a play's headers cannot express this scenario, or an empty string if they can."""
     if any(type(value) not in (str, int) for value in scenario.inputs):
         return "the inputs of a play must be strings or integers"
@@ -169,10 +186,10 @@ def _beyond_headers(scenario: Scenario) -> str:
         return "a play cannot change the register size"
     graph = scenario.graph
     if graph is not None and scenario.protocol.needs_resilience:
-        expressible = graph if graph == complete(graph.n) else joined(graph.n, ())
+        expressible = graph if graph == complete(graph.n) else graph_from_edges(graph.n, ())
         if expressible.resilience != graph.resilience:
             return "a play cannot specify how many crashes a graph tolerates"
-    references = [refer(scenario.protocol), *map(refer, scenario.byzantine().values())]
+    references = [reference_to(scenario.protocol), *map(reference_to, scenario.byzantine().values())]
     for reference in references:
         file, colon, name = reference.rpartition(":")
         if colon and ("<" in name or not Path(file).is_file()):
@@ -184,14 +201,14 @@ def _beyond_headers(scenario: Scenario) -> str:
 
 
 def _plan(
-    header_scenario: Scenario, happenings: Sequence[Happening], trace: Sequence[Event]
+    header_scenario: Scenario, happenings: Sequence[HandledEvent], trace: Sequence[Event]
 ) -> tuple[list[list[str]], str]:
     """Return the play lines for each happening, without suffixes, and the reason if they stop early (else "")."""
-    doomed, planned = _doomed(header_scenario), list[list[str]]()
+    doomed, planned = _crashed_by_header(header_scenario), list[list[str]]()
     for happening in happenings:
         entry, events = happening.entry, trace[happening.first : happening.last]
-        if entry is None or _is_under_way(entry):
-            planned.append([] if entry is None else [say(entry)])
+        if entry is None or _is_in_flight(entry):
+            planned.append([] if entry is None else [play_line(entry)])
             continue
         match events:
             case [Paused(), *_]:
@@ -200,29 +217,29 @@ def _plan(
                 party = f"{event.what[0]}{event.number}" if isinstance(event, Crashed) else f"p{event.process}"
                 if party in doomed:
                     return planned, f"a play cannot make {party} fail here and also crash at another point"
-                if what(entry)[0] != RESTART:
+                if describe_pending(entry)[0] != RESTART:
                     doomed.add(party)
-                planned.append([say(entry)])
+                planned.append([play_line(entry)])
             case _:
                 changes = [event for event in events if isinstance(event, LeaderChanged)]
-                planned.append([_names(change.leader, change.process) for change in changes])
+                planned.append([_omega_line(change.leader, change.process) for change in changes])
     return planned, ""
 
 
-def _doomed(header_scenario: Scenario) -> set[str]:
+def _crashed_by_header(header_scenario: Scenario) -> set[str]:
     """Return the processes and memories ("p0", "m1") whose crash is declared in the play's headers."""
     return {str(fault).partition("@")[0] for fault in header_scenario.faults if isinstance(fault, Crash)}
 
 
-def _is_under_way(entry: Entry | None) -> bool:
-    return entry is not None and what(entry)[0] in UNDER_WAY
+def _is_in_flight(entry: Entry | None) -> bool:
+    return entry is not None and describe_pending(entry)[0] in IN_FLIGHT_KINDS
 
 
-def _names(leader: int, process: int) -> str:
+def _omega_line(leader: int, process: int) -> str:
     return f"omega names p{leader} to p{process}"
 
 
-def _same(one: Sequence[Event], other: Sequence[Event]) -> bool:
+def _equal_except_times(one: Sequence[Event], other: Sequence[Event]) -> bool:
     """Return whether two traces are equal apart from their times."""
     return len(one) == len(other) and all(
         type(this) is type(that) and astuple(this)[1:] == astuple(that)[1:]
@@ -230,17 +247,17 @@ def _same(one: Sequence[Event], other: Sequence[Event]) -> bool:
     )
 
 
-def _under_way(stepper: Stepper, lines: _Lines) -> Iterator[Option]:
+def _in_flight_options(stepper: Stepper, lines: _Lines) -> Iterator[Option]:
     """Yield an option for each in-flight event, except those addressed to a crashed process or memory."""
-    for entry in filter(_is_under_way, stepper.pending()):
-        kind, process, memory, _ = what(entry)
+    for entry in filter(_is_in_flight, stepper.pending()):
+        kind, process, memory, _ = describe_pending(entry)
         if not (memory in stepper.world.dead_memories if kind == EFFECT else stepper.processes[process].crashed):
             yield Option(lines.of(entry), entry, (f"m{memory}" if kind == EFFECT else f"p{process}",))
 
 
-def _faults(stepper: Stepper, header_scenario: Scenario) -> Iterator[Option]:
+def _fault_options(stepper: Stepper, header_scenario: Scenario) -> Iterator[Option]:
     """Yield an option for each crash, restart and output of Omega that could come next."""
-    protocol, doomed = header_scenario.protocol, _doomed(header_scenario)
+    protocol, doomed = header_scenario.protocol, _crashed_by_header(header_scenario)
     up = [process for process in stepper.processes if not process.crashed]
     memories = [f"m{memory}" for memory in range(header_scenario.memories) if memory not in stepper.world.dead_memories]
     for party in (*(f"p{process.id}" for process in up), *memories):
@@ -252,9 +269,9 @@ def _faults(stepper: Stepper, header_scenario: Scenario) -> Iterator[Option]:
             yield Option(f"{party} restarts", needs=(party,))
         for leader in range(header_scenario.n - protocol.clients if protocol.elects else 0):
             if leader != process.omega:
-                yield Option(_names(leader, process.id), needs=(party, OMEGA))
+                yield Option(_omega_line(leader, process.id), needs=(party, OMEGA))
     if protocol.elects and up:
-        yield Option(ACCURATE, needs=(OMEGA,), ends=OMEGA)
+        yield Option(OMEGA_ACCURATE_LINE, needs=(OMEGA,), ends=OMEGA)
 
 
 class _Lines:
@@ -265,7 +282,7 @@ class _Lines:
 
     def of(self, entry: Entry) -> str:
         if entry[1] not in self._known:
-            self._known[entry[1]] = say(entry)
+            self._known[entry[1]] = play_line(entry)
         return self._known[entry[1]]
 
     def alike(self, pending: Sequence[Entry], line: str) -> list[Entry]:

@@ -6,24 +6,23 @@ from collections.abc import Iterator, Sequence
 from itertools import groupby
 from typing import Any
 
-from rayrdma.model.operations import CHANGE_PERMISSION, READS
+from rayrdma.model.operations import CHANGE_PERMISSION, READ_KINDS
 from rayrdma.model.trace import Crashed, Decided, Delivered, Event, Issued, LeaderChanged, Restarted, TookEffect
-from rayrdma.simulator.explore.case import Course
+from rayrdma.results.diagram.exchanges import describe_party_event
+from rayrdma.results.diagram.formatting import format_trace_value, operation_labels
+from rayrdma.simulator.explore.case import CaseResult
 
-from .diagram.story import tell_happening
-from .diagram.words import tell, tell_operation
 
-
-def tell_course(course: Course) -> Iterator[str]:
+def format_course(course: CaseResult) -> Iterator[str]:
     """Yield the lines that describe a run: its events, then the blocked processes, then the violations."""
     if course.observation is not None:
-        yield from tell_trace(course.observation.trace or ())
+        yield from format_trace(course.observation.trace or ())
         for process, wait in course.observation.undecided.items():
             yield f"p{process} waits for ever: {wait}"
     yield from (str(violation) for violation in course.wrong)
 
 
-def tell_trace(trace: Sequence[Event]) -> Iterator[str]:
+def format_trace(trace: Sequence[Event]) -> Iterator[str]:
     """Yield one line per event, prefixed by its time. Consecutive events that differ only in memory share a line."""
     end = len(trace)
     # Drop trailing leader changes: they no longer affect the run.
@@ -48,16 +47,16 @@ def _line(event: Event) -> tuple[float, str, str, str] | None:
         case Issued():
             return told(f"p{event.process} -> ", f"m{event.memory}", f": {_operation(event)}")
         case TookEffect() if event.operation is CHANGE_PERMISSION:
-            return told("", f"m{event.memory}", f": {tell(event.argument)}")
+            return told("", f"m{event.memory}", f": {format_trace_value(event.argument)}")
         case TookEffect():
-            did = "finds" if event.operation in READS else "gets"
-            return told("", f"m{event.memory}", f": p{event.process} {did} {tell(event.response)}")
+            did = "finds" if event.operation in READ_KINDS else "gets"
+            return told("", f"m{event.memory}", f": p{event.process} {did} {format_trace_value(event.response)}")
         case Delivered():
-            return told(f"p{event.process} hears from p{event.sender}: {tell(event.message)}")
+            return told(f"p{event.process} hears from p{event.sender}: {format_trace_value(event.message)}")
         case Decided() | LeaderChanged() | Crashed() | Restarted():
-            return told(tell_happening(event))
+            return told(describe_party_event(event))
     return None
 
 
 def _operation(event: Any) -> str:
-    return tell_operation(event.operation, event.region, event.register, event.argument)[0]
+    return operation_labels(event.operation, event.region, event.register, event.argument)[0]

@@ -11,26 +11,25 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 from rich.console import Console
 
+from rayrdma.cli.codes import BLOCKED
+from rayrdma.cli.options import AsJson
+from rayrdma.cli.output import print_command_result
+from rayrdma.cli.storage import STORAGE_PATH_ENV
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.results.terminal import show_facts
-
-from .codes import BLOCKED
-from .options import AsJson
-from .storage import VARIABLE
-from .working import put
 
 if TYPE_CHECKING:
     from rayrdma.actors.objects.replica.status import ReplicaStatus, Status
 
-TICK = 0.5
+POLL_INTERVAL_S = 0.5
 """Seconds between polls while ``status --wait`` or ``resume --machines`` is waiting."""
-RunningRay = Annotated[
+RayAddressOption = Annotated[
     str | None,
     typer.Option(envvar="RAY_ADDRESS", help="Address of the Ray cluster.", show_default="your cluster on this host"),
 ]
 
 
-class Awaited(StrEnum):
+class WaitCondition(StrEnum):
     """The conditions that ``status --wait`` accepts."""
 
     HEALTHY = "healthy"
@@ -42,9 +41,9 @@ def status(
         str | None, typer.Argument(help="Name of an actor or a group. If omitted, show all actors.")
     ] = None,
     as_json: AsJson = False,
-    address: RunningRay = None,
+    address: RayAddressOption = None,
     wait: Annotated[
-        Awaited | None,
+        WaitCondition | None,
         typer.Option(
             metavar="healthy",
             help="Wait until actors exist and each has a leader, all its nodes and all its replicas.",
@@ -53,15 +52,15 @@ def status(
     timeout: Annotated[float, typer.Option(min=0, help="Seconds until --wait gives up and exits with code 2.")] = 300.0,
 ) -> int:
     """Show the replicated actors on a Ray cluster: their leaders, replica lag and fault tolerance."""
-    from rayrdma.actors.objects.api.cluster_status import overview
-    from rayrdma.actors.ray_support.cluster import RUNNING, ray_session  # imported late: imports Ray
+    from rayrdma.actors.objects.api.cluster_status import collect_statuses
+    from rayrdma.actors.ray_support.cluster import AUTO_ADDRESS, ray_session  # imported late: imports Ray
 
-    with ray_session(address or RUNNING):
-        deadline, found = time.monotonic() + timeout, overview(name)
+    with ray_session(address or AUTO_ADDRESS):
+        deadline, found = time.monotonic() + timeout, collect_statuses(name)
         while (pending := wait is not None and not _are_healthy(found)) and time.monotonic() < deadline:
-            time.sleep(TICK)
-            found = overview(name)
-        put(found, as_json, partial(_show, name is not None))
+            time.sleep(POLL_INTERVAL_S)
+            found = collect_statuses(name)
+        print_command_result(found, as_json, partial(_print_statuses, name is not None))
     return BLOCKED if pending else 0
 
 
@@ -74,8 +73,10 @@ def _are_healthy(found: list[Status]) -> bool:
 
 
 def resume(
-    path: Annotated[str, typer.Argument(envvar=VARIABLE, help="The storage path: a directory or a bucket URI.")],
-    address: RunningRay = None,
+    path: Annotated[
+        str, typer.Argument(envvar=STORAGE_PATH_ENV, help="The storage path: a directory or a bucket URI.")
+    ],
+    address: RayAddressOption = None,
     machines: Annotated[
         int,
         typer.Option(
@@ -93,49 +94,52 @@ def resume(
 ) -> int:
     """Start every stored actor, and its timers, on a Ray cluster without waiting for its first call."""
     from rayrdma.actors.objects.directory import recovery
-    from rayrdma.actors.ray_support.cluster import RUNNING, ray_session  # imported late: imports Ray
+    from rayrdma.actors.ray_support.cluster import AUTO_ADDRESS, ray_session  # imported late: imports Ray
     from rayrdma.actors.ray_support.nodes import addresses
-    from rayrdma.storage.paths import absolute, places_in, without_keys
+    from rayrdma.storage.paths import display_path, list_actor_paths, normalize_storage_path
 
-    if not places_in(path := absolute(path)):
-        print(f"no actor is stored in {without_keys(path)}")
+    if not list_actor_paths(path := normalize_storage_path(path)):
+        print(f"no actor is stored in {display_path(path)}")
         return 0
     failed = 0
-    with ray_session(address or RUNNING):
+    with ray_session(address or AUTO_ADDRESS):
         if (node_count := len(addresses())) < machines:
             print(f"the Ray cluster has {node_count} of {machines} nodes; waiting for the rest", flush=True)
         while len(addresses()) < machines:
-            time.sleep(TICK)
-        for running, line in recovery.resume(path, take_over):
+            time.sleep(POLL_INTERVAL_S)
+        for running, line in recovery.restore_all(path, take_over):
             print(line, flush=True)
             failed += not running
     return EnvironmentProblem.exit_code if failed else 0
 
 
-def _show(named: bool, console: Console, found: list[Status]) -> None:
+def _print_statuses(named: bool, console: Console, found: list[Status]) -> None:
     if not found:
         console.print(
             "no replicated actors found; pass --address for another cluster, or start stored ones with rayrdma resume"
         )
     for status in found:
         if not status.pool or (named and status is found[0]):
-            facts = [*_members([member for member in found if member.pool == status.name]), *_facts(status)]
+            facts = [
+                *_pooled_actor_rows([member for member in found if member.pool == status.name]),
+                *_status_rows(status),
+            ]
             name = status.name if status.name.isprintable() else repr(status.name)
             show_facts(console, name, (status.kind, ""), facts, width=max(len(fact) for fact, _ in facts) + 2)
 
 
-def _members(members: list[Status]) -> Iterator[tuple[str, str]]:
+def _pooled_actor_rows(members: list[Status]) -> Iterator[tuple[str, str]]:
     """Yield one (label, text) row of ``status`` for each class of actors in a pool."""
-    from rayrdma.actors.objects.persistence.pool_replay import listed
+    from rayrdma.actors.objects.persistence.pool_replay import format_name_list
 
     by_class: dict[str, list[str]] = {}
     for member in members:
         by_class.setdefault(member.kind, []).append(member.name)
     for class_name, names in sorted(by_class.items()):
-        yield "actors", f"{len(names):,} of class {class_name}: {listed(names)}"
+        yield "actors", f"{len(names):,} of class {class_name}: {format_name_list(names)}"
 
 
-def _facts(status: Status) -> Iterator[tuple[str, str]]:
+def _status_rows(status: Status) -> Iterator[tuple[str, str]]:
     """Yield the (label, text) rows that ``status`` prints for one actor or pool."""
     if status.pool:
         yield "pool", f"{status.pool} (the log and replicas below are the pool's)"
@@ -162,7 +166,7 @@ def _facts(status: Status) -> Iterator[tuple[str, str]]:
         why = "a majority of the log copies must be reachable; if their nodes are permanently lost, so is the state"
         yield "stalled", f"{why}: stop() the actor and create it again"
     for name, replica in status.replicas.items():
-        yield name.rpartition("/")[2], _tell(status, replica)
+        yield name.rpartition("/")[2], _describe_replica(status, replica)
     if status.joined:
         yield "joined", f"pid {', '.join(map(str, status.joined))}"
     for since, process in reversed(status.leaders):
@@ -180,7 +184,7 @@ def _facts(status: Status) -> Iterator[tuple[str, str]]:
         yield "lost if", f"{lost} (recoverable from storage)" if status.storage else lost
 
 
-def _tell(status: Status, replica: ReplicaStatus | None) -> str:
+def _describe_replica(status: Status, replica: ReplicaStatus | None) -> str:
     if replica is None:
         return "not responding: the replica is starting, or its node is unreachable"
     if replica.process < 0:

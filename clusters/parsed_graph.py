@@ -7,12 +7,12 @@ from pathlib import Path
 
 from rayrdma.model.errors import UsageError
 
-_UNSEEN = dict.fromkeys([*range(32), *range(127, 160)], " ")
+_CONTROL_TO_SPACE = dict.fromkeys([*range(32), *range(127, 160)], " ")
 """A translation table that replaces control characters with spaces, because node names are printed to terminals."""
 
 
 @dataclass
-class Drawing:
+class ParsedGraph:
     """The nodes and edges of a graph as a parser read them, not yet validated.
 
     Attributes:
@@ -80,4 +80,4 @@ class Drawing:
                     f"{self.where(line)} has a directed edge from {names[one]!r} to {names[other]!r} and none back; "
                     "connections go both ways, so save the graph as undirected"
                 )
-        return [names[node].translate(_UNSEEN) for node in nodes], list(seen)
+        return [names[node].translate(_CONTROL_TO_SPACE) for node in nodes], list(seen)

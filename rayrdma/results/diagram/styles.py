@@ -1,6 +1,6 @@
 """The stylesheet and the tooltip script of a space-time diagram. Neither loads external resources."""
 
-LOOK = """
+DIAGRAM_CSS = """
 :root {
   --c0: #0b62a4; --c1: #b35900; --c2: #0a7d5c; --c3: #9a3f86; --c4: #75602a; --c5: #4d6475;
   --nak: #b3261e; --both: #b3261e;

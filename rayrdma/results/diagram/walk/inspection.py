@@ -15,24 +15,23 @@ from types import FrameType, ModuleType
 from typing import Any
 
 from rayrdma.model.permissions import Permission
-from rayrdma.model.place import is_protocols
 from rayrdma.model.process import Process
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import Record
+from rayrdma.model.source_location import is_protocol_frame
 from rayrdma.model.tasks import Completion, First, Nursery, Signal, Task
 from rayrdma.model.waits import Watch
+from rayrdma.results.diagram.formatting import format_trace_value
+from rayrdma.results.diagram.walk.state_table import FIELDS, MAX_VALUE_CHARACTERS, STATE, TASKS, StateTable
 from rayrdma.simulator.stepper import Stepper
 
-from ..words import tell
-from .knowledge import FIELDS, LONGEST, STATE, TASKS, Knowledge
-
-MACHINERY = (Process, Protocol, Completion, Nursery, Signal, Watch, Random, ModuleType)
-PLAIN = (type(None), int, float, str, bytes, range, Enum, Permission, Record)
-LEVELS, ITEMS, FRAMES = 3, 8, 12
+RUNTIME_TYPES = (Process, Protocol, Completion, Nursery, Signal, Watch, Random, ModuleType)
+PLAIN_TYPES = (type(None), int, float, str, bytes, range, Enum, Permission, Record)
+MAX_DEPTH, MAX_ITEMS, MAX_FRAMES = 3, 8, 12
 """Display limits: the nesting depth of a value, the items per collection, and the coroutine frames per process."""
 
 
-def look_into(stepper: Stepper, id: int, knowledge: Knowledge) -> None:
+def inspect_process(stepper: Stepper, id: int, knowledge: StateTable) -> None:
     """Update the rows in ``knowledge`` with the current state of process ``id``."""
     party, process = f"p{id}", stepper.processes[id]
     if process.crashed:
@@ -45,7 +44,7 @@ def look_into(stepper: Stepper, id: int, knowledge: Knowledge) -> None:
         wait = "nothing: it has returned" if process.current.done else process.current.waiting_for()
         # A Byzantine process runs its behaviour, not the protocol instance, so it has no protocol fields to show.
         fields = {} if process.byzantine else dict(_fields(stepper.protocol_of(id)))
-        fields |= {f"stable[{name!r}]": _words(value) for name, value in vars(process).get("stable", {}).items()}
+        fields |= {f"stable[{name!r}]": _format_state(value) for name, value in vars(process).get("stable", {}).items()}
         tasks = dict(_tasks(process.current))
     except Exception as error:  # The protocol's own code may fail, because a normal run never calls it at this point.
         wait, fields, tasks = f"unknown: inspecting it raised {type(error).__name__}", {}, {}
@@ -59,19 +58,21 @@ def _fields(protocol: Protocol) -> Iterator[tuple[str, str]]:
     for name, value in _attributes(protocol):
         if name in ("settled", "rounds_taken") and not value:  # every protocol inherits these fields, but few use them
             continue
-        if isinstance(value, (*PLAIN, Iterable)) or not _attributes(value):
-            yield name, _words(value)
+        if isinstance(value, (*PLAIN_TYPES, Iterable)) or not _attributes(value):
+            yield name, _format_state(value)
         else:
-            yield from ((f"{name}.{inner}", _words(part)) for inner, part in _attributes(value))
+            yield from ((f"{name}.{inner}", _format_state(part)) for inner, part in _attributes(value))
 
 
 def _tasks(main: Task[Any]) -> Iterator[tuple[str, str]]:
     """Yield a (name, text) row for each coroutine, with its current source line and its local variables."""
     count: Counter[str] = Counter()
-    for frame in islice(_frames(main), FRAMES):
+    for frame in islice(_frames(main), MAX_FRAMES):
         name = frame.f_code.co_name
         count[name] += 1
-        variables = [f"{key}={_words(value)}" for key, value in _told(frame.f_locals.items()) if key != "self"]
+        variables = [
+            f"{key}={_format_state(value)}" for key, value in _displayable(frame.f_locals.items()) if key != "self"
+        ]
         text = ", ".join((f"{Path(frame.f_code.co_filename).name}:{frame.f_lineno}", *variables))
         yield name if count[name] == 1 else f"{name} ({count[name]})", text
 
@@ -84,52 +85,52 @@ def _frames(awaited: Completion[Any] | None) -> Iterator[FrameType]:
     elif isinstance(awaited, Task):
         coroutine: Any = awaited.coroutine
         while (frame := getattr(coroutine, "cr_frame", None)) is not None:
-            if is_protocols((frame, frame.f_lineno)):
+            if is_protocol_frame((frame, frame.f_lineno)):
                 yield frame
             coroutine = coroutine.cr_await
         yield from _frames(awaited.awaiting)
 
 
-def _told(named: Iterable[tuple[str, Any]]) -> list[tuple[str, Any]]:
-    return [(name, value) for name, value in named if not (isinstance(value, MACHINERY) or callable(value))]
+def _displayable(named: Iterable[tuple[str, Any]]) -> list[tuple[str, Any]]:
+    return [(name, value) for name, value in named if not (isinstance(value, RUNTIME_TYPES) or callable(value))]
 
 
 def _attributes(thing: object) -> list[tuple[str, Any]]:
     slots = (name for kind in type(thing).__mro__ for name in vars(kind).get("__slots__", ()) if name[:2] != "__")
     own = {name: getattr(thing, name) for name in slots if hasattr(thing, name)}
-    return _told({**own, **getattr(thing, "__dict__", {})}.items())
+    return _displayable({**own, **getattr(thing, "__dict__", {})}.items())
 
 
-def _words(value: Any, levels: int = LEVELS) -> str:
+def _format_state(value: Any, levels: int = MAX_DEPTH) -> str:
     """Format a value deterministically: without memory addresses, and with sets sorted."""
-    if isinstance(value, PLAIN):
-        return tell(value, LONGEST)
-    if levels == 0 or isinstance(value, MACHINERY) or callable(value):
+    if isinstance(value, PLAIN_TYPES):
+        return format_trace_value(value, MAX_VALUE_CHARACTERS)
+    if levels == 0 or isinstance(value, RUNTIME_TYPES) or callable(value):
         return type(value).__name__
     if isinstance(value, Mapping):
-        parts = (f"{_words(key, levels - 1)}: {_words(part, levels - 1)}" for key, part in value.items())
-        return f"{{{_some(parts, len(value))}}}"
+        parts = (f"{_format_state(key, levels - 1)}: {_format_state(part, levels - 1)}" for key, part in value.items())
+        return f"{{{_join_items(parts, len(value))}}}"
     if isinstance(value, set | frozenset):
-        if len(value) > LONGEST:  # sorting a large set would be slow
+        if len(value) > MAX_VALUE_CHARACTERS:  # sorting a large set would be slow
             return f"{{{len(value)} in all}}"
-        return f"{{{_some(sorted(_words(part, levels - 1) for part in value), len(value))}}}"
+        return f"{{{_join_items(sorted(_format_state(part, levels - 1) for part in value), len(value))}}}"
     if isinstance(value, list | tuple | deque):
-        return f"[{_some((_words(part, levels - 1) for part in value), len(value))}]"
+        return f"[{_join_items((_format_state(part, levels - 1) for part in value), len(value))}]"
     attributes = _attributes(value)
     if not attributes and " at 0x" not in (own := repr(value)):  # for example, a date or a NumPy scalar
-        return own[:LONGEST]
-    parts = (f"{name}={_words(part, levels - 1)}" for name, part in attributes)
-    return f"{type(value).__name__}({_some(parts, len(attributes))})"
+        return own[:MAX_VALUE_CHARACTERS]
+    parts = (f"{name}={_format_state(part, levels - 1)}" for name, part in attributes)
+    return f"{type(value).__name__}({_join_items(parts, len(attributes))})"
 
 
-def _some(parts: Iterable[str], count: int) -> str:
+def _join_items(parts: Iterable[str], count: int) -> str:
     """Join formatted items. If some are omitted, start with the total count.
 
     The count comes first so that it survives truncation, and so that a collection that grows shows as changed.
     """
     text = ""
     for number, part in enumerate(parts):
-        if number == ITEMS or len(text) > LONGEST:
+        if number == MAX_ITEMS or len(text) > MAX_VALUE_CHARACTERS:
             return f"{count} in all: {text}, …"
         text += f", {part}" if number else part
     return text
