@@ -159,8 +159,8 @@ def paley(processes: int) -> Edges:
 
     if not fits(q):
         raise UsageError(
-            f"the size of a Paley graph must be a prime of the form 4k + 1, such as {_nearest_valid(q, fits)}, not {q}: "
-            "other sizes give directed edges"
+            f"the size of a Paley graph must be a prime of the form 4k + 1, such as {_nearest_valid(q, fits)}, "
+            f"not {q}: other sizes give directed edges"
         )
     _check_graph_fits(q, q * (q - 1) // 4)
     squares = np.unique(np.arange(1, q, dtype=np.int64) ** 2 % q)
@@ -202,7 +202,8 @@ def barbell(sizes: Sequence[int]) -> Edges:
     """Generate two cliques of ``sizes[0]`` processes each, joined by a path through ``sizes[1]`` further processes."""
     if len(sizes) != 2 or sizes[0] < 1 or sizes[1] < 0:
         raise UsageError(
-            f"a barbell needs two sizes, for the cliques and the path between them, such as 5,2, not {_format_numbers(sizes)}"
+            f"a barbell needs two sizes, for the cliques and the path between them, such as 5,2, "
+            f"not {_format_numbers(sizes)}"
         )
     clique, between = sizes
     n = 2 * clique + between

@@ -161,8 +161,8 @@ def _connected(address: str | None, object_store_bytes: int) -> Iterator[bool]:
                     "you have no Ray cluster running on this host; specify a cluster with --address or RAY_ADDRESS"
                 ) from error
             raise EnvironmentProblem(
-                f"no Ray answers at {address} ({_one_line_reason(error)}); start one there (ray start --head), or use another "
-                "address; without --address and RAY_ADDRESS, a run starts a private Ray"
+                f"no Ray answers at {address} ({_one_line_reason(error)}); start one there (ray start --head), "
+                "or use another address; without --address and RAY_ADDRESS, a run starts a private Ray"
             ) from error
         try:
             yield False

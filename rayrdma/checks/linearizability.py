@@ -43,7 +43,8 @@ class Counterexample(msgspec.Struct, frozen=True):
     def __str__(self) -> str:
         states = [format_history_value(state) for state in self.states]
         lines = [
-            f"key {format_history_value(self.operation.key)}: {_describe_operation(self.operation)} cannot be linearized",
+            f"key {format_history_value(self.operation.key)}: "
+            f"{_describe_operation(self.operation)} cannot be linearized",
             f"  states that were possible: {', '.join(states[:MAX_SHOWN_ITEMS])}{_and_more_suffix(len(states))}",
             f"  concurrent operations:{'' if self.concurrent else ' none'}",
             *(f"    {_describe_operation(other)}" for other in self.concurrent[:MAX_SHOWN_ITEMS]),

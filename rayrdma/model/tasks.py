@@ -220,7 +220,8 @@ class Task(Completion[T]):
             self.coroutine.close()
         except (Exception, SystemExit) as error:  # the coroutine ignored GeneratorExit, or its cleanup failed
             raise ProtocolError(
-                f"p{self.process.id}'s protocol, while a task was being stopped, raised {describe_protocol_error(error)}"
+                f"p{self.process.id}'s protocol, while a task was being stopped, "
+                f"raised {describe_protocol_error(error)}"
             ) from error
 
     def waiting_for(self) -> str:

@@ -26,8 +26,9 @@ def check_deterministic(protocol: type[Protocol], seed: int, one: TraceLines, ot
     for number, (event, instead) in enumerate(zip_longest(one, other, fillvalue=b"the end"), 1):
         if event != instead:
             raise ProtocolError(
-                f"{protocol.name} is not deterministic: event {number} of seed {seed} was {_truncate_event(event)} in one run "
-                f"and {_truncate_event(instead)} in another. It depends on its own clock or randomness, the order of a set, or "
+                f"{protocol.name} is not deterministic: event {number} of seed {seed} was {_truncate_event(event)} "
+                f"in one run and {_truncate_event(instead)} in another. "
+                "It depends on its own clock or randomness, the order of a set, or "
                 "state kept between runs. Use process.rng and process.sleep, and keep state on self."
             )
 

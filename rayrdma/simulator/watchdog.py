@@ -113,7 +113,8 @@ class Watchdog:
         if step.f_back.f_code is run_check.__code__:
             if seconds >= CHECK_TIMEOUT_S and any(map(is_protocol_frame, lines)):
                 raise _Stuck(
-                    f"the check {step.f_code.co_name} has not returned after {seconds:.3g} s ({protocol_source_location(lines)})"
+                    f"the check {step.f_code.co_name} has not returned after {seconds:.3g} s "
+                    f"({protocol_source_location(lines)})"
                 )
             return
         task = next((line[0].f_locals["self"] for line in reversed(lines) if line[0].f_code in _TASK), None)
@@ -126,8 +127,9 @@ class Watchdog:
             self._warning_filters.enter_context(warnings.catch_warnings())
             warnings.filterwarnings("ignore", r"coroutine .* was never awaited", RuntimeWarning)
             raise _Stuck(
-                f"p{task.process.id} has not yielded for {seconds:.3g} s ({protocol_source_location(lines)}): a protocol step must not "
-                "block or loop forever. End the loop, or await a Process method such as process.sleep."
+                f"p{task.process.id} has not yielded for {seconds:.3g} s ({protocol_source_location(lines)}): "
+                "a protocol step must not block or loop forever. "
+                "End the loop, or await a Process method such as process.sleep."
             )
 
     def _ignore_unraisable_stuck(self, what: sys.UnraisableHookArgs, /) -> None:

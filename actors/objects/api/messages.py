@@ -78,7 +78,8 @@ def send(
     )
     if context.pending_at_start + len(context.outgoing) >= MAX_PENDING_MESSAGES:
         raise UsageError(
-            f"this actor already has {MAX_PENDING_MESSAGES:,} pending messages. Run `rayrdma status` to see which receiver is behind."
+            f"this actor already has {MAX_PENDING_MESSAGES:,} pending messages. "
+            "Run `rayrdma status` to see which receiver is behind."
         )
     time, seed = context.moment.time_ns, context.moment.seed
     name = f"{time:016x}-{seed:020x}-{len(context.outgoing):05x}"

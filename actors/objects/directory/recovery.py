@@ -196,7 +196,8 @@ def restore_all(storage_path: str, take_over: bool = False) -> Iterator[tuple[bo
             ref = find_or_restore(name, None if NAMESPACE_SEPARATOR in name else "", storage_path, take_over)
             members = ""
             if ref.spec.is_pool:
-                members = f", with {format_name_list(facts.name for facts in read_member_list(pool_of(ref).call(LIST_MEMBERS, MAX_LISTED_NAMES + 1)))}"
+                listed = read_member_list(pool_of(ref).call(LIST_MEMBERS, MAX_LISTED_NAMES + 1))
+                members = f", with {format_name_list(facts.name for facts in listed)}"
         except (RayrdmaError, RayActorError, ValueError) as error:
             yield False, f"{name!r} is not running: {error}"
         else:

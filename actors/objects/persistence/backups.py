@@ -184,7 +184,8 @@ def back_up(storage_path: str, name: str, file: Path, at: float | None = None, f
         if name in (stored_names := stored_actor_names(storage_path)):
             raise UsageError(f"{name!r} did not exist at that time, or that state has expired; pass a later --at")
         raise UsageError(
-            f"there is no actor {name!r} in {display_path(storage_path)}; stored actors: {format_name_list(stored_names)}"
+            f"there is no actor {name!r} in {display_path(storage_path)}; "
+            f"stored actors: {format_name_list(stored_names)}"
         )
     content = ENCODE(backup)
     try:

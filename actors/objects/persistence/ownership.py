@@ -147,7 +147,8 @@ def _restore(spec: ActorSpec, storage: Storage, stored: StoredState) -> Snapshot
     snapshot = read_snapshot(stored.state)
     if snapshot.kind != spec.kind:
         raise UsageError(
-            f"{storage.name!r} is stored in {storage.display_path} as a {snapshot.kind}, not a {spec.kind}; use another name"
+            f"{storage.name!r} is stored in {storage.display_path} as a {snapshot.kind}, not a {spec.kind}; "
+            "use another name"
         )
     return replay_in_subprocess(storage.name, storage.place, stored)
 

@@ -118,8 +118,8 @@ def warn_if_storage_differs(name: str, actual: Storage | None, wanted: Storage) 
         stored = "is not stored" if actual is None else f"is stored in {actual.display_path}"
         _warn_once(
             f"{name} {wanted.display_path}",
-            f"{name!r} is already running and {stored}; the requested path {wanted.display_path} is ignored, and its contents "
-            "are left unchanged, until the next Ray cluster",
+            f"{name!r} is already running and {stored}; the requested path {wanted.display_path} is ignored, "
+            "and its contents are left unchanged, until the next Ray cluster",
         )
         return
     for option in "flush_seconds", "keep":

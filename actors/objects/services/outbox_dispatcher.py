@@ -146,7 +146,10 @@ class OutboxDispatcher(threading.Thread):
         self._queue: deque[Route] = deque()  # the routes that are waiting for a worker
         self._claim_lock = threading.Lock()
         if spec.storage is not None and spec.storage.stuck:
-            cause = f"the previous cluster never got past this message, so it is held for {SUSPECT_MESSAGE_HOLD_S:g} s to allow an upgrade"
+            cause = (
+                "the previous cluster never got past this message, "
+                f"so it is held for {SUSPECT_MESSAGE_HOLD_S:g} s to allow an upgrade"
+            )
             self._retry_states["", ITSELF] = RetryState(cause, 1, time.monotonic() + SUSPECT_MESSAGE_HOLD_S)
         self._wake_event = threading.Event()
         self.start()

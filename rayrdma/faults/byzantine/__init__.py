@@ -79,6 +79,6 @@ def check_behaviour_fits(behaviour: type[Behaviour], protocol: type[Protocol]) -
             if not candidate.attacks or issubclass(protocol, candidate.attacks)
         )
         raise UsageError(
-            f"{behaviour.name!r} is an attack on {', '.join(attacked_protocol_names(behaviour))}, not on {protocol.name}; "
-            f"choose one of {', '.join(others)}"
+            f"{behaviour.name!r} is an attack on {', '.join(attacked_protocol_names(behaviour))}, "
+            f"not on {protocol.name}; choose one of {', '.join(others)}"
         )

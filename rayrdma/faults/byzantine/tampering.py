@@ -151,7 +151,7 @@ class BookAttack(MemoryAttack):
         return self.with_page(book, own, [self.conflicting_slot(slot) for slot in book[own]])
 
     def bogus(self) -> Transmission[Any, Any]:
-        """Return a message that announces a decision for `CONFLICTING_VALUE`, with a history that does not justify it."""
+        """Return a message that announces a decision for `CONFLICTING_VALUE` that its history does not justify."""
         value = (
             Preference(CONFLICTING_VALUE, Evidence(None, None))
             if inputs_carry_evidence(self.protocol)

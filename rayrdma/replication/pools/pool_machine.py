@@ -64,8 +64,8 @@ class PoolFull(UsageError):
 
     def __init__(self, seconds: float) -> None:
         super().__init__(
-            f"this pool has reached its limit of {MAX_POOL_MEMBERS:,} actors; create new ones with another pool=, or stop unused "
-            "ones, for example by giving them a ttl"
+            f"this pool has reached its limit of {MAX_POOL_MEMBERS:,} actors; create new ones with another pool=, "
+            "or stop unused ones, for example by giving them a ttl"
         )
         self.seconds = seconds
 
@@ -140,8 +140,16 @@ class Pool(MemberTable):
         self.caller = 0
         self._no_expiry_before_ns = 0.0  # no member expires before this log time, in nanoseconds
         self._commands: dict[str, Callable[..., Any]] = {
-            CREATE_MEMBER: self._create, STOP_MEMBER: self._stop, EXPIRE_MEMBER: self._expire, TRANSACTION: self._transaction, LOCATE_MEMBER: self._locate,
-            START_MOVE: self._start_move, FINISH_MOVE: self._finish_move, REPORT_MOVE_ERROR: self._report_move_error, REMOVE_EXPIRED: self._remove_expired, CLOSE_POOL: self._close,
+            CREATE_MEMBER: self._create,
+            STOP_MEMBER: self._stop,
+            EXPIRE_MEMBER: self._expire,
+            TRANSACTION: self._transaction,
+            LOCATE_MEMBER: self._locate,
+            START_MOVE: self._start_move,
+            FINISH_MOVE: self._finish_move,
+            REPORT_MOVE_ERROR: self._report_move_error,
+            REMOVE_EXPIRED: self._remove_expired,
+            CLOSE_POOL: self._close,
             REFUSE: lambda moment, answer: unpack(answer),
         }  # fmt: skip
         self._reads: dict[str, Callable[..., Any]] = {
@@ -311,7 +319,7 @@ class Pool(MemberTable):
         return ENCODE((record, self.classes[record.key]))
 
     def pending_maintenance(self, moment: Moment) -> bytes:
-        """Execute the read `GET_MAINTENANCE`: return the packed maintenance work that is due at the leader's log time."""
+        """Execute the read `GET_MAINTENANCE`: return the packed maintenance work due at the leader's log time."""
         return self._dispatch({GET_MAINTENANCE: self._find_maintenance}, GET_MAINTENANCE, NO_ARGUMENTS, moment)
 
     def _find_maintenance(self, moment: Moment) -> bytes:

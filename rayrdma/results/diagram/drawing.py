@@ -38,7 +38,8 @@ def draw_run(layout: Layout) -> str:
 
 
 def _svg(kind: str, width: float, height: float, title: str, parts: list[str]) -> str:
-    size = f'style="width:{format_pixels(width)}px;height:{format_pixels(height)}px" viewBox="0 0 {format_pixels(width)} {format_pixels(height)}"'
+    width_px, height_px = format_pixels(width), format_pixels(height)
+    size = f'style="width:{width_px}px;height:{height_px}px" viewBox="0 0 {width_px} {height_px}"'
     inside = "\n".join(filter(None, parts))
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" class="{kind}" {size} role="img" aria-label="{title}">\n'

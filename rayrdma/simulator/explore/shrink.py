@@ -89,7 +89,7 @@ class _EventNames:
 
 
 class NamedEventChooser:
-    """A chooser that picks the events with the given `_EventNames` names in order, and skips any that is not pending."""
+    """A chooser that picks the events with the given `_EventNames` names in order, skipping those not pending."""
 
     def __init__(self, names: Sequence[object]) -> None:
         self._wanted = iter(names)

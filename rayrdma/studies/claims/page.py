@@ -76,7 +76,8 @@ def _compare(table: Table, rows: Iterable[Row], tell: Callable[[Cell], str]) -> 
     body = "".join(
         f"<tr><th>{escape_text(row.name)}<small>{escape_text(row.measured)}</small></th>"
         + "".join(
-            f'<td data-system="{escape_text(system.name)}"><span class="claim">{escape_text(cell.claim).replace("-", "&ndash;")}'
+            f'<td data-system="{escape_text(system.name)}">'
+            f'<span class="claim">{escape_text(cell.claim).replace("-", "&ndash;")}'
             f"</span>{tell(cell)}</td>"
             for system, cell in zip(table.columns, row.cells, strict=True)
         )
@@ -112,7 +113,8 @@ def _findings(table: Table) -> str:
         return (
             '<ul class="findings">'
             + "".join(
-                f'<li class="{_mark(finding.holds)}"><b>{escape_text(finding.what)}</b>{escape_text(finding.found)}</li>'
+                f'<li class="{_mark(finding.holds)}"><b>{escape_text(finding.what)}</b>'
+                f"{escape_text(finding.found)}</li>"
                 for finding in cell.findings
             )
             + "</ul>"
@@ -194,8 +196,8 @@ def _scales(table: Table) -> str:
         "How many processes fit",
         "<p>The state that one memory's NIC must hold, with all-to-all sharing and on a random regular graph. Each "
         "row also has a run of Hybrid Ben-Or on that graph, with a common coin and all crashes before the start. "
-        f"Every survivor has its own input and, for n up to {MAX_ASYNCHRONOUS_PROCESSES:,}, its own message order. The run "
-        "used one OS process; <code>rayrdma scale</code> distributes it over a cluster.</p>",
+        f"Every survivor has its own input and, for n up to {MAX_ASYNCHRONOUS_PROCESSES:,}, its own message order. "
+        "The run used one OS process; <code>rayrdma scale</code> distributes it over a cluster.</p>",
         grid(heads, rows),
     )
 

@@ -134,5 +134,6 @@ def _reproduce_section(tradeoff: Tradeoff) -> str:
     )
     return (
         "<p>The same rows are in tradeoff.csv and tradeoff.parquet next to this page, along with the charts as "
-        f".png and .svg files.</p>{reproduction_section(command, tradeoff.machine, tradeoff.elapsed, tradeoff.versions)}"
+        f".png and .svg files.</p>"
+        f"{reproduction_section(command, tradeoff.machine, tradeoff.elapsed, tradeoff.versions)}"
     )

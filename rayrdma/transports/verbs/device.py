@@ -161,8 +161,8 @@ class Device:
         self._global = port.link_layer == _e.IBV_LINK_LAYER_ETHERNET
         if _MTU[port.active_mtu] < PACKET_BYTES:
             raise EnvironmentProblem(
-                f"port {self.port} of {name} sends {_MTU[port.active_mtu]} bytes per packet, but {PACKET_BYTES} are needed; "
-                "raise its MTU"
+                f"port {self.port} of {name} sends {_MTU[port.active_mtu]} bytes per packet, "
+                f"but {PACKET_BYTES} are needed; raise its MTU"
             )
         self._mtu = getattr(_e, f"IBV_MTU_{PACKET_BYTES}")
         self._gid_index = self._find_gid(port.gid_tbl_len, choice.gid)

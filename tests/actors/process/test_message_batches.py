@@ -55,8 +55,8 @@ def test_a_task_that_is_fenced_takes_no_message_that_came_later() -> None:
     anybody: Any = links
     process = LiveProcess(
         0, 2, {}, [], "", instance=0, epoch_ns=0, protocol=Racing, inbox=anybody, outbox=anybody, omega=anybody,
-        fans={}, clockwork=CrashCountdown(None, kill_this_process), identity=Identity(signer, Verifier({0: signer.public})),
-        trace=False,
+        fans={}, clockwork=CrashCountdown(None, kill_this_process),
+        identity=Identity(signer, Verifier({0: signer.public})), trace=False,
     )  # fmt: skip
     process.begin(None)
     process.step()
