@@ -23,7 +23,7 @@ from tests.actors.objects.hosting.test_manager_recovery import shop_in
 
 def empty(shop: Any, nodes: Iterable[str]) -> None:
     for node in nodes:
-        directory = SHARED_MEMORY / shop._info.spec.folder("shop", node)
+        directory = SHARED_MEMORY / shop._info.spec.shared_memory_name("shop", node)
         while directory.exists():
             shutil.rmtree(directory, ignore_errors=True)
 

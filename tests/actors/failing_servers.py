@@ -22,14 +22,14 @@ from tests.actors.shop import Shop
 
 
 def break_server(host: Any) -> int:
-    listener = host._server._listens
-    host._server._listens = Mock(wraps=listener, **{"accept.side_effect": OSError(errno.EMFILE, "no descriptors")})
+    listener = host._server._listener
+    host._server._listener = Mock(wraps=listener, **{"accept.side_effect": OSError(errno.EMFILE, "no descriptors")})
     host._repair = listener, socket.create_connection(listener.getsockname())
     return os.getpid()
 
 
 def repair_server(host: Any) -> None:
-    host._server._listens, client = host._repair
+    host._server._listener, client = host._repair
     client.close()
 
 

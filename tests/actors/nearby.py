@@ -45,8 +45,10 @@ class Nearby:
         callers = SimpleNamespace(
             borrow=lambda: contextlib.nullcontext(self), take=lambda: self, release=lambda _: None
         )
-        self._info = SimpleNamespace(name=name, address="", addressed=lambda call: call, callers=callers, spec=spec)
-        self._router = SimpleNamespace(info=self._info, call=self._route, with_recovery=self._with_recovery)
+        self._info = SimpleNamespace(
+            name=name, method_suffix="", addressed=lambda call: call, callers=callers, spec=spec
+        )
+        self._router = SimpleNamespace(ref=self._info, call=self._route, with_recovery=self._with_recovery)
 
     def _with_recovery(self, attempt: Callable[[Any], Any], repeatable: bool = False) -> Any:
         return attempt(self._router)

@@ -193,7 +193,7 @@ def test_a_transaction_cancels_all_or_nothing():
     assert box.led.call(neighbour, "try_on", box.origin, "c")
     box.deliver()
     assert box.call("told") == [("a", True), ("c", True), "b"]
-    assert box.led.follower().machine.wake(box.origin).value.notes == box.call("told")
+    assert box.led.follower().machine.load_member(box.origin).value.notes == box.call("told")
 
 
 def test_commands_of_format_3_are_replayed_as_they_ran():

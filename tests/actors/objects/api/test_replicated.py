@@ -96,7 +96,7 @@ def test_it_is_used_as_a_ray_actor(tally: Handle, monkeypatch: pytest.MonkeyPatc
         Tally.options(name="tally").remote()
     with pytest.raises(UsageError, match=r"'tally' is the name of a tests.*\.Tally, not of a tests.*\.Other; use"):
         Other.options(name="tally", get_if_exists=True).remote()
-    for module, name, other in ("gateways", "FORMAT", 9), ("object_spec", "VERSION", "9.1"):
+    for module, name, other in ("refs.gateway_selector", "FORMAT", 9), ("spec.actor_spec", "VERSION", "9.1"):
         monkeypatch.setattr(f"rayrdma.actors.objects.{module}.{name}", other)
     refusal = rf"^'tally' runs on rayrdma {VERSION} \(format {FORMAT}\), but this process has 9\.1 "
     with pytest.raises(EnvironmentProblem, match=refusal):

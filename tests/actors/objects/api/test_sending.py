@@ -69,7 +69,7 @@ def test_timers_fall_due_in_their_order_unless_they_are_cancelled():
     post.call("do", lambda self: rayrdma.cancel(names[1]))
     assert post.after(4) == ["a"]
     post.call(UPGRADE, b"2")
-    assert (post.after(5), post.machine.mail.waiting) == ([*"abcd"], 0)
+    assert (post.after(5), post.machine.outbox.pending_count) == ([*"abcd"], 0)
 
 
 def test_what_repeats_does_not_make_up_for_missed_times():
@@ -90,7 +90,7 @@ def test_then_hears_answers_and_exceptions_and_the_status_hears_the_rest():
     post.call("do", lambda self: rayrdma.send(self.do, lambda _: {}["key"], then=self.note))
     post.call("do", lambda self: rayrdma.send(self.do, lambda _: 1 / 0))
     assert repr(post.after(0)) == "[('first', {1}), KeyError('key')]"
-    assert post.machine.mail.failures == ["self.do: ZeroDivisionError: division by zero"]
+    assert post.machine.outbox.failures == ["self.do: ZeroDivisionError: division by zero"]
 
 
 @pytest.mark.parametrize(("kind", "notes"), [(ActorMachine, [1, 2, 3]), (AtomicMachine, [1])])
@@ -141,7 +141,7 @@ def test_what_can_not_be_sent_is_refused(wrong, told):
     post = Post()
     with pytest.raises(UsageError, match=told):
         post.call("do", wrong)
-    assert not post.machine.mail.waiting
+    assert not post.machine.outbox.pending_count
 
 
 def test_only_commands_send():
@@ -171,4 +171,4 @@ def test_the_text_of_an_exception_need_not_be_utf_8():
         raise ValueError("caf\udce9")
 
     (post := Post()).call("do", lambda self: rayrdma.send(self.do, fail))
-    assert (post.after(0), post.machine.mail.failures) == ([], [r"self.do: ValueError: caf\udce9"])
+    assert (post.after(0), post.machine.outbox.failures) == ([], [r"self.do: ValueError: caf\udce9"])

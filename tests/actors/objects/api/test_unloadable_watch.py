@@ -22,7 +22,7 @@ class Unloadable(PooledRef):
         reads = {"count": True}
         self.name, self.method_suffix, self.waits = "tally", "@0", 0
         self.spec = SimpleNamespace(
-            reads=reads, only_reads=reads.get, skips_log=reads.get, pack=pack_checked_arguments, origin="0"
+            reads=reads, is_read_only=reads.get, skips_log=reads.get, pack=pack_checked_arguments, origin="0"
         )
         self.callers = SimpleNamespace(call=self.call)
 

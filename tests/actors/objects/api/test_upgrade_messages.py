@@ -73,13 +73,13 @@ import importlib, json, re, sys
 from pathlib import Path
 
 import cloudpickle
-from rayrdma.actors.objects.code.bundle import code_of
-from rayrdma.actors.objects.code.importer import ObjectModules, loading, pool_loading
+from rayrdma.actors.objects.code.bundle import bundle_class
+from rayrdma.actors.objects.code.importer import BundleImporter, make_class_loader, make_pool_class_loader
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import UPGRADE
 from rayrdma.replication.pools.member_record import PooledClass
-from tests.actors.outbox import Outbox
+from tests.actors.outbox import OutboxHarness
 from tests.actors.objects.api.test_upgrade_messages import CHANGES, KINDS, SHOP, WAYS
 from tests.replication import pool_members
 
@@ -90,12 +90,12 @@ def deployed(name, old="$^", new=""):
     if as_script:
         namespace = {"__name__": "__main__"}
         exec(kinds + re.sub("from .* import .*", "", shop), namespace)
-        return code_of(namespace["Shop"], {})
+        return bundle_class(namespace["Shop"], {})
     Path(name).mkdir()
     Path(name, re.sub(old, new, "kinds") + ".py").write_text(kinds)
     Path(name, "shop.py").write_text(shop)
     sys.path.insert(0, name)
-    code = code_of(importlib.import_module("shop").Shop, {})
+    code = bundle_class(importlib.import_module("shop").Shop, {})
     for module in "shop", "kinds", "models":
         sys.modules.pop(module, None)
     del sys.path[0]
@@ -105,14 +105,14 @@ def as_pooled(code):
     return ENCODE(PooledClass(ENCODE(code), code.version, {}))
 
 first, codes = deployed("first"), {name: deployed(name, *change) for name, change in CHANGES.items()}
-modules = ObjectModules()
+modules = BundleImporter()
 pool_members.pooled = lambda kind, ready_made: as_pooled(first)
 for name, code in codes.items():
     for way in WAYS:
         for pooled in False, True:
-            load = pool_loading(modules) if pooled else loading(modules, first)
+            load = make_pool_class_loader(modules) if pooled else make_class_loader(modules, first)
             kind = load(ENCODE(first), True) if pooled else load(b"")
-            box = Outbox(kind(), pooled, load=load)
+            box = OutboxHarness(kind(), pooled, load=load)
             box.call("order", way)
             if "answer" in way:
                 receipts = box.receive(box.collect())

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import ray
 import rayrdma
-from rayrdma.actors.objects.code.bundle import code_of, read_code, upgraded_code
+from rayrdma.actors.objects.code.bundle import bundle_class, read_code, bundle_upgrade
 from rayrdma.model.regions import ENCODE
 
 def setting(name):
@@ -57,7 +57,7 @@ class Till(Base):
         return FEE, TABLE, ROUND, LOG, Way, CONFIG, SCALE, cached, task
 
 stored = Path("code")
-code = code_of(Till, {}, Till())
+code = bundle_class(Till, {}, Till())
 if not stored.exists():
     stored.write_bytes(ENCODE(code))
 before = read_code(stored.read_bytes())
@@ -66,7 +66,7 @@ for name in sys.argv[1:]:
     program = Path(__file__).read_text().partition("\\nstored =")[0]
     os.environ["CHANGED"] = name
     exec(compile(program, __file__, "exec"))
-    upgrade = upgraded_code(Till, {}, before)
+    upgrade = bundle_upgrade(Till, {}, before)
     print(name, upgrade and upgrade.migrates)
 """
 SETTINGS = "global", "nested", "function", "enum", "default", "instance", "closure", "argument", "task", "base"
@@ -88,11 +88,11 @@ def test_every_captured_value_counts_and_none_changes_the_version(tmp_path):
 
 
 UPGRADES = """
-from rayrdma.actors.objects.code.bundle import code_of, upgraded_code
-from rayrdma.actors.objects.code.importer import ObjectModules, loading, pool_loading
+from rayrdma.actors.objects.code.bundle import bundle_class, bundle_upgrade
+from rayrdma.actors.objects.code.importer import BundleImporter, make_class_loader, make_pool_class_loader
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import UPGRADE, Moment
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.pools.member_record import PooledClass
 from rayrdma.replication.serde.calls import pack, unpack
 from tests.replication.pool_members import Led
@@ -105,12 +105,12 @@ class Till:
     def fee(self):
         return FEE, self.cents
 
-code = code_of(Till, {}, Till())
-machine = ObjectMachine(Till(), load=loading(ObjectModules(), code))
+code = bundle_class(Till, {}, Till())
+machine = ActorMachine(Till(), load=make_class_loader(BundleImporter(), code))
 led = Led()
 member, neighbour = led.make(Till()), led.make(Till())
-load = pool_loading(ObjectModules())
-led.pool.load = led.sessions._twins.load = lambda code, alone, plain=led.pool.load: (
+load = make_pool_class_loader(BundleImporter())
+led.pool.load = led.sessions._shadow_copies.load = lambda code, alone, plain=led.pool.load: (
     plain if code[:1] == b"\\x80" else load
 )(code, alone)
 
@@ -119,10 +119,10 @@ def alone(method, *args):
 
 def upgrade():
     global code
-    code = upgraded_code(Till, {}, code)
+    code = bundle_upgrade(Till, {}, code)
     alone(UPGRADE, ENCODE(code))
     led.call(member, UPGRADE, ENCODE(PooledClass(ENCODE(code), code.version, {})))
-    print(alone("fee"), led.call(member, "fee"), led.call(neighbour, "fee")[1], upgraded_code(Till, {}, code))
+    print(alone("fee"), led.call(member, "fee"), led.call(neighbour, "fee")[1], bundle_upgrade(Till, {}, code))
 
 if True:
     class Till:
@@ -148,8 +148,8 @@ def test_a_new_value_reaches_the_actor_and_does_not_repeat_the_migration(tmp_pat
 
 
 SAME_PROCESS = """
-from rayrdma.actors.objects.code.bundle import code_of, upgraded_code
-from rayrdma.replication.serde.values import expect_copies
+from rayrdma.actors.objects.code.bundle import bundle_class, bundle_upgrade
+from rayrdma.replication.serde.values import check_copyable
 import cloudpickle
 
 FEE = 1
@@ -162,11 +162,11 @@ class Till:
     def fees(self):
         return FEE, Item().price()
 
-expect_copies(Till())  # as when an actor is created
-code = code_of(Till, {}, Till())
-print(upgraded_code(Till, {}, code))
+check_copyable(Till())  # as when an actor is created
+code = bundle_class(Till, {}, Till())
+print(bundle_upgrade(Till, {}, code))
 globals()["FEE"] = 2
-print(cloudpickle.loads(upgraded_code(Till, {}, code).kind)().fees())
+print(cloudpickle.loads(bundle_upgrade(Till, {}, code).kind)().fees())
 """
 
 
@@ -177,14 +177,14 @@ def test_a_global_counts_that_changes_in_the_process_that_created_the_actor(tmp_
 
 STATE_MODULE = """
 from pathlib import Path
-from rayrdma.actors.objects.code.bundle import code_of, read_code, upgraded_code
+from rayrdma.actors.objects.code.bundle import bundle_class, read_code, bundle_upgrade
 from rayrdma.model.regions import ENCODE
 import prices, till
 
 stored = Path("code")
 if not stored.exists():
-    stored.write_bytes(ENCODE(code_of(till.Till, {}, [prices.Price()])))
-upgrade = upgraded_code(till.Till, {}, read_code(stored.read_bytes()))
+    stored.write_bytes(ENCODE(bundle_class(till.Till, {}, [prices.Price()])))
+upgrade = bundle_upgrade(till.Till, {}, read_code(stored.read_bytes()))
 print(upgrade and upgrade.modules["prices"].text)
 """
 

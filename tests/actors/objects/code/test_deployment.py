@@ -9,9 +9,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from rayrdma.actors.objects.code.bundle import CodeUnavailable
 from rayrdma.actors.objects.hosting.gateway import Gateway
 from rayrdma.actors.objects.replica.status import NOT_PARTICIPATING, ReplicaStatus
+from rayrdma.replication.consensus.interface import CodeUnavailable
 
 CLASS = """
 import helpers
@@ -67,10 +67,10 @@ import sys
 from types import SimpleNamespace
 
 import payments
-from rayrdma.actors.objects.code.bundle import code_of
+from rayrdma.actors.objects.code.bundle import bundle_class
 
 kind = getattr(payments.Payments, "_kind", payments.Payments)
-print(code_of(kind, {}).version, sorted(code_of(kind, {}).modules))
+print(bundle_class(kind, {}).version, sorted(bundle_class(kind, {}).modules))
 """
 
 
@@ -107,7 +107,7 @@ def test_another_version_is_told_from_the_same_one_written_otherwise(tmp_path: P
 def test_a_class_of_a_script_is_told_from_another_version(tmp_path: Path) -> None:
     """It is compared with what it uses of the script, and not with the rest."""
     (tmp_path / "helpers.py").write_text(HELPERS)
-    show = "\nfrom rayrdma.actors.objects.code.bundle import code_of\ncode = code_of(Payments, {})\n"
+    show = "\nfrom rayrdma.actors.objects.code.bundle import bundle_class\ncode = bundle_class(Payments, {})\n"
     script = CLASS.replace(".helpers", "helpers") + show + "print(code.version, *code.modules)"
     version = told(tmp_path, script)
     assert version.endswith(" helpers\n")
@@ -117,7 +117,7 @@ def test_a_class_of_a_script_is_told_from_another_version(tmp_path: Path) -> Non
 
 
 TYPED = """
-from rayrdma.actors.objects.code.bundle import code_of
+from rayrdma.actors.objects.code.bundle import bundle_class
 
 RATE = 1
 
@@ -136,7 +136,7 @@ def priced(price):
             return price
     return Payments
 
-print(code_of(Payments, {}).version, code_of(priced(1), {}).version, code_of(priced(2), {}).version)
+print(bundle_class(Payments, {}).version, bundle_class(priced(1), {}).version, bundle_class(priced(2), {}).version)
 """
 
 
@@ -178,14 +178,14 @@ TRAVELS = """
 import sys
 from pathlib import Path
 import cloudpickle
-from rayrdma.actors.objects.code.bundle import code_of
-from rayrdma.actors.objects.code.importer import ObjectModules
+from rayrdma.actors.objects.code.bundle import bundle_class
+from rayrdma.actors.objects.code.importer import BundleImporter
 
-modules = ObjectModules()
+modules = BundleImporter()
 if len(sys.argv) == 1:
     from shops.one.shop import Decorated, Shop
     for kind in Shop, Decorated._kind:
-        code = code_of(kind, {}, kind())
+        code = bundle_class(kind, {}, kind())
         print(sorted(code.modules))
         Path(kind.__name__).write_bytes(cloudpickle.dumps((code, cloudpickle.dumps(kind()))))
 else:
@@ -214,15 +214,15 @@ CHANGED = """
 import time
 from pathlib import Path
 import payments
-from rayrdma.actors.objects.code.bundle import code_of
+from rayrdma.actors.objects.code.bundle import bundle_class
 
 file = Path("payments.py")
 text = file.read_text()
 file.write_text("# " + text)
-code_of(payments.Payments, {})
+bundle_class(payments.Payments, {})
 file.write_text(text.replace({old!r}, {new!r}))
 try:
-    code_of(payments.Payments, {})
+    bundle_class(payments.Payments, {})
 except Exception as error:
     print(error)
 """
@@ -262,12 +262,12 @@ def test_a_file_that_was_changed_after_its_import_is_noticed(tmp_path: Path, old
 SOURCELESS = """
 import sys, types
 import cloudpickle
-from rayrdma.actors.objects.code.bundle import code_of
+from rayrdma.actors.objects.code.bundle import bundle_class
 
 made = types.ModuleType("made")
 exec("RATE = 2\\nclass Shop:\\n    def total(self): return RATE", vars(made))
 sys.modules["made"] = made
-code = code_of(made.Shop, {})
+code = bundle_class(made.Shop, {})
 del sys.modules["made"]
 print(cloudpickle.loads(code.kind)().total())
 """
@@ -295,7 +295,7 @@ def test_callers_are_told_of_other_code_only_if_nobody_else_can_answer(monkeypat
     gateway = Gateway.__new__(Gateway)
     gateway._exclusion_reason = "another version"
     out = ReplicaStatus(NOT_PARTICIPATING, 1, False, 0, 0.0, (), gateway._exclusion_reason)
-    monkeypatch.setattr(gateway, "_ask_all", lambda: {"payments": [out]}, raising=False)
+    monkeypatch.setattr(gateway, "_query_replicas", lambda: {"payments": [out]})
     # a process that has joined the object
     gateway._log_directory = SimpleNamespace(membership=SimpleNamespace(alive=lambda: iter([0])))
     gateway.expect_replica()
@@ -377,7 +377,7 @@ def test_a_deployment_changes_nothing_that_an_object_does(private: tuple[str, Pa
         "paid 126 its module payments differs from the actor's; deploy the actor's version to this process, or call "
         "upgrade() on the actor",
         "owed -126",
-        "OtherCode",
+        "CodeUnavailable",
     ], ended.stderr
 
 
@@ -385,8 +385,8 @@ def test_a_deployment_changes_nothing_that_an_object_does(private: tuple[str, Pa
 def test_what_a_script_defines_again_is_another_version(change: str, tmp_path: Path) -> None:
     """Else an upgrade to it would do nothing."""
     first = "RATE = 1\ndef rate(): return RATE\nclass Shop:\n def total(self): return rate()"
-    show = "print(code_of(Shop, {}).version)"
-    lines = "from rayrdma.actors.objects.code.bundle import code_of", first, show, change, show, show
+    show = "print(bundle_class(Shop, {}).version)"
+    lines = "from rayrdma.actors.objects.code.bundle import bundle_class", first, show, change, show, show
     (tmp_path / "script.py").write_text("\n".join(lines))
     before, after, again = subprocess.check_output([sys.executable, tmp_path / "script.py"]).split()
     assert before != after == again

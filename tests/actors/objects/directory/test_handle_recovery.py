@@ -71,7 +71,7 @@ def test_a_late_mover_does_not_stop_an_actor_that_was_lost_after_its_move(monkey
         exported = as_alone(*args)
         assert tally.add("key") == 1
         lose("tally")
-        wait_for(lambda: member.pool.ask(LOCATE_MEMBER, member.facts.origin) is False, "the pool to forget the member")
+        wait_for(lambda: member.pool.call(LOCATE_MEMBER, member.facts.origin) is False, "the pool to forget the member")
         return exported
 
     monkeypatch.setattr(pool_controller, "convert_to_stand_alone", overtaken)
