@@ -1,1 +1,1 @@
-"""A live process of the model, its failure detector, and the operating-system helpers they need. No Ray."""
+"""The model's process as a real OS process, its failure detector, and their OS helpers. No Ray."""

@@ -2,6 +2,9 @@
 
 If a transport responds within the call, the operation completes without passing through an event loop. A write to
 several memories of one host is a single call into the transport.
+
+A *memory* is a store of registers that processes access directly. A *step* is one pass of the process's event loop. A
+task's *depth* is the number of network delays on the causal path that led to it.
 """
 
 from __future__ import annotations
@@ -74,8 +77,8 @@ that finds nothing new lengthens the interval by this amount.
 """
 MAX_POLL_INTERVAL_S = 0.01
 REMOTE_POLL_INTERVAL_S = 0.1
-"""Seconds between two polls of a watched memory on another node. Polling it rarely is enough, because what is written
-to it is also written to the local memories.
+"""Seconds between two polls of a watched memory on another node. Rare polls are enough, because processes write the
+same values to the local memories, which are polled often.
 """
 MAX_MESSAGES_PER_STEP = 100
 """The maximum number of messages that one step receives before it runs the ready tasks, so that the tasks can handle
@@ -94,7 +97,7 @@ class CrashCountdown:
         self._die = die
 
     def count(self, operation: str) -> None:
-        """Count an operation if the fault applies to its kind, and crash the process at the fault's count."""
+        """Count an operation if it is of the kind that the fault counts, and crash if the fault is now due."""
         after = self.crash_after
         if after is not None and (
             after.operation == operation or (after.operation == "operation" and operation != "send")
@@ -236,7 +239,7 @@ class LiveProcess(Process):
         write = fan.write  # binding the method first is faster in CPython
         outcomes = write(register, ENCODE(value))
         if outcomes == 0:
-            self.current.depth += OPERATION_DELAYS  # charge the task the delays of awaiting the writes
+            self.current.depth += OPERATION_DELAYS  # add the delays that the task would have spent awaiting the writes
             return []
         if outcomes < 0 and self.regions[region].short_bytes:  # the value is too long for the fan's fast path
             return super().write_all(memories, region, register, value)
@@ -261,7 +264,7 @@ class LiveProcess(Process):
     def _take_outcomes(
         self, memories: Iterable[int], answers: Iterable[Any], region: str, register: int, value: Any
     ) -> list[Completion[Outcome]]:
-        """Turn the responses to a fan write that not all memories acknowledged into one operation per memory."""
+        """Handle a fan write that not all memories acknowledged: return one `Operation` per memory's response."""
         self._check_register(region, register)
         operations: list[Completion[Outcome]] = []
         for memory, answer in zip(memories, answers, strict=True):
@@ -359,7 +362,7 @@ class LiveProcess(Process):
         self._main.step()
 
     def crash_and_restart(self, fault: Restart, value: Value) -> None:
-        """Simulate a crash and a restart: run the protocol again with what the fault leaves in stable storage."""
+        """Simulate a crash and a restart: rerun the protocol with the stable storage that survives ``fault``."""
         assert self._main is not None
         self.restarted.append(fault)
         self._main.fence()
@@ -379,8 +382,9 @@ class LiveProcess(Process):
 
     @property
     def settled(self) -> bool:
-        """Whether the process has finished, has decided, or is reported as settled by its protocol. It may still be
-        helping other processes.
+        """Whether the process has finished, has decided, or knows that it will never decide.
+
+        A settled process may still be helping other processes.
         """
         return self.finished or self.decided or self.protocol.settled
 
@@ -426,9 +430,7 @@ class LiveProcess(Process):
 
     @property
     def idle_seconds(self) -> float:
-        """Seconds for which the process can sleep unless a message arrives; 0 if a memory must be polled for a
-        response.
-        """
+        """Seconds for which the process can sleep if no message arrives; 0 if it must poll for a response."""
         # Two transports need no polling. Shared memory responds at once, or it has crashed and never will. A TCP
         # response makes a socket readable, which wakes the sleeping process.
         for memory in self._pending:

@@ -13,6 +13,9 @@ about how slow that process is. Its timeout therefore grows by a bounded amount 
 process doubles, and it is halved again after a period of prompt heartbeats.
 
 If there are no memories, the counters are sent as messages.
+
+A *step* of the detector is one pass of its loop: publish a heartbeat, read the others, and sleep. An *incarnation* is
+one lifetime of a process, between two restarts.
 """
 
 from __future__ import annotations
@@ -42,15 +45,18 @@ HEARTBEATS = "heartbeats"
 HEARTBEAT_PERIOD_S = 0.002
 SUSPICION_TIMEOUT_STEPS, SHORT_SUSPICION_TIMEOUT_STEPS = 30, 10
 """The initial number of steps without a heartbeat after which a process is suspected. The second value is for detectors
-whose steps are long.
+with a long period between steps.
 """
 HEARTBEATS_BEFORE_TIMEOUT_DECAY = 300
-"""A remote process's timeout is halved after this many consecutive heartbeats that each arrived within a quarter of it.
+"""The number of consecutive prompt heartbeats after which a remote process's increased timeout is halved. A heartbeat
+is prompt if it arrives within a quarter of the timeout.
 """
 RESTART_GRACE_STEPS = 2
 """The number of steps after which the other processes can be assumed to have seen a restarted process's heartbeat."""
 HANG_TIMEOUT_S = 10.0
-"""A process that spends this many seconds in a single step counts as hung, and stops sending heartbeats."""
+"""A process that spends this many seconds in one step of its protocol code counts as hung. It then stops sending
+heartbeats, so that another process takes over.
+"""
 DEAD_SILENCE_STEPS = math.inf
 """The count of silent steps that is recorded for a process that is known to be dead. It exceeds every timeout."""
 STATE, FLAGS, SIGNALS = 0, 6, 28
@@ -109,8 +115,10 @@ class MemoryBoard:
         self._seen: dict[int, int] = {}
 
     def show(self, count: int) -> None:
-        """Write the count to every idle memory. On a slow memory, send an overdue read instead, so that both get a
-        turn.
+        """Write the heartbeat count to every memory that has no operation in flight.
+
+        If a read of a memory had to be postponed, send that read instead. Otherwise the writes would starve the reads
+        on a slow memory.
         """
         for memory in range(len(self._connections)):
             self._post(
@@ -118,7 +126,7 @@ class MemoryBoard:
             )
 
     def look(self) -> Mapping[int, int]:
-        """Read the counters from this step's memories if they are idle. Return each process's highest known count."""
+        """Start reading the memories that are due in this step. Return each process's highest known count."""
         for memory in next(self._looks):
             if self._busy[memory] is not READ_HEARTBEATS:
                 self._unread.add(memory)
@@ -240,9 +248,9 @@ class LiveOmega(threading.Thread):
         period: seconds between two steps of the detector.
         pid: maps a process id to its PID on this host. It returns 0 if the process is not running now, and None if the
             PID is unknown.
-        steps: returns how many steps the own process has taken, or None if it is idle. The detector uses it to notice
-            code that hangs in a step.
-        life: the incarnation of the own process. Each incarnation's heartbeat counts start above those of the previous
+        steps: returns how many steps this process's protocol has taken, or None if it is idle. The detector uses it to
+            notice code that hangs in a step.
+        life: the incarnation of this process. Each incarnation's heartbeat counts start above those of the previous
             one.
         changed: called on this thread when the leader changes. Its argument is True if a heartbeat of the previous
             leader was ever seen.
@@ -281,9 +289,8 @@ class LiveOmega(threading.Thread):
         self._first_patience, self._patience = patience, [patience] * n
         self._calm = [0] * n
         self._leader_mutex: RobustMutex | None = None  # the mutex that the current leader holds
-        self._new = (
-            RESTART_GRACE_STEPS if life > 1 else 0
-        )  # remaining steps during which the others may not have seen this process
+        # The remaining steps during which the others may not have seen this restarted process's heartbeat.
+        self._new = RESTART_GRACE_STEPS if life > 1 else 0
         self._stopped = threading.Event()
 
     def run(self) -> None:
@@ -303,7 +310,7 @@ class LiveOmega(threading.Thread):
         return self._count + 1
 
     def _missed(self, process: int) -> float:
-        """Return how many missed heartbeats one more silent step of a process counts as."""
+        """Return the number of missed heartbeats to add for a process that was silent in this step."""
         return 1
 
     def _wait_for_next_step(self) -> None:
@@ -322,12 +329,13 @@ class LiveOmega(threading.Thread):
 
     def _mark_dead(self, process: int) -> None:
         """Mark a process as dead: it stays suspected until a new incarnation of it sends a heartbeat."""
-        self._last[process] |= COUNTS_PER_INCARNATION - 1  # ignore all further counts of the dead incarnation
+        # Skip to the highest count of the dead incarnation, so that its late heartbeats are ignored.
+        self._last[process] |= COUNTS_PER_INCARNATION - 1
         self._silent[process] = DEAD_SILENCE_STEPS
         self._leader_mutex = None
 
     def _hangs(self) -> bool:
-        """Return whether the own process has been stuck in one step for so long that another process should lead.
+        """Return whether this process's protocol code is stuck in one step for so long that another should lead.
 
         The time is derived from the number of checks, not from the clock, so a process that was paused by a signal does
         not count as hung.
@@ -358,7 +366,8 @@ class LiveOmega(threading.Thread):
                     self._silent[process] = self._patience[process]
         leader = self._first_trusted()
         while leader not in (self.leader, self._process) and self._was_killed(leader):
-            self._mark_dead(leader)  # otherwise a process that starts late would need one step per dead former leader
+            # Skip all dead processes now; a late starter would otherwise need one step for each.
+            self._mark_dead(leader)
             leader = self._first_trusted()
         if leader != self.leader:
             led, self.leader, self._leader_mutex = self._last[self.leader] >= 0, leader, None

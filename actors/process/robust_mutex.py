@@ -62,16 +62,17 @@ class RobustMutex:
         error = self._lock_until(deadline)
         if error == _TIMED_OUT:
             return False
-        # Unlocking a dead holder's mutex without marking it consistent makes every later lock attempt fail at once.
+        # Do not mark a dead holder's mutex consistent before unlocking it. Every later lock attempt then fails at once,
+        # so the other waiters also learn of the death.
         _threads.pthread_mutex_unlock(self._mutex)
         if error:
             return True
-        # The mutex has no holder yet, so sleep for the rest of the timeout.
+        # The lock succeeded, so the future holder has not locked the mutex yet. Sleep for the rest of the timeout.
         time.sleep(max(0.0, deadline - time.monotonic()))
         return False
 
     def _lock_until(self, deadline: float) -> int:
-        """Try to lock until a `time.monotonic` deadline, and return the error number."""
+        """Try to lock until a `time.monotonic` deadline. Return 0 on success, otherwise the error number."""
         if hasattr(_threads, "pthread_mutex_clocklock"):
             lock = partial(_threads.pthread_mutex_clocklock, self._mutex, time.CLOCK_MONOTONIC)
         else:  # musl, or glibc before 2.30: a jump of the wall clock affects this one wait

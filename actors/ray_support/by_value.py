@@ -25,7 +25,9 @@ from rayrdma.model.protocol import Protocol
 
 
 def dump(sent: object, classes: Collection[type[Protocol] | type[Behaviour]]) -> bytes:
-    """Pickle ``sent``, which refers to ``classes``. Library classes are pickled by reference, the user's by value.
+    """Pickle the value ``sent``, which refers to ``classes``.
+
+    The library's classes are pickled by reference, and the user's by value.
 
     Raises:
         UsageError: a class uses something from its module that cannot be pickled.
@@ -57,7 +59,8 @@ def _own_modules(sent: type[Protocol] | type[Behaviour]) -> list[ModuleType]:
     if module is None or sent.__module__ == "__main__" or sent.__module__.partition(".")[0] == "rayrdma":
         return []
     folder = _folder(module)
-    if not folder or folder.endswith("-packages"):  # other processes can import the neighbours of an installed module
+    # The module has no file, or is installed, in which case other processes can import its neighbours.
+    if not folder or folder.endswith("-packages"):
         return [module]
     return [module, *(other for other in list(sys.modules.values()) if other != module and _folder(other) == folder)]
 

@@ -136,7 +136,7 @@ def ray_session(address: str | None = None, object_store_bytes: int = 0) -> Iter
     if ray.is_initialized():
         yield False
         return
-    # We report actor deaths ourselves. Ray would print them on standard output, where a program may expect JSON.
+    # Stop Ray from printing actor deaths on standard output, where a program may expect JSON. We report them ourselves.
     with ray_private.replaced({ray_private.PRINTS_DEATHS: False}), _connected(address, object_store_bytes) as own:
         yield own
 
@@ -304,7 +304,12 @@ def check_listening(address: str) -> None:
 
 
 def ray_lost_error(what: str, error: RayError) -> EnvironmentProblem:
-    """Return a one-line error that says that Ray lost ``what`` when an actor or a node died, on which node, and why."""
+    """Return a one-line error for the death of an actor or a node, with the node's address and the reason.
+
+    Args:
+        what: a description of what was lost, which follows "Ray lost" in the message.
+        error: Ray's error.
+    """
     text = str(error).strip()
     machine = re.search(r"\bip(?: address)?[ :=]+([\da-f]*[.:][\da-f.:]+)", text, re.IGNORECASE)
     # Ray's message is long and may be a traceback. The reason is its last line, apart from a trailing "The actor never

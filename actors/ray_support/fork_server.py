@@ -121,9 +121,8 @@ if __name__ == "__main__":
     if len(sys.argv) == 2:
         import runpy
 
-        sys.path.append(
-            os.path.abspath(f"{__file__}/../../../..")
-        )  # makes this package importable if it is not installed
+        # Make this package importable even if it is not installed.
+        sys.path.append(os.path.abspath(f"{__file__}/../../../.."))
         sys.argv[1:] = serve(socket.socket(fileno=int(sys.argv[1])))
         runpy.run_module(PROGRAM, run_name="__main__", alter_sys=True)
     else:

@@ -95,7 +95,8 @@ class Head:
             f"Ray's head at {self._address} has not answered for {self._patience:g} s, and replicated actors without "
             "storage are lost with it; restart Ray, and then this program"
         )
-        # Log once per outage, because Ray waits for its head before it prints an uncaught exception.
+        # Log the error now, once per outage. An uncaught exception would appear much later, because Ray waits for its
+        # head before it prints one.
         if self._logged_at < self._since:
             self._logged_at = self._missed
             logger.error("%s", lost)
@@ -108,7 +109,10 @@ class Head:
 
 
 def head() -> Head:
-    """Return the `Head` for this process's Ray connection. Without one, or under Ray Client, it is never probed."""
+    """Return the `Head` for this process's Ray connection.
+
+    If the process is not connected, or uses Ray Client, the result always reports the head as reachable.
+    """
     if not ray.is_initialized() or client.is_connected():
         return _head("", "")
     context = ray.get_runtime_context()
@@ -127,7 +131,7 @@ def get(answer: ray.ObjectRef, timeout: float | None = None) -> Any:
         try:
             return ray.get(answer, timeout=HEAD_PROBE_INTERVAL_S)
         except GetTimeoutError as error:
-            # The actor's method raised this error; our own wait did not time out.
+            # A subclass means that the actor's method raised GetTimeoutError, not that our own wait timed out.
             if type(error) is not GetTimeoutError:
                 raise
             head().check()

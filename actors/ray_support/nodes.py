@@ -47,7 +47,7 @@ def connection() -> tuple[str, str] | None:
 
 
 def raylet() -> int:
-    """Return the PID of this node's raylet. If the raylet has exited, this actor's parent PID differs from it."""
+    """Return the PID of this node's raylet. An actor whose parent PID differs has lost its raylet."""
     return int(os.environ["RAY_RAYLET_PID"])
 
 

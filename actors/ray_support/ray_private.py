@@ -91,7 +91,8 @@ def replaced(values: Mapping[str, Any]) -> Iterator[None]:
 def never_start_ray() -> None:
     """Make Ray's functions raise in this thread or task if Ray is not initialized, instead of starting one.
 
-    A background job cannot rule that out by a check, because the program may shut Ray down at any time.
+    Checking `ray.is_initialized` first is not enough for a background job, because the program may shut Ray down
+    between the check and the call.
     """
     _guard_auto_init()
     _in_background.set(True)
@@ -132,9 +133,10 @@ def owns_cluster() -> bool:
 def pickle_by_name(actor_class: Any, name: str) -> None:
     """Make Ray pickle an actor class by reference instead of by value. ``name`` is the class's name in its module.
 
-    A by-value pickle names every method, including private ones. A version of this package that lacks one of them could
-    then neither call nor restart the actor, nor even learn that its FORMAT differs. If a Ray version stores the class
-    in another attribute, this function does nothing and that limitation remains.
+    A by-value pickle names every method, including private ones. A version of this package that lacks one of those
+    methods could then neither call nor restart the actor, nor even learn that the actor has an incompatible format
+    version (`FORMAT`). If a Ray version stores the class in another attribute, this function does nothing and that
+    limitation remains.
     """
     modified = getattr(getattr(actor_class, "__ray_metadata__", None), "modified_class", None)
     if modified is not None:
