@@ -1,4 +1,8 @@
-"""The simulator's entry point: run a scenario, record the schedule's choices, and replay them."""
+"""The simulator's entry point: run a scenario, record the schedule's choices, and replay them.
+
+A *round* is one complete run of the protocol, and a scenario may have several. Omega is the failure detector that names
+a leader to each process. It may be wrong until it *stabilises*.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Fault injection in the simulator: crashes, pauses, lost completions, clock skew and Byzantine processes."""
+"""Fault injection in the simulator: crashes, pauses, lost completions, clock skew and Byzantine processes.
+
+An *instance* is one run of the protocol. A *lost completion* means that an operation takes effect at a memory, but its
+response never reaches the process.
+"""
 
 from __future__ import annotations
 
@@ -112,7 +116,7 @@ class FaultInjector:
     # Faults that trigger after a number of operations
 
     def count(self, process: SimulatedProcess, *names: str) -> None:
-        """Count an operation that the process issued under each of ``names``, and crash the process if that is due."""
+        """Count an issued operation under each of the kinds in ``names``. Crash the process if a fault is now due."""
         for name in names:
             for after, fault in process.crash_triggers:
                 if (

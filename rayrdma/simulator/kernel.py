@@ -10,6 +10,9 @@ already issued may still take effect. A crashed memory never responds.
 
 A run is *blocked* if no event is left and a live process has not decided. That verdict is a proof for this schedule,
 not a timeout.
+
+A *watch* lets a process sleep until a memory changes. The *depth* of an operation or a message is the number of delays
+on the causal path that led to it.
 """
 
 from __future__ import annotations
@@ -209,7 +212,7 @@ class Kernel(Engine):
                 self._read_back = (
                     self._decode_byzantine_write(region, data) if process.byzantine else operation.argument
                 )
-                # Cached only after the value was found to fit.
+                # Update the cache only now, so that a value that does not fit is never cached.
                 self._written, self._written_to = operation.argument, operation.region
             operation.argument = self._read_back
         elif operation.kind is COMPARE_AND_SWAP:
@@ -217,8 +220,8 @@ class Kernel(Engine):
         elif operation.kind is WRITE_RANGE:
             for value in operation.argument:
                 process.regions[operation.region].encode(value)
-        # A watch stands for continuous polling, so a read that a process issues on waking counts as already in flight
-        # and gets a head start of one delay.
+        # A real process would poll the memory continuously instead of sleeping until it changes. A read that it issues
+        # on waking therefore counts as already in flight, and gets a head start of one delay.
         local = not process.delays_of(operation)
         head_start = 1 if process.woken_at == self.now and operation.kind in READ_KINDS and not local else 0
         if self.trace is not None:
@@ -385,8 +388,8 @@ class Kernel(Engine):
             waiting: list[tuple[SimulatedProcess, Watch, Change]] = []
             for watching in self._watching:
                 if watching[1].memory in (None, memory):
-                    # A process polls its own memory without delay, so it gets no head start: count the write's delay
-                    # here.
+                    # A read of the process's own memory takes no delay and gets no head start, so it cannot account for
+                    # the delay of this write. Add that delay to the depth here.
                     own = watching[0].steps_locally and watching[0].id == memory
                     self.at(self.now, DELIVERY, self._changed, (watching, operation.depth + own))
                 else:

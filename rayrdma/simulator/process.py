@@ -79,8 +79,8 @@ class SimulatedProcess(Process):
         self.held: deque[tuple[Any, Any]] | None = None
         self.crash_triggers: list[tuple[After, Crash]] = []
         self.omega = 0
-        # The time at which a memory change is waking this process, or -1. Reads issued at that time count as already in
-        # flight, because a watch stands for continuous polling.
+        # The current time while a memory change is waking this process, otherwise -1. A real process would poll
+        # continuously, so the reads that it issues on waking count as already in flight.
         self.woken_at = -1
 
     def leader(self) -> int:
@@ -125,7 +125,8 @@ class SimulatedProcess(Process):
             self._kernel.trace.append(Refused(self._kernel.now, self.id, liar, why))
 
     def _on_decide(self) -> None:
-        # Discard the decision if the process crashed earlier in this step, or is Byzantine and so binds nobody.
+        # Discard the decision if the process crashed earlier in this step, or is Byzantine: the checks apply only to
+        # the decisions of correct processes.
         if self.crashed or self.byzantine:
             self.decided = False
         else:

@@ -20,7 +20,7 @@ LOST = -1
 
 
 class OmegaOutput(NamedTuple):
-    """From ``time`` on Omega outputs ``leader`` at ``process``."""
+    """A change of Omega's output: starting at ``time``, it names ``leader`` to ``process``."""
 
     time: int
     process: int
@@ -65,7 +65,10 @@ class Constant(Schedule):
 
 
 class Jitter(Schedule):
-    """Seeded random delays of 1 to ``spread``. The first ``contenders`` processes all act as leader until ``until``."""
+    """Seeded random delays of 1 to ``spread``.
+
+    Until the time ``until``, Omega names each of the first ``contenders`` processes as its own leader.
+    """
 
     def __init__(self, seed: int, n: int, spread: int = 12, contenders: int = 1, until: int = 0) -> None:
         self._random = random.Random(seed).random

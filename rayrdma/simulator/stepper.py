@@ -83,7 +83,8 @@ class Stepper(Kernel):
                 if time > now:
                     self.now = now = time
                 elif rank < latest:
-                    # Advance the time, because within one time step effects must come before deliveries.
+                    # An event of an earlier rank was chosen after one of a later rank. Advance the time, because within
+                    # one time step faults must come before effects, and effects before deliveries.
                     self.now = now = now + 1
                 latest = rank
                 numbers.append(number)
@@ -94,7 +95,7 @@ class Stepper(Kernel):
             del self.choices[last:]
 
     def run_with_observer(self, show: Callable[[Sequence[Entry]], object], event_limit: int = EVENT_LIMIT) -> None:
-        """Run with the schedule's timing. Before each event, pass ``show`` the pending events, with that one first."""
+        """Run with the schedule's timing. Before each event, call ``show`` with the pending events, next one first."""
         self._begin()
         pending = self._heap
         while pending and self.events < event_limit:

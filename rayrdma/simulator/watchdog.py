@@ -6,6 +6,8 @@ same step too many times in a row, the handler raises an exception inside that s
 
 Nothing is tracked between samples, so the only cost to a run is setting the alarm. The watchdog counts samples instead
 of measuring elapsed time, so that a suspended host is not blamed on the protocol.
+
+A *step* is the handling of one event. It runs every *task* (a coroutine of a process) that the event makes ready.
 """
 
 from __future__ import annotations
@@ -118,12 +120,13 @@ class Watchdog:
                 )
             return
         task = next((line[0].f_locals["self"] for line in reversed(lines) if line[0].f_code in _TASK), None)
-        # Keep the count and try again at the next sample: a step may run endlessly many tasks, and this sample fell
-        # between two of them or in library code.
+        # If the sample fell between two tasks or in library code, there is no protocol code to interrupt, so wait for
+        # the next sample. Do not reset `_samples`: the step may be stuck running an endless series of short tasks.
         if task is None or not any(map(is_protocol_frame, lines)):
             return
         if self._samples >= SAMPLES_PER_TIMEOUT or scheduled - self._scheduled_at_start > MAX_EVENTS_PER_STEP:
-            # A task that was about to start never will. Suppress the warning about its coroutine.
+            # Interrupting the step abandons any task that was about to start, so suppress the warning about its
+            # coroutine.
             self._warning_filters.enter_context(warnings.catch_warnings())
             warnings.filterwarnings("ignore", r"coroutine .* was never awaited", RuntimeWarning)
             raise _Stuck(

@@ -1,4 +1,7 @@
-"""Virtual time: the heap of pending events, the trace, and the state that carries over between runs."""
+"""Virtual time: the heap of pending events, the trace, and the state that carries over between runs.
+
+Time is counted in *delays*, the usual time that one message takes. An *instance* is one run of a protocol.
+"""
 
 from __future__ import annotations
 

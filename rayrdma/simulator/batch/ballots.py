@@ -97,7 +97,11 @@ def ordered_responses(population: Population, seed: int, phase: int) -> tuple[Pr
 
 
 def responses_until_quorum(acceptors: Processes, need: int) -> tuple[int, int]:
-    """Return the responses needed to cover ``need`` distinct memories (0 if impossible), and the memories covered."""
+    """Count the responses that the leader must receive to cover ``need`` distinct memories.
+
+    Returns:
+        That count, or 0 if all responses together are too few; and the number of memories that all responses cover.
+    """
     first = np.unique(acceptors, return_index=True)[1]
     taken = int(np.partition(first, need - 1)[need - 1]) + 1 if len(first) >= need else 0
     return taken, len(first)

@@ -1,4 +1,8 @@
-"""The RAM use of a batch run: estimated before it starts, and measured when it ends."""
+"""The RAM use of a batch run: estimated before it starts, and measured when it ends.
+
+A batch run simulates consensus among very many processes with NumPy arrays. The processes are split into *shards*,
+which exchange their votes in each *phase*, half of a round.
+"""
 
 from __future__ import annotations
 

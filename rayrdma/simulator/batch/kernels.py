@@ -56,7 +56,7 @@ def draw(seed: int, purpose: int, phase: int, process: int) -> int:
 
 
 def first_of(seed: int, phase: int, object: int, members: int) -> int:
-    """Return which of a consensus object's ``members`` live users accesses it first: 0 to ``members`` - 1."""
+    """Return which live user of a consensus object accesses it first, as an index below ``members``."""
     first: int = _kernels.first_of(seed, phase, object, members)
     return first
 
@@ -76,9 +76,10 @@ def arrivals(seed: int, phase: int, process: int, senders: int) -> Numbers:
 
 
 def agree(seed: int, phase: int, first: int, pointers: Pointers, members: Numbers, votes: Votes) -> Votes:
-    """Return the value of each consensus object, from that of process ``first`` on: the vote of its first user.
+    """Return the value of each consensus object in a range: the vote of the user that accesses it first.
 
     Args:
+        first: the process whose memory holds the first object of the range.
         pointers: the offset in ``members`` at which each object's live users start.
         members: the live users of all objects, as indices into ``votes``.
         votes: the vote of each live process.

@@ -70,7 +70,10 @@ class Population:
         return zeros, ones
 
     def cut(self, shards: int) -> list[tuple[int, int]]:
-        """Split the process ids into ``shards`` half-open ranges, whose live counts differ by at most 1."""
+        """Split the process ids into ``shards`` half-open ranges with nearly equal numbers of live processes.
+
+        The numbers differ by at most 1.
+        """
         edges = [self.senders[len(self.senders) * shard // shards] for shard in range(1, shards)]
         starts = [0, *map(int, edges)]
         return list(zip(starts, [*starts[1:], self.n], strict=True))

@@ -155,7 +155,7 @@ class Shard:
         words = -(-self.n // 64)
         codes = self._spoken + messages.astype(np.int32) * np.int32(64 * words)
         receivers = len(self.processes)
-        # Every receiver takes all messages, so all get the same result and it is computed once.
+        # With synchronous arrival every receiver takes all messages, so compute the result once for all.
         if self.setting.arrival == SYNCHRONOUS:
             heard = np.zeros((3, 64 * words), bool)
             heard.reshape(-1)[codes] = True

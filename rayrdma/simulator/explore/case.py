@@ -1,4 +1,8 @@
-"""One explored run as plain data: its inputs (`Case`) and its result (`CaseResult`)."""
+"""One explored run as plain data: its inputs (`Case`) and its result (`CaseResult`).
+
+A *chooser* is a function that picks which pending event of the simulator happens next. Omega is the failure detector
+that names a leader to each process. It may be wrong until it *stabilises*.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +36,7 @@ MIN_SHORT_RUN_EVENTS = 200
 An earlier decision often comes from a fast path, and the events after it still have to exercise the invariants.
 """
 PROTOCOL_ERROR_CHECK = "protocol"
-"""The check name of the violation that is reported when a protocol breaks a rule of the model, which ends its run."""
+"""The check name under which a `ProtocolError` or an oversized value is reported. Either one ends the run."""
 
 
 class TraceAwareChooser:
@@ -104,9 +108,9 @@ class Case:
 
     def _find_violations(self, stepper: Stepper, observation: Observation) -> list[Violation]:
         wrong = check(observation, model=self.scenario.seed % SEEDS_PER_MODEL_CHECK == 0)
-        # Byzantine protocols are exempt from the check for undecided processes, because they promise no decision after
-        # an adversarial schedule: their timeouts and broadcasts are bounded in number, and one process may stay a view
-        # ahead of the others.
+        # Byzantine-tolerant protocols are exempt from the check for undecided processes, because they promise no
+        # decision after an adversarial schedule: their timeouts and broadcasts are bounded in number, and one process
+        # may stay a view ahead of the others.
         if not wrong and self.scenario.protocol.clients and not stepper.quiescent:
             wrong.append(Violation("termination", f"clients are still waiting after {stepper.events} events"))
         if not wrong and observation.undecided and not self.scenario.protocol.byzantine and self._is_tolerated():
@@ -119,7 +123,10 @@ class Case:
         return wrong
 
     def _is_tolerated(self) -> bool:
-        """Return whether the protocol claims to tolerate these failures. A hand-written schedule may exceed that."""
+        """Return whether the protocol claims to tolerate the scenario's failures.
+
+        A hand-written schedule may contain more failures, and an undecided process is then not a bug.
+        """
         scenario = self.scenario
         tolerance = tolerated_failures(scenario.protocol, scenario.n, scenario.memories)
         failing = [fault for fault in scenario.faults if isinstance(fault, Crash | LostCompletion)]

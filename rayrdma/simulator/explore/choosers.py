@@ -1,4 +1,7 @@
-"""Choosers, which pick the next of the pending events: a random one, and wrappers that restrict another chooser."""
+"""Choosers, which pick the next of the pending events: a random one, and wrappers that restrict another chooser.
+
+Omega is the failure detector that names a leader to each process. It may be wrong until it *stabilises*.
+"""
 
 from __future__ import annotations
 
@@ -12,7 +15,10 @@ from .pending import TIMER, describe_pending, route_of, stabilises
 
 T = TypeVar("T")
 TIMER_PROBABILITIES = (0.03, 0.1, 0.3, 1.0)
-"""The values from which each run draws its probability that timers may compete with other events at a step."""
+"""The candidates for the probability that a timer may be chosen while other events are pending.
+
+Each run draws one of them.
+"""
 
 
 class AdversarialPrefix:

@@ -1,4 +1,8 @@
-"""Derivation of a test run from a seed: the system size, the faults, Omega's outputs and the event order."""
+"""Derivation of a test run from a seed: the system size, the faults, Omega's outputs and the event order.
+
+Omega is the failure detector that names a leader to each process. It may be wrong until it *stabilises*. A *chooser* is
+a function that picks which pending event of the simulator happens next.
+"""
 
 from __future__ import annotations
 
@@ -25,22 +29,25 @@ from .views import ViewChooser, common_case
 
 STRATEGIES = ("swarm", "random")
 SWARM_ORDERINGS = ("random", "adversary", "jitter", "reigns")
-"""The ways in which the swarm strategy orders a run's events. Each finds some known bugs much sooner than the rest."""
+"""The ways in which the swarm strategy orders a run's events. Each way finds some known bugs much sooner than the
+others do.
+"""
 PREFERRED_ORDERING, SEEDS_PER_PREFERRED_ORDERING = "jitter", 5
 """The way of ordering events that finds the most bugs, and its extra share: one seed in `SEEDS_PER_PREFERRED_ORDERING`
 always uses it.
 """
 VIEWS_PROBABILITY = 0.5
-"""The fraction of seeds that use the `ViewChooser` chooser, for protocols that change leaders only through timeouts."""
+"""The fraction of seeds that use `ViewChooser`, for protocols that change leaders only through timeouts."""
 REPLACED_BY_TWINS = (Silent, SelectiveSilence, Garbage, GrabPermissions, Equivocate)
 """The Byzantine behaviours that `Twins` replaces in a `ViewChooser` run.
 
-They send little that matters, and the schedule can get the same effect by holding messages back.
+These behaviours send little that matters, and the chooser gets the same effect by holding messages back.
 """
 FAULT_FREE_REIGNS_PROBABILITY = 0.75
 """The probability that a `ReignChooser` run has no faults except restarts.
 
-Most crashes and pauses end a reign early.
+That chooser tests a series of reigns, the periods in which one process leads. Most crashes and pauses would only end a
+reign early.
 """
 REPEATED_STEPS_PROBABILITY = 0.4
 """The probability that, in a `ReignChooser` run, a leader can also be cut off when it repeats an earlier kind of step.
@@ -67,14 +74,18 @@ MAX_FAULT_TIME_DELAYS = 100
 MAX_RUN_EVENTS = 2_000
 """The maximum number of events in a run. Protocols with clients get ten times as many."""
 FAULT_KIND_PROBABILITIES = {BYZANTINE: 0.75}
-"""The probability that a kind of fault is enabled, where it is not 0.5. The many Byzantine behaviours need more runs.
+"""The probability that a seed enables a kind of fault, for the kinds that do not use the default of 0.5.
+
+Byzantine faults are enabled more often, because there are many behaviours to cover.
 """
 TARGETED_ATTACK_PROBABILITY = 0.75
 """The probability of picking a Byzantine behaviour that targets this protocol, instead of a generic one."""
 CLOCK_SKEW_RATES = (0.25, 0.5, 2.0, 4.0)
 """The possible rates of a skewed clock, relative to virtual time."""
 ADVERSARIAL_PREFIX_EVENTS = (20, 60, 150)
-"""The possible lengths, in events, of the adversarial period at the start of a run. Events then happen when due."""
+"""The possible lengths, in events, of the adversarial period at the start of a run. After that period, events happen in
+the order in which they are due.
+"""
 
 
 @dataclass(frozen=True)

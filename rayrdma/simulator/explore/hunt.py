@@ -1,4 +1,7 @@
-"""The explorer's inner loop: run one seed after another until a check fails or the budget is spent."""
+"""The explorer's inner loop: run one seed after another until a check fails or the budget is spent.
+
+Each seed determines one simulated run: its system size, its faults and the order of its events.
+"""
 
 from __future__ import annotations
 
@@ -19,10 +22,11 @@ from .draw import EXPLORED_FAULT_KINDS, Draw, Shape, draw
 SEEDS_PER_DETERMINISM_CHECK = 100
 """One seed in this many is run twice to check determinism, even if it violates nothing."""
 FULL_RUNS_PER_CYCLE, FULL_RUN_CYCLE_SEEDS = 5, 50
-"""Of every `FULL_RUN_CYCLE_SEEDS` seeds of a Byzantine protocol, the first `FULL_RUNS_PER_CYCLE` run to the end. The
-rest stop at the decision.
+"""Of every `FULL_RUN_CYCLE_SEEDS` seeds of a Byzantine-tolerant protocol, the first `FULL_RUNS_PER_CYCLE` run to the
+end. The rest stop at the last decision, which saves time.
 
-The seeds are consecutive so that they cover every kind of run, which depends on the seed modulo 5.
+The full runs have consecutive seeds so that they cover every way of ordering events, which `draw` selects partly by the
+seed modulo 5.
 """
 
 
@@ -53,8 +57,8 @@ class Tally:
     Attributes:
         schedules: the number of runs.
         events: the total number of events in all runs.
-        ended: the number of runs that ran out of events or stopped at their last decision, and so did not hit the
-            limit.
+        ended: the number of runs that finished before the event limit, because no event was pending or because they
+            stopped at their last decision.
         goals: the number of runs that met each coverage goal.
         findings: the failing runs by seed. None means that the event choices alone did not reproduce the failure.
         untold: the violations of the seeds whose finding is None.

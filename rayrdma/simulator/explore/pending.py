@@ -9,7 +9,10 @@ from rayrdma.simulator.stepper import Entry
 EFFECT, RESPONSE, DELIVERY, TIMER, CHANGED = "effect", "response", "delivery", "timer", "changed"
 ELECTED, RESTART = "elected", "restart"
 IN_FLIGHT_KINDS = (EFFECT, RESPONSE, DELIVERY, TIMER, CHANGED)
-"""The kinds of events that processes cause. All other kinds are faults or Omega's events."""
+"""The kinds of events that processes cause. All other kinds are faults or events of Omega, the leader oracle.
+
+`EFFECT` is a memory applying an operation, and `CHANGED` wakes a process that watches a memory for changes.
+"""
 NO_PROCESS = -1
 """The process id of an event that belongs to no process, such as a fault or Omega's stabilisation.
 

@@ -251,8 +251,8 @@ def write_play(finding: Finding) -> str | None:
     """Return the text of a play that reproduces a finding, or None if a play cannot express the finding's faults."""
     scenario, lines = finding.case.scenario, list[str]()
     finding.case.run(record_chosen(ReplayChoices(finding.choices), _play_lines, lines))
-    # Anything that was crashed from the start becomes a "crashes" line before all other events: in the play it starts,
-    # but crashes before anyone hears from it.
+    # A process or memory that crashes at time 0 becomes a "crashes" line before all other events. In the play it
+    # starts, but crashes before anyone hears from it.
     dead = [_crash_line(fault) for fault in scenario.faults if isinstance(fault, Crash) and fault.at == 0]
     byzantine = tuple(fault for fault in scenario.faults if isinstance(fault, Byzantine))
     headers = write_headers(replace(scenario, faults=byzantine), finding.case.leaderships)
@@ -359,7 +359,9 @@ _LEADS = re.compile(
 )
 _RESTARTS = re.compile(r"p(\d{1,6}) restarts(?: with (\d{1,6}) writes)?")
 _EVENT_LINE = re.compile(r"[pm]\d+ -> [pm]\d+: .+|p\d+ (?:wakes|sees a change)(?: \(\d+\))?|omega looks who is up")
-"""The pattern of lines that select a pending event. Lines that `play_of` turns into faults or leaders are not here."""
+"""The pattern of the lines that select a pending event. It excludes the lines that `play_of` turns into faults or
+outputs of Omega.
+"""
 
 
 def _crash_line(fault: Crash) -> str:

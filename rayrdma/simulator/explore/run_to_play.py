@@ -84,7 +84,7 @@ class ConvertedPlay:
     Attributes:
         headers: the play's header lines.
         lines: the play lines for each `HandledEvent`, as far as the play reproduces the run.
-        options: the possible next lines, keyed by the number of happenings that precede them.
+        options: the possible next lines, keyed by the number of handled events that precede them.
         why: a clause that explains why the play stops early. Empty if it covers the whole run.
     """
 
@@ -101,7 +101,11 @@ class _StopRun(Exception):
 def replay_first_round(
     scenario: Scenario, choices: Choices, see: Callable[[Stepper, HandledEvent], bool]
 ) -> Sequence[Event]:
-    """Replay the first round, calling ``see`` after each happening until it returns False. Return the trace so far."""
+    """Replay the first round, and return the trace up to the point where the replay stopped.
+
+    Args:
+        see: called at the start of the run and after each handled event. Returning False stops the replay.
+    """
     stepper, follow = create_kernel(Stepper, scenario, choices.schedule()), ReplayChoices(choices.order or ())
     trace, lines = stepper.trace or [], _Lines()
     stepper.trace = trace
@@ -130,7 +134,12 @@ def convert_to_play(
     trace: Sequence[Event],
     asked: Container[int],
 ) -> ConvertedPlay:
-    """Convert a run to a play, and list the possible next lines after each number of happenings in ``asked``."""
+    """Convert a recorded run to a play.
+
+    Args:
+        happenings, trace: the run's handled events and its trace, from `replay_first_round`.
+        asked: the points at which to list the possible next lines, each given as a number of handled events.
+    """
     if why := _header_limitation(scenario):
         return ConvertedPlay((), (), {}, why)
     header_scenario = replace(scenario, faults=tuple(filter(is_header_fault, scenario.faults)), rounds=1)
@@ -170,7 +179,8 @@ def convert_to_play(
             raise _StopRun
         return choice
 
-    # The chooser is still called after the last line, because Omega's stabilisation stays pending: no line selects it.
+    # The chooser is called once more after the last line, and stops the run. That call always happens, because Omega's
+    # stabilisation is still pending: no line selects it.
     with suppress(_StopRun, RayrdmaError), closing(stepper):
         stepper.run_with_chooser(choose)
     if len(verified) < len(planned):
@@ -203,7 +213,10 @@ def _header_limitation(scenario: Scenario) -> str:
 def _plan(
     header_scenario: Scenario, happenings: Sequence[HandledEvent], trace: Sequence[Event]
 ) -> tuple[list[list[str]], str]:
-    """Return the play lines for each happening, without suffixes, and the reason if they stop early (else "")."""
+    """Return the play lines for each handled event, without suffixes such as ``(2)``.
+
+    Also return the reason why the lines stop early, or an empty string if they cover the whole run.
+    """
     doomed, planned = _crashed_by_header(header_scenario), list[list[str]]()
     for happening in happenings:
         entry, events = happening.entry, trace[happening.first : happening.last]

@@ -1,4 +1,7 @@
-"""A parallel search for failing schedules within a budget, and the minimisation of a failure that it finds."""
+"""A parallel search for failing schedules within a budget, and the minimisation of a failure that it finds.
+
+A *finding* is a run that violates a check. A *chunk* is the batch of seeds that a worker runs between two reports.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Shrinking of a failing run: fewer faults, fewer leader changes, an earlier end and smaller choices."""
+"""Shrinking of a failing run: fewer faults, fewer leader changes, an earlier end and smaller choices.
+
+A *finding* is a failing run. Its *choices* are the positions, among the pending events, of the events that it handled.
+Position 0 is the event that is due first, so smaller choices give a more ordinary run.
+"""
 
 from __future__ import annotations
 
@@ -19,7 +23,9 @@ from .hunt import Finding
 from .pending import NO_PROCESS, describe_pending, payload_type_of
 
 TRY_ALL_CHOICES_BELOW = 8
-"""When a choice below this value is lowered, all smaller values are tried. For any other choice, only three are."""
+"""A choice is a position among the pending events. To lower a choice below this limit, the shrinker tries every smaller
+value. For a larger choice, it tries only three.
+"""
 
 
 def shrink(finding: Finding, until: float = math.inf) -> Finding:
@@ -89,7 +95,7 @@ class _EventNames:
 
 
 class NamedEventChooser:
-    """A chooser that picks the events with the given `_EventNames` names in order, skipping those not pending."""
+    """A chooser that picks the named events (see `_EventNames`) in order, and skips any that is not pending."""
 
     def __init__(self, names: Sequence[object]) -> None:
         self._wanted = iter(names)
@@ -122,7 +128,7 @@ class _Shrinker:
         """Run a candidate. If it violates the same check and is smaller, make it the best finding and return True.
 
         Raises:
-            _Over: the deadline has passed.
+            _DeadlinePassed: the deadline has passed.
         """
         if time.monotonic() > self._until:
             raise _DeadlinePassed

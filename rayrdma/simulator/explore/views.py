@@ -11,6 +11,8 @@ next view it is often heard last or not at all.
 
 The strategy knows nothing about the protocol's own views. Several of those may pass within one view here if their
 leaders are not heard.
+
+A *view* is a period with one leader. A *step* is a delivery that makes the receiver send a message.
 """
 
 from __future__ import annotations
@@ -30,21 +32,28 @@ from .case import Case, TraceAwareChooser
 from .pending import DELIVERY, RESTART, TIMER, describe_pending, due
 
 LOCK = "lock"
-"""The key of the note that a process records when it adopts a value that it must report in later views."""
+"""The key of the trace note that marks a *lock*: a process adopts a value that it must report in later views."""
 MAX_VIEWS = 8
 """The maximum number of views in one run."""
 FULL_VIEW_PROBABILITY, FULL_VIEW_AFTER_DECISION_PROBABILITY = 0.2, 0.8
-"""The probability that a view continues until a process decides: before any decision, and after the first."""
+"""The probability that a view is not cut off until a process decides. The first value applies while nobody has decided,
+and the second afterwards.
+"""
 CUT_AT_LOCK_PROBABILITY = 0.7
 """The probability that a view that is cut off early ends at a lock, if the protocol notes locks."""
 ALL_CONNECTED_PROBABILITY = 0.4
 """The probability that all processes can communicate in a view, and not only one quorum."""
 HEARD_LAST_PROBABILITY = 0.85
-"""The probability that the process that took the last step is heard last. It applies to decided processes too."""
+"""The probability that the process that took the previous view's last step is heard last in the next view. Processes
+that have decided are moved to the end with the same probability.
+"""
 SORTED_DELIVERY_PROBABILITY = 0.7
 """The probability that a view delivers each phase's messages sorted by receiver and sender, and not at random."""
 LATE_DELIVERY_PROBABILITIES = (0.0, 0.2, 0.4)
-"""The values from which each run draws its probability that a view delivers the messages held back earlier."""
+"""The candidates for the probability that a view delivers the messages that earlier views held back.
+
+Each run draws one of them.
+"""
 MAX_PHASES_PER_VIEW = 40
 """The number of phases and timeouts after which a view ends regardless."""
 MAX_COMMON_CASE_EVENTS = 1_000
@@ -132,7 +141,7 @@ class ViewChooser(TraceAwareChooser):
         return order if rng.random() < ALL_CONNECTED_PROBABILITY else order[: self._quorum]
 
     def _cut_off(self, events: Iterator[Entry]) -> Iterator[Entry]:
-        """Yield a view's events until a process decides, or until a randomly drawn number of locks or steps."""
+        """Yield a view's events until a process decides, or a randomly drawn number of locks or steps is reached."""
         rng = self._rng
         steps = locks = -1  # countdowns to the cut-off; -1 never reaches 0, so it means no limit
         if rng.random() >= (FULL_VIEW_AFTER_DECISION_PROBABILITY if self._decided else FULL_VIEW_PROBABILITY):
@@ -155,9 +164,10 @@ class ViewChooser(TraceAwareChooser):
                 return
 
     def _phases(self, side: Sequence[int], held: int) -> Iterator[Entry]:
-        """Yield a view's events phase by phase. A phase is all messages in flight within ``side``, or else one timer.
+        """Yield a view's events phase by phase. A phase is all messages in flight within the view, or else one timer.
 
         Args:
+            side: the processes that can communicate in this view, fastest first.
             held: messages with sequence numbers up to this one are held back until no timer is left.
         """
         rng = self._rng

@@ -29,7 +29,10 @@ class Workers(typing.Protocol):
         """Submit ``call(protocol, *arguments)`` to a worker, and return its future."""
 
     def result(self, begun: Future[Any]) -> Any:
-        """Wait for a submitted call and return its result, in which the protocol is the caller's own class object."""
+        """Wait for a submitted call and return its result.
+
+        If the result refers to the protocol, it refers to the caller's own class object and not to a copy.
+        """
 
 
 class LocalWorkers:

@@ -26,7 +26,11 @@ from .local import LocalProcess, seed_of
 T = TypeVar("T")
 
 Input = tuple[str, int, int]
-"""An input of a process: (kind, source memory or sender or timer position, number of the response or message)."""
+"""An input of a process, as (kind, source, number).
+
+The source is the responding memory, the message's sender, or the timer's position. The number identifies the response
+or message in the `Vocabulary`.
+"""
 START: Input = ("start", 0, 0)
 
 

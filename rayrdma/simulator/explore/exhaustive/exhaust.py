@@ -1,4 +1,7 @@
-"""The driver of the exhaustive search. Each distinct outcome that it finds is rerun in the simulator and checked."""
+"""The driver of the exhaustive search. Each distinct outcome that it finds is rerun in the simulator and checked.
+
+An *outcome* is the combination of all processes' decisions and of the notes that they recorded for the checks.
+"""
 
 from __future__ import annotations
 

@@ -34,7 +34,8 @@ class LocalProcess(Process):
         byzantine: whether the process is Byzantine. If so, its writes and messages are encoded and decoded again, as a
             receiver would see them.
         omega: the leader that Omega names to this process: process 0, until this process is elected.
-        named: whether the process is the initial leader and has not yet consumed that election in `elected`.
+        named: whether the process is the initial leader and has not called `elected` yet. That first call returns
+            at once.
         issued: the operations issued since the caller last cleared this list.
         sent: the (receiver, message) pairs sent since the caller last cleared this list.
         notes: the (key, value) notes that the process recorded for the checks.

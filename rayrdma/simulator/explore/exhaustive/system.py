@@ -17,12 +17,16 @@ from rayrdma.model.operations import LOCAL_STEP_KINDS
 from .automata import Input, MemoryAutomaton, ProcessAutomaton, ProcessStep, Vocabulary
 
 NOTHING = 0
-"""The value in `SystemState.under_way` when nothing is in flight. Request n is 2n + 1, and response n is 2n + 2."""
+"""The entry of `SystemState.under_way` that means that nothing is in flight. Request number n is stored there as 2n +
+1, and response number n as 2n + 2.
+"""
 NO_PROCESS = -1
 PROCESS_STEP_KINDS = ("effect", "response", "delivery", "elected", "changed", "timer")
 """The kinds of events that count as a step of a process, for counting preemptions. Crashes do not."""
 CRASHED = -1
-"""The state number of a crashed memory. A crashed or finished process has -2 minus the number of its outcome."""
+"""The state number of a crashed memory. A crashed or finished process has the state number -2 - k, where k is the
+number of its outcome.
+"""
 
 
 @dataclass(frozen=True)
@@ -148,7 +152,10 @@ class StateGraph:
     # Enabled transitions
 
     def successors(self, state: SystemState) -> list[tuple[tuple[Transition, ...], SystemState]]:
-        """Return each possible next step as (an event and those that follow it immediately, the resulting state)."""
+        """Return each possible next step as (events, resulting state).
+
+        The events are the chosen one, followed by those that are applied at once because their timing cannot matter.
+        """
         if self._reduce and all(self._is_finished(state, process) for process in range(self.n)):
             return []
         contested = self._persistent_set(state) if self._reduce and self._bounds.preemptions is None else []
@@ -202,13 +209,13 @@ class StateGraph:
                     yield Transition("memory-crash", 0, memory)
 
     def _persistent_set(self, state: SystemState) -> list[Transition]:
-        """Return the pending effects at a memory where no other effect can come first, or [] if there is no such
-        memory.
+        """Return the pending effects of a memory at which no other effect can come first, or [] if none qualifies.
 
-        A process with an operation in flight at a memory issues nothing else there until it has the response, and a
-        finished process issues nothing at all. If every process is in one of these two situations, one of the pending
-        effects is the next at that memory, whatever happens elsewhere. So they form a persistent set (Godefroid, LNCS
-        1032, chapter 4), and the search need not try other events first.
+        An *effect* is the moment at which a memory applies a request. A process with an operation in flight at a memory
+        issues nothing else there until it has the response, and a finished process issues nothing at all. If every
+        process is in one of these two situations, one of the pending effects is the next at that memory, whatever
+        happens elsewhere. So they form a persistent set (Godefroid, LNCS 1032, chapter 4), and the search need not try
+        other events first.
         """
         for memory in range(self.m):
             if state.memories[memory] == CRASHED:
