@@ -3,6 +3,8 @@
 A connection carries one operation at a time, and the process queues the others. If the transport can complete an
 operation within the call, it returns the response. Otherwise it returns ``PENDING``, and the process polls for the
 response.
+
+A *memory* is a store of registers, grouped into *regions* that each have their own access permission.
 """
 
 from __future__ import annotations
@@ -67,7 +69,10 @@ class Connection(Protocol):
         """The number of RDMA queue pairs that the connection uses; 0 for transports without a device."""
 
     def start(self, instance: int) -> None:
-        """Assign all further operations to the protocol instance ``instance``. One that is in flight keeps its own."""
+        """Tag all further operations with ``instance``, the number of the protocol run that they belong to.
+
+        An operation that is in flight keeps its old number.
+        """
 
     def post(self, operation: Call) -> Any | Pending:
         """Issue an operation. Return its response, or ``PENDING`` if it is still in flight."""

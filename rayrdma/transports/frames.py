@@ -3,6 +3,8 @@
 A request frame is (number, instance, kind, region, register, argument), and a reply frame is (number, answer, value).
 Values travel as bytes, because a memory never decodes what processes write. Frames do not name the caller: the
 transport that carries them establishes who it is.
+
+An *instance* is one run of a protocol. Instances are numbered, and successive ones reuse the same connection.
 """
 
 from __future__ import annotations
@@ -101,7 +103,7 @@ class FrameCodec:
         self._tried: bytes | None = None
 
     def start(self, instance: int) -> None:
-        """Assign all further operations to the protocol instance ``instance``, and forget the operation in flight."""
+        """Tag all further operations with this instance number, and forget the operation in flight."""
         self._instance = instance
         self._operation = None
 
@@ -173,7 +175,7 @@ class FrameConnection:
         self.transport = end.transport
 
     def start(self, instance: int) -> None:
-        """Assign all further operations to ``instance``, without waiting for the reply to an earlier operation."""
+        """Tag all further operations with this instance number. Do not wait for an earlier operation's reply."""
         if self._number:  # discard the old reply if it has arrived, so that it does not delay the next operation
             self._end.take()
         self._codec.start(instance)

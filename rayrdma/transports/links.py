@@ -11,6 +11,8 @@ where all processes run as the same user, the sender that a message names is tru
 The memory that a flood of messages can use is bounded. ZeroMQ queues at most `HIGH_WATER_MARK` unread messages per
 peer, each of at most `MESSAGE_BYTES`; a peer that sends a longer one is disconnected. The inbox buffers at most
 `MAX_EARLY_MESSAGES` messages per sender for each of the next `MAX_INSTANCES_AHEAD` instances.
+
+An *instance* is one run of a protocol. Instances are numbered, and successive ones reuse the same sockets.
 """
 
 from __future__ import annotations
@@ -84,7 +86,7 @@ class Inbox:
         self._empty = False
 
     def start(self, instance: int) -> None:
-        """Switch to the protocol instance ``instance``, and drop the messages of earlier instances."""
+        """Switch to the protocol instance with this number, and drop the messages of earlier instances."""
         self.instance = instance
         for old in [early for early in self._early if early < instance]:
             del self._early[old]
@@ -103,7 +105,7 @@ class Inbox:
         self._empty = False
         while True:
             try:
-                # Only an uncopied frame carries the authenticated sender.
+                # On a network, receive without copying: only a `zmq.Frame` carries the authenticated sender.
                 frame = self._socket.recv(zmq.NOBLOCK, copy=not self._guarded)
             except zmq.Again:
                 self._empty = True
@@ -150,8 +152,12 @@ class Inbox:
 
 
 class Outbox:
-    """The sending sockets of one process. Receivers on a network accept its messages only if ``key`` is its private
-    key.
+    """The sending sockets of one process.
+
+    Args:
+        sender: the id of this process.
+        addresses: the address of each receiver's `Inbox`, by process id.
+        key: this process's private key. Receivers on a network identify the sender by it.
     """
 
     def __init__(self, sender: int, addresses: Mapping[int, str], key: str = "") -> None:

@@ -26,8 +26,8 @@ from .links import Envelope
 from .ownership import UntrustedPath, check_peer, peer_credentials
 
 MAX_PIECE_BYTES = 1 << 16
-"""The packet size in bytes that the kernel accepts under any limits. A longer message is split into pieces of this
-size.
+"""The largest packet, in bytes, that the kernel accepts however its buffer limits are set. A longer message is split
+into pieces of this size.
 """
 MORE, LAST = b"\1", b"\0"
 """The first byte of a piece, which says whether more pieces of the message follow or this is the last."""
@@ -47,7 +47,7 @@ class MessageStream:
     """One end of a connection between a process and a client. It carries complete messages of any length.
 
     Attributes:
-        unsent: the pieces that did not fit in the kernel's buffer. `flush` sends them.
+        unsent: the message pieces that did not fit in the kernel's buffer. `flush` sends them.
     """
 
     def __init__(self, end: socket.socket) -> None:
@@ -81,7 +81,8 @@ class MessageStream:
                 self.unsent.popleft()
         except BlockingIOError:
             return False
-        except BaseException:  # includes KeyboardInterrupt, after which a piece might be sent twice
+        # After any error, even KeyboardInterrupt, a piece may be sent but still queued, and must not be sent again.
+        except BaseException:
             self.abort()
             raise
         return True
@@ -175,7 +176,7 @@ class LocalSocket:
             if message:
                 return number, message
             with self._sending:
-                # Closing alone would not unregister it if a forked child has it open.
+                # Unregister explicitly: closing the socket leaves it in epoll if a forked child still has it open.
                 self._events.unregister(descriptor)
                 self._callers.pop(number).socket.close()
             del self._numbers[descriptor]
@@ -218,8 +219,8 @@ class LocalSocket:
                 if (caller := self._callers.get(to)) is None:
                     return
                 data, was_drained = ENCODE(message), not caller.unsent
-                # Wait briefly to send a long response in full. Sending only a few pieces between the methods that other
-                # clients call could take longer than this client's timeout.
+                # Wait briefly to send a long response in full. Otherwise only a few pieces would go out between two
+                # calls from other clients, and the response could take longer than this client's timeout.
                 if not (
                     caller.send(data)
                     or (was_drained and len(data) > MAX_PIECE_BYTES and caller.drain(RESPONSE_SEND_TIMEOUT_S))
@@ -275,13 +276,15 @@ class LocalSocketClient:
         OSError: no process listens on the socket.
     """
 
-    unreachable = False  # only a process on another node can be unreachable
+    # Always False on one host; the attribute exists to match the client of a process on another node.
+    unreachable = False
 
     def __init__(self, path: str, wait: bool = True) -> None:
         self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         try:
             self._socket.setblocking(wait)
-            # Python's own timeout does not apply to a full backlog: the connect would fail at once.
+            # Set the timeout in the kernel. With Python's own timeout, the connect would fail at once if the backlog is
+            # full.
             timeout = struct.pack("ll", *divmod(1000 * CONNECT_TIMEOUT_MS, 1_000_000))
             self._socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDTIMEO, timeout)
             self._socket.connect(path)

@@ -32,9 +32,8 @@ from ray.experimental.channel.shared_memory_channel import Channel
 from .service import FrameHandler
 
 CHANNEL = "ray-channel"
-MAX_FAST_POLLS = (
-    200  # after this many polls without a reply, the client polls only every `SLOW_POLL_INTERVAL_S` seconds
-)
+# After this many polls without a reply, the client polls only once per `SLOW_POLL_INTERVAL_S`.
+MAX_FAST_POLLS = 200
 SLOW_POLL_INTERVAL_S = 0.001
 MAX_SERVER_POLL_INTERVAL_S = 0.002
 _MIN_SLEEP_S = 0.00005  # the seconds that the OS adds to any sleep; for a shorter pause, yield the CPU instead
@@ -123,7 +122,10 @@ class ChannelServer:
 
 
 class ChannelEnd:
-    """The process's end of a pair of channels. It outlives instances, so an old reply may still be in flight."""
+    """The process's end of a pair of channels.
+
+    The channels are reused across protocol runs, so the reply to a request of an earlier run may still be in flight.
+    """
 
     transport = CHANNEL
 

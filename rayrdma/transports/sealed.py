@@ -217,7 +217,8 @@ class AcceptedWire(Wire):
     def __init__(self, end: socket.socket, key: str) -> None:
         super().__init__(end)
         self._key = key
-        self._unconfirmed: Seal | None = None  # until the client has used it, the hello may have been a replay
+        # The session key; it is confirmed only when the client uses it, as the hello may be a replay.
+        self._unconfirmed: Seal | None = None
 
     def _handshake(self, data: bytes) -> bytes | None:
         if self._unconfirmed is not None:

@@ -75,7 +75,8 @@ class MemoryService:
         if response is PENDING:
             return None
         if request.kind == CHANGE_PERMISSION:
-            response = None  # a permission change reveals nothing, not even that its instance is over
+            # Never reveal whether a permission change was applied, even if its protocol instance is over.
+            response = None
         if response is ACK:
             return ENCODE((request.number, ACKED, None))
         if response is NAK:
@@ -83,7 +84,7 @@ class MemoryService:
         return ENCODE((request.number, VALUE, _plain(response)))
 
     def close(self) -> None:
-        """Stop waiting for pending responses."""
+        """Stop waiting for pending responses, so that a call of `apply` in another thread returns."""
         self._waits = False
 
     def carry_out(self, request: FrameRequest) -> Any:

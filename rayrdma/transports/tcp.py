@@ -44,9 +44,10 @@ ACCEPT_PAUSE_SECONDS = 0.1
 """How long the server stops accepting connections after ``accept`` fails, for example for lack of file descriptors."""
 ACCEPT_JOB, SERVE_JOB = "accepting TCP connections", "serving a TCP connection"
 RECOVERY_SECONDS = 2.0
-"""A job counts as working again after this long without an error. Clients retry much sooner.
+"""A job (`ACCEPT_JOB` or `SERVE_JOB`) is reported as working again after this long without an error. Clients retry much
+sooner, so a lasting problem would have caused another error by then.
 
-One success proves nothing, because the server may keep failing for another client.
+One success is not enough, because the server may keep failing for another client.
 """
 MAX_EPOLL_EVENTS = 32
 """The maximum number of events that one epoll call returns. The next call returns the rest."""
@@ -61,8 +62,9 @@ class _OperationSequence:
         self._reply: bytes | None = None
 
     def apply(self, frame: bytes) -> bytes | None:
-        """Execute a new request and return its reply. Return the cached reply for a duplicate, and None for a stale
-        one.
+        """Execute a new request and return its reply.
+
+        For a duplicate of the latest request, return the cached reply. For an older request, return None.
         """
         number = decode_numbered(frame).number
         if number > self._last:
@@ -135,11 +137,11 @@ class TcpServer(threading.Thread):
         self._lines: dict[bytes, _OperationSequence] = {}
         self._guests: dict[int, _RemoteClient] = {}  # all clients, by the descriptor of their TCP connection
         self._unauthenticated: dict[int, _RemoteClient] = {}  # the clients that have not authenticated yet
-        self._callers: dict[
-            int, _RemoteClient
-        ] = {}  # clients, by the descriptor of their connection to a local process
-        self._queued: dict[_RemoteClient, int] = {}  # clients that wait for space in a process's backlog, with its id
-        self._accept_at: float | None = None  # set while accepting is paused
+        # The clients that call a local process, by the descriptor of their connection to that process.
+        self._callers: dict[int, _RemoteClient] = {}
+        # The clients that wait for space in a process's backlog, each with that process's id.
+        self._queued: dict[_RemoteClient, int] = {}
+        self._accept_at: float | None = None  # the time at which to resume accepting; None unless accepting is paused
         self._report = report
         self._failed_at: dict[str, float] = {}  # the time of each failing job's latest error
         self._events = select.epoll()
@@ -236,7 +238,10 @@ class TcpServer(threading.Thread):
             self._lines[identity] = guest.line
 
     def _connect_guest(self, guest: _RemoteClient) -> None:
-        """Connect a client to the process that it calls. Queue it if the backlog is full, as during a long method."""
+        """Connect a client to the process that it calls.
+
+        If that process's backlog is full, as when it is executing a long method, queue the client for a retry.
+        """
         assert guest.process is not None
         try:
             guest.caller = LocalSocketClient(self._socket_path(guest.process), wait=False)
@@ -323,7 +328,10 @@ class _Client:
 
     @cached_property
     def _events(self) -> select.epoll:
-        """The epoll object for the current connection. It is lazy, because most clients in a graph are never used."""
+        """The epoll object for the current connection.
+
+        It is created on first use, because a process never uses most of its clients in a large shared-memory graph.
+        """
         return select.epoll()
 
     def fileno(self) -> int:
@@ -385,9 +393,7 @@ class _Client:
             self._watch(self._wire)
 
     def _connect(self) -> None:
-        """Start a new connection attempt, unless the previous attempt started less than `RECONNECT_INTERVAL_S` seconds
-        ago.
-        """
+        """Start a new connection attempt, unless the last one started within `RECONNECT_INTERVAL_S`."""
         if time.monotonic() < self._due:
             return
         self._disconnect()
@@ -452,7 +458,10 @@ class TcpCaller(_Client):
 
     @property
     def unreachable(self) -> bool:
-        """Whether a connection attempt has gone unanswered. A reachable node's kernel responds even if it is busy."""
+        """Whether a connection attempt has gone unanswered.
+
+        A busy node does not cause this, because its kernel accepts connections even if the server is slow.
+        """
         return self._tries > 1
 
     @property

@@ -16,10 +16,10 @@ from .segment import Segment
 
 
 class ShmConnection:
-    """A `rayrdma.transports.connection.Connection` from one process to one segment, reused across instances.
+    """A `rayrdma.transports.connection.Connection` from one process to one segment, reused across protocol runs.
 
-    The connection is never lost. An operation either completes at once, or stays pending forever because the memory has
-    crashed.
+    A segment is the shared-memory file that holds one memory. The connection is never lost. An operation either
+    completes at once, or stays pending forever because the memory has crashed.
     """
 
     transport = "shm"
@@ -35,7 +35,7 @@ class ShmConnection:
         self._views = {region.name: region for region in regions if region.covers}
 
     def start(self, instance: int) -> None:
-        """Assign all further operations to the protocol instance ``instance``."""
+        """Tag all further operations with ``instance``, the number of the protocol run that they belong to."""
         for endpoint in self._endpoints.values():
             endpoint.start(instance)
 
@@ -76,7 +76,8 @@ class ShmConnection:
         for name in region.covers:
             endpoint = self._endpoints[name]
             answers = endpoint.read_region()
-            if not isinstance(answers, list):  # NAK or crashed; a crashed memory responds to no operation at all
+            # NAK or PENDING. Return it, except that a permission change never reveals a NAK.
+            if not isinstance(answers, list):
                 if answers is PENDING or operation.kind != CHANGE_PERMISSION:
                     return answers
                 continue
@@ -86,8 +87,9 @@ class ShmConnection:
         return tuple(values) if operation.kind == READ_REGION else NAK
 
     def _compare_and_swap(self, endpoint: Endpoint, operation: Call) -> Any | Pending:
-        """Compare-and-swap by value. The memory compares bytes, so retry if it holds an equal value in another
-        encoding.
+        """Compare-and-swap by value.
+
+        The memory compares bytes, so retry if the register holds an equal value in another encoding.
         """
         region = endpoint.region
         expected, new = operation.argument

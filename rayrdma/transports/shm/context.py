@@ -1,4 +1,8 @@
-"""The context: a buffer that tells the C functions who accesses which regions, and receives what they read."""
+"""The context: a buffer that tells the C functions who accesses which regions, and receives what they read.
+
+A *region* is a group of registers with one access permission, inside a shared-memory file. An *instance* is one run of
+a protocol. Instances are numbered, and successive ones reuse the same regions.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +24,7 @@ def new_context(regions: Sequence[int], layout: RegionLayout, process: int, inst
 
 
 def start(context: bytearray, instance: int) -> None:
-    """Assign all further operations that use this context to the protocol instance ``instance``."""
+    """Tag this context's further operations with ``instance``, the number of the protocol run they belong to."""
     struct.pack_into("<q", context, words.INSTANCE, instance)
 
 

@@ -1,4 +1,8 @@
-"""Byte-level access by one process to one region, in one shared memory (`Endpoint`) or in several (`ShmFan`)."""
+"""Byte-level access by one process to one region, in one shared memory (`Endpoint`) or in several (`ShmFan`).
+
+A *region* is a group of registers with one access permission, and a *segment* is the file that holds a memory's
+regions. An *instance* is one run of a protocol. Instances are numbered, and successive ones reuse the same segments.
+"""
 
 from __future__ import annotations
 
@@ -62,7 +66,7 @@ class Endpoint:
         self._write = compiled.writer(self._context)
 
     def start(self, instance: int) -> None:
-        """Assign all further operations to the protocol instance ``instance``."""
+        """Tag all further operations with this instance number."""
         self.instance = instance
         start(self._context, instance)
 
@@ -83,8 +87,9 @@ class Endpoint:
         return _ANSWERS[held] if isinstance(held, int) else held  # type: ignore[return-value]
 
     def write_range(self, first: int, payloads: Sequence[bytes]) -> Outcome | Pending:
-        """Write consecutive registers in order, starting at ``first``. After a NAK, only a prefix may have been
-        written.
+        """Write consecutive registers in order, starting at ``first``.
+
+        If the result is NAK, some leading registers of the range may have been written.
 
         Raises:
             ValueTooLarge: a payload is longer than the region's ``register_bytes``. Nothing is written.
@@ -120,8 +125,9 @@ class Endpoint:
         return values
 
     def compare_and_swap(self, register: int, expected: bytes | None, new: bytes) -> bytes | Nak | Pending | None:
-        """Write ``new`` if the register holds ``expected``, and return the old value. None stands for an empty
-        register.
+        """Write ``new`` if the register holds ``expected``, and return the old value.
+
+        None, as ``expected`` or as the result, stands for a register that was never written.
 
         Raises:
             ValueTooLarge: ``new`` is longer than the region's ``register_bytes``.
@@ -135,9 +141,12 @@ class Endpoint:
         return _ANSWERS[held]  # type: ignore[return-value]
 
     def change_permission(self, new: Permission) -> Pending | None:
-        """Install ``new`` if the region's policy allows it; otherwise do nothing. The response does not say which.
+        """Install the permission ``new`` if the region's policy allows it; otherwise do nothing.
 
         A permission that names a nonexistent process is never allowed.
+
+        Returns:
+            None whether or not the change was allowed, or ``PENDING`` if the memory has crashed.
         """
         outcome = words.OVERTAKEN
         while outcome == words.OVERTAKEN:
@@ -183,7 +192,7 @@ class ShmFan:
         self.write = compiled.writer(self._context)
 
     def start(self, instance: int) -> None:
-        """Assign all further operations to the protocol instance ``instance``."""
+        """Tag all further operations with this instance number."""
         self._instance = instance
         start(self._context, instance)
         for part in self._parts.values():

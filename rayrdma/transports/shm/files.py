@@ -35,7 +35,9 @@ class FileEndpoint(Endpoint):
     __slots__ = ("_files", "_folder", "_name")
 
     _newest: tuple[Callable[[], Any], str] = lambda: None, ""
-    """A weak reference to the last long value that this OS process wrote, and the path of its file."""
+    """A weak reference to the last long value that this OS process wrote, and the path of its file. Writing that value
+    to another memory then takes only a hard link.
+    """
 
     def __init__(self, segment: Segment, region: Region, process: int, instance: int) -> None:
         super().__init__(segment, region, process, instance)
@@ -81,7 +83,8 @@ class FileEndpoint(Endpoint):
             return outcome
         if isinstance(before, bytes) and before[:1] == NAME:
             _remove(self._folder + before.decode())
-        if (mine := self._files.get(register)) is not None:  # our old file remains if a short value has replaced it
+        # Our previous file for this register still exists if another process overwrote it with a short value.
+        if (mine := self._files.get(register)) is not None:
             _remove(mine)
         self._files[register] = file
         return ACK
@@ -99,11 +102,14 @@ class FileEndpoint(Endpoint):
         return files
 
     def _store_in_file(self, value: Any, data: Sequence[bytes], file: str) -> None:
-        """Store a value in ``file``. If ``data`` is empty, it is the last value written, so link to its file."""
+        """Store a value, encoded as ``data``, in ``file``.
+
+        Empty ``data`` means that the value is the one in `_newest`, so its existing file is linked instead.
+        """
         if not data:
             try:
                 return os.link(FileEndpoint._newest[1], file)
-            except FileNotFoundError:  # the other memory has overwritten the value and removed its file
+            except FileNotFoundError:  # the register that named that file has been overwritten, which removed the file
                 data = self.region.encode_pieces(value)
         descriptor = os.open(file, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:

@@ -3,6 +3,10 @@
 A segment consists of a header (magic, layout version, size, crash word, description) and its regions. A region consists
 of a header with its latest word, the words of its holders, and their buffers; `kernels.c` explains these. All words are
 little-endian and aligned, and the latest word has its own cache line.
+
+A *segment* is the shared-memory file of one memory, and a *word* is a 64-bit integer. A *holder* is anything that owns
+a buffer, such as a register or a process, and its word names that buffer. A write exchanges the buffers of the writer
+and the register, and the *latest word* identifies the region's most recent write.
 """
 
 from __future__ import annotations
@@ -82,7 +86,9 @@ class RegionLayout(msgspec.Struct, frozen=True, array_like=True, dict=True):
 
     @property
     def holders(self) -> int:
-        """The number of holder words, and of buffers: one for each register, the permission, each process and the
+        """The number of holders, which is also the number of buffers.
+
+        There is one holder for each register, one for the permission, one for each process, and one for the memory's
         owner.
         """
         return self.registers + 1 + self.processes + 1
@@ -160,7 +166,11 @@ class SegmentLayout:
             self.size += region.size
 
     def pieces(self, later: Container[str]) -> Iterator[tuple[int, int]]:
-        """Yield (offset, length) of the areas to allocate at creation, omitting the values of ``later`` regions."""
+        """Yield (offset, length) of the areas to allocate when the segment is created.
+
+        Args:
+            later: the names of the regions whose value buffers are omitted, because they are allocated on demand.
+        """
         yield 0, min(self.offsets.values(), default=self.size)
         for name, region in self.regions.items():
             start = self.offsets[name]

@@ -1,4 +1,8 @@
-"""A segment: one memory of the model, as a file on a RAM-backed file system that every process of a host maps."""
+"""A segment: one memory of the model, as a file on a RAM-backed file system that every process of a host maps.
+
+A memory consists of *regions*, which are groups of registers with one access permission. An *instance* is one run of a
+protocol. Instances are numbered, and successive ones reuse the same segment.
+"""
 
 from __future__ import annotations
 
@@ -146,7 +150,8 @@ class Segment:
             size = os.fstat(descriptor).st_size
             if size < DESCRIPTION:
                 raise BadSegment(f"{path} is not a memory of rayrdma: {size} bytes are less than its header")
-            # Prefault the file only if it is fully allocated. Otherwise that would allocate the unclaimed parts.
+            # Prefault the file only if it is fully allocated. Prefaulting a sparse file would allocate the regions that
+            # no process has claimed yet.
             whole = os.fstat(descriptor).st_blocks * 512 >= size
             memory = mmap.mmap(descriptor, size, flags=mmap.MAP_SHARED | (mmap.MAP_POPULATE if whole else 0))
         finally:

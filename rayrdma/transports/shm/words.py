@@ -1,6 +1,9 @@
 """The constants of `kernels.c`: field offsets, bit masks and return codes.
 
 `setup.py` passes all of them to the C compiler as macros.
+
+A *word* is a 64-bit integer. A *holder* (a register, the permission or a process) owns one buffer, which its word
+names. A region's *latest word* identifies its most recent write. An *instance* is one numbered run of a protocol.
 """
 
 from __future__ import annotations
@@ -45,8 +48,8 @@ MEMORIES = 24
 REGIONS = 32  # the region's address in each of the memories
 RESULT = REGIONS + 8 * MAX_BATCH  # the start of the area that receives what was read
 
-# A permission that was read starts with three words: its version word, its instance, and whether the memory is alive.
-# Each process's rights follow.
+# The result of reading a permission starts with three words: the permission's version word, its instance, and whether
+# the memory is alive. Each process's rights follow.
 PERMISSION_HEADER = 24
 
 # Outcome codes. A function that can also return a length negates them.

@@ -71,7 +71,7 @@ class Revocation(Enum):
 
     @classmethod
     def of(cls, device: Device) -> Revocation:
-        """Return the fastest mechanism that is a barrier on this device."""
+        """Return the fastest mechanism that is a barrier on this device: no revoked write takes effect after it."""
         return cls.REGISTRATION if device.soft else cls.FLAGS
 
 
@@ -114,7 +114,11 @@ class _Part:
 
     @property
     def access(self) -> int:
-        """A writer's access flags. Only a committed region allows atomics, because a swap reveals the old word."""
+        """The access flags that a writer needs.
+
+        Only the `Committed` layout allows RDMA atomics. They are withheld elsewhere because a swap returns the old
+        word, which would let a process read without read permission.
+        """
         return MAY_WRITE if isinstance(self.layout, InPlace) else MAY_SWAP
 
 
@@ -173,7 +177,7 @@ class VerbsMemory:
     # Instances
 
     def reset(self, instance: int) -> None:
-        """Open ``instance``, with empty registers and the initial permissions. Other instances are now rejected."""
+        """Open a protocol instance, with empty registers and the initial permissions. Reject all other instances."""
         with self._lock:
             for name, part in self._parts.items():
                 self._give(name, Permission())  # revoke all access while the region is cleared
@@ -230,7 +234,8 @@ class VerbsMemory:
             reading, writing = self._reading[process], self._writing[process, name]
             reads = process in new.readers
             if writing.allowed and (process not in new.writers or reads != (process in old.readers)):
-                self._revoke(writing, part)  # a swap needs both rights, so changing either changes the key
+                # A swap needs both read and write permission, so a change of either must invalidate the write key.
+                self._revoke(writing, part)
             if name in reading.registrations and not reads:
                 reading.registrations.pop(name).close()
         for process in self._processes:
@@ -263,7 +268,10 @@ class VerbsMemory:
         writing.allowed = True
 
     def _renew(self) -> None:
-        """Deregister the keys of writers that were revoked by flags. This runs after the reply, to save latency."""
+        """Deregister the keys of the writers that were revoked by flags.
+
+        After a permission change this runs once the reply is sent, so that it adds no latency.
+        """
         for writing in self._stale:
             if writing.registration is not None:
                 writing.registration.close()
@@ -324,7 +332,10 @@ class VerbsMemory:
         return self._tell(process, request, (what.region,), value=value)
 
     def _tell(self, process: int, request: HandshakeRequest, names: Iterable[str], **more: Any) -> HandshakeReply:
-        """Build a reply that has the process's current keys for these regions, unless it is in another instance."""
+        """Build a reply with the process's current keys for the named regions.
+
+        A request from another protocol instance than the memory's gets no keys.
+        """
         keys = {}
         if request.instance == self._instance:
             for name in names:
@@ -365,7 +376,11 @@ class VerbsMemory:
             self._give(what.region, new)
 
     def _settle(self, what: Settle) -> bytes | None:
-        """Return a register's value. If it is torn, revoke all writers while reading it; they then fetch new keys."""
+        """Return a register's value.
+
+        If the register is torn (its checksums do not match), revoke all writers, read it again, and then restore their
+        permission under new keys.
+        """
         part = self._parts[what.region]
         memory = memoryview(part.memory.bytes)
         if not 0 <= what.register < part.layout.registers:
@@ -378,7 +393,8 @@ class VerbsMemory:
         for writing in allowed:
             self._revoke(writing, part)
         value = part.layout.look(memory, what.register)
-        if value is TORN:  # no write is in progress, so it is garbage and counts as never written
+        # No write can be in progress now, so the bytes are garbage; treat the register as never written.
+        if value is TORN:
             part.layout.clear(memory, what.register)
             value = None
         for writing in allowed:

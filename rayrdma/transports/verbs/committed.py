@@ -1,4 +1,9 @@
-"""Operations on registers in the committed layout: a write fills a private slot, then swaps the register's word."""
+"""Operations on registers in the committed layout: a write fills a private slot, then swaps the register's word.
+
+Each register has a 64-bit *word* that either holds a short value itself (*inline*) or points to a *slot*, a buffer with
+the value. Each process has two slots per register. A read is *torn* if its checksums do not match. The *agent* is the
+thread on the memory's host that grants and revokes access, by issuing RDMA remote keys.
+"""
 
 from __future__ import annotations
 
@@ -99,7 +104,7 @@ class CommittedOperations:
         return ACK
 
     def _write(self, register: int, data: bytes) -> Generator[None, Any, Outcome]:
-        """Write a value by swapping the register's word, and retry with the word that was found until that succeeds."""
+        """Write a value by swapping the register's word. If the swap finds another word, retry expecting that one."""
         side = self._side
         # Get the key before calling `_fill`, because the agent's reply also says which of our slots are in use.
         if (side.line.broken or not side.keys.write) and not (
@@ -121,7 +126,8 @@ class CommittedOperations:
         """Stage a value for sending. Return its word and the index of our slot for it (None if it is inline)."""
         if len(data) <= INLINE_BYTES:
             return inline_word(data), None
-        which = 1 - self._side.slots.get(register, 1)  # never the slot that the word may point to
+        # Use our idle slot, because the register's word may still point to the other one.
+        which = 1 - self._side.slots.get(register, 1)
         self._nonce = (self._nonce + 1) % 2**32
         word = slot_word(self._process, which, self._nonce)
         self._exchange.bytes[: self._layout.header + len(data)] = self._layout.heading(word, data) + data
@@ -162,14 +168,15 @@ class CommittedOperations:
             except OutcomeUnknown as unknown:
                 outcome = None
                 if expected == self._no_word:
-                    continue  # such a swap changes nothing, so retrying is safe
+                    continue  # a swap that expects the impossible word changes nothing, so retrying is safe
                 if not (yield from exchange.get(side, word, WORD_BYTES)):
                     raise
                 held = int.from_bytes(exchange.got(WORD_BYTES), "little")
                 if held == mine and (which is not None or (right == "write" and side.keys.write == unknown.key)):
-                    return expected  # another process may write the same inline word, but that is as good
+                    # Our word is in place; if it is inline, another process may have written it, with the same effect.
+                    return expected
                 if held != expected or inline_value(expected) not in (None, TORN):
-                    raise  # our swap may have succeeded and been overwritten since
+                    raise  # the outcome stays unknown: our swap may have succeeded and been overwritten since
                 continue
             if outcome != DONE:
                 return NAK
@@ -204,7 +211,10 @@ class CommittedOperations:
         return self._exchange.begin(steps)
 
     def _guess(self, data: bytes | None) -> int:
-        """Return the word that represents a value, or the impossible word if the value needs a slot."""
+        """Return the word to expect in a register that holds ``data``.
+
+        The word of a value in a slot cannot be predicted. In that case return `_no_word`, so that the swap only reads.
+        """
         if data is None:
             return 0
         return inline_word(data) if len(data) <= INLINE_BYTES else self._no_word
@@ -212,7 +222,11 @@ class CommittedOperations:
     def _compare_and_swap(
         self, register: int, expected: Any, guess: int, data: bytes, outcome: int | None = None
     ) -> Steps:
-        """Compare-and-swap, starting from the word ``guess``. ``outcome`` is that of a failed first attempt, if any."""
+        """Compare-and-swap by value, first assuming that the register's word is ``guess``.
+
+        Args:
+            outcome: the outcome of an unsuccessful first attempt, if the caller has made one.
+        """
         side = self._side
         # Get the key before calling `_fill`, because the agent's reply also says which of our slots are in use.
         if (side.line.broken or not side.keys.swap) and not (yield from self._exchange.ready(side.line, side, "swap")):

@@ -73,9 +73,10 @@ class VerbsConnection(VerbsExchange):
         return self._operations[region]
 
     def start(self, instance: int) -> None:
-        """Assign all further operations to ``instance``, and start fetching its keys from the memory's agent.
+        """Switch to another protocol run, numbered ``instance``, and start fetching its RDMA keys.
 
-        If the caller polls until that has finished, later operations need no round trip to the agent.
+        The keys come from the agent, the thread that controls access to the memory. If the caller polls until they have
+        arrived, later operations need no round trip to the agent.
         """
         self.abandon(instance)
         self.begin(self._prepare())
@@ -123,7 +124,8 @@ class VerbsConnection(VerbsExchange):
         A view supports only reading all of it, and only by a process that may read every covered region.
         """
         if kind != READ_REGION:
-            yield from self.ask(Learn())  # contact the memory, because a crashed one must not respond at all
+            # Wait for the agent first, so that a crashed memory gives no response, not even a NAK.
+            yield from self.ask(Learn())
             return None if kind == CHANGE_PERMISSION else NAK
         values: list[Any] = []
         for name in view.covers:

@@ -58,8 +58,8 @@ _SEND_QUEUE_DEPTH = 128
 _TIMEOUT, _RETRIES = 15, 6
 """An unacknowledged packet is resent after 4.096 us x 2^15 = 134 ms, up to six times. Then the outcome is unknown.
 
-The count is not seven, because rxe treats 7 as "retry forever", which is its meaning in the receiver-not-ready retry
-count.
+Seven retries would be the maximum, but rxe treats 7 as "retry forever". The standard gives 7 that meaning only in the
+receiver-not-ready retry count.
 """
 _GIDS = 16
 _IPV4 = "0000:0000:0000:0000:0000:ffff:"
@@ -252,7 +252,10 @@ class Device:
 
 
 def _driver(name: str) -> str:
-    """Return the name of a device's driver. Software devices have no driver link, so sysfs must distinguish them."""
+    """Return the name of a device's driver.
+
+    Software devices have no driver link in sysfs. Among them, only rxe has a ``parent`` file.
+    """
     try:
         return os.path.basename(os.readlink(f"/sys/class/infiniband/{name}/device/driver"))
     except OSError:
@@ -294,7 +297,7 @@ class Registration:
         self.local_key: int = self._registration.lkey
 
     def close(self) -> None:
-        """Deregister the buffer. This is a barrier: the key is invalid, and operations in flight have finished.
+        """Deregister the buffer. When this returns, the key is invalid and no operation in flight can still use it.
 
         A device must not report a deregistration as complete while it is still accessing the region (IBTA 1.4, 10.6.6).
         """
@@ -371,13 +374,15 @@ class QueuePair:
         return int(self._pair.qp_num)
 
     def address(self) -> Address:
-        """Return the address that the peer connects to. Its packet number is new after each reset, to reject old
-        packets.
+        """Return the address that the peer connects to.
+
+        The address includes the first packet sequence number, which changes at each reset so that packets of an earlier
+        connection are rejected.
         """
         return Address(self._device.gid, self._device._lid, self.number, self._first_packet)
 
     def reset(self) -> None:
-        """Reset the connection. This is a barrier: its unfinished operations never take effect."""
+        """Reset the connection. Once this returns, its unfinished operations never take effect."""
         _try("resetting a queue pair", self._pair.modify, QPAttr(qp_state=_e.IBV_QPS_RESET), _e.IBV_QP_STATE)
         self._first_packet = secrets.randbits(24)
 

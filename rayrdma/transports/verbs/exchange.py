@@ -4,6 +4,9 @@ Every operation that has to wait is a generator. It yields when it waits for a w
 and `VerbsExchange.poll` sends it the result. The normal path and every recovery path therefore read from top to bottom.
 An operation that needs a single work request skips the generator unless it fails. `lines` explains what each completion
 means.
+
+The *agent* is the thread on the memory's host that grants and revokes access, by issuing RDMA remote keys. An
+*instance* is one numbered run of a protocol, and has its own keys.
 """
 
 from __future__ import annotations
@@ -80,7 +83,12 @@ class VerbsExchange:
         return self._resume(None)
 
     def attempt(self, line: Line, requests: Requests, then: Callable[[int], Any]) -> Pending:
-        """Post work requests without a generator. ``then`` maps the outcome to the response, or starts one."""
+        """Post work requests without a generator, and return ``PENDING``.
+
+        Args:
+            then: called with the outcome of the requests. It returns the operation's response, or starts a generator
+                with `begin` if more work is needed.
+        """
         self._steps, self._asked = None, False
         self._attempt = then
         self._line = line
@@ -176,8 +184,10 @@ class VerbsExchange:
         self.port.post(self, line.post, requests)
 
     def ready(self, line: Line, side: Side, right: str) -> Generator[None, Any, int]:
-        """Fetch the key for ``right`` and connect the queue pair, if necessary. Return the key, or 0 without
-        permission.
+        """Fetch a remote key and connect the queue pair, if necessary. Return the key, or 0 without permission.
+
+        Args:
+            right: the permission that the key is for: "read", "write" or "swap".
         """
         if not getattr(side.keys, right) or not self.current:
             yield from self.ask(Learn())  # another process may have granted us the permission

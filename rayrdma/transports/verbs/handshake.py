@@ -3,6 +3,9 @@
 Requests connect queue pairs, change permissions, and fetch an instance's keys. Each request carries a secret that the
 run gave only to that process, so no process can impersonate another, and outsiders get nothing. ZeroMQ reconnects by
 itself after a network failure. A memory that has died never responds.
+
+The *agent* is the thread on the memory's host that grants and revokes access, by issuing RDMA remote keys. An
+*instance* is one numbered run of a protocol, and has its own keys.
 """
 
 from __future__ import annotations
@@ -77,14 +80,20 @@ class ChangeAccess(msgspec.Struct, frozen=True, tag=True, array_like=True):
 
 
 class Settle(msgspec.Struct, frozen=True, tag=True, array_like=True):
-    """A request for the value of a register that stays torn. The agent briefly blocks all writers to read it."""
+    """A request for the value of a register that stays torn, that is, whose checksums keep failing.
+
+    The agent briefly blocks all writers to read the register.
+    """
 
     region: str
     register: int
 
 
 class Recall(msgspec.Struct, frozen=True, tag=True, array_like=True):
-    """A request for the record that a register held at the moment when the sender's ``key`` was revoked."""
+    """A request for the bytes that a register held at the moment when the sender's ``key`` was revoked.
+
+    They show whether a write with an unknown outcome took effect.
+    """
 
     region: str
     register: int
@@ -129,7 +138,8 @@ class HandshakeClient:
 
     def __init__(self, address: str, secret: str) -> None:
         self._secret = secret
-        self._number = random_bits(62)  # random, so that the agent does not take a restart's requests for duplicates
+        # random, so that the agent does not mistake a restarted process's requests for duplicates.
+        self._number = random_bits(62)
         self._frame = b""
         self._socket: Any = zmq.Context.instance().socket(zmq.DEALER)
         self._socket.set(zmq.LINGER, 0)

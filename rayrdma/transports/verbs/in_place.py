@@ -1,4 +1,9 @@
-"""Operations on registers in the in-place layout, where a read is one RDMA READ and a write is one RDMA WRITE."""
+"""Operations on registers in the in-place layout, where a read is one RDMA READ and a write is one RDMA WRITE.
+
+This layout is for regions with at most one writer at a time. A register is stored as a *record*: its value, a write
+number and checksums. A read is *torn* if the checksums do not match. The *agent* is the thread on the memory's host
+that grants and revokes access, by issuing RDMA remote keys.
+"""
 
 from __future__ import annotations
 
@@ -38,7 +43,7 @@ class InPlaceOperations:
         self._number = exchange.port.first_number
 
     def _record(self, data: bytes) -> bytes:
-        """Encode a value as a record with a new number, to distinguish it from older records of that value."""
+        """Encode a value as a record with a new write number, so that it differs from earlier writes of that value."""
         self._number = self._number + 1 & 0xFFFF_FFFF
         return self._layout.record(data, self._number)
 
@@ -205,7 +210,9 @@ class InPlaceOperations:
             if held == expected:
                 record, offset = self._record(data), register * layout.stride
             else:
-                record, offset = bytes(WORD_BYTES), layout.spare  # write the spare word, to verify our permission
+                # Nothing to change, but write the region's spare word to prove that the key stayed valid during the
+                # read.
+                record, offset = bytes(WORD_BYTES), layout.spare
             exchange.bytes[: len(record)] = record
             done, doubtful = yield from self._put(self._make(exchange.local(0, len(record)), offset), key)
             if done == DONE or (doubtful and held == expected and (yield from self._left(register, key)) == record):

@@ -104,7 +104,11 @@ class InPlace:
 
 
 def _sums(word: int, data: bytes) -> tuple[int, int]:
-    """Return a slot value's checksums. They are seeded with its word, so the value matches no other write's word."""
+    """Return the two checksums of a value in a slot.
+
+    They are seeded with the word that points to the slot, so a reader with an outdated word detects that the slot has
+    been refilled.
+    """
     return _sum(data, word & 0xFFFF_FFFF), _other_sum(data, word >> 32)
 
 

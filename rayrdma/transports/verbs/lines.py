@@ -10,6 +10,10 @@ A work completion's status is interpreted as follows:
   neither ACK nor NAK. If the memory is dead, the operation stays pending forever. If its agent responds again, the
   queue pair is reconnected, which ends anything that was still in flight on it. The register's contents, or the agent's
   saved copy of them, then show whether the operation took effect. If they do not, the outcome stays unknown.
+
+The *agent* is the thread on the memory's host that grants and revokes access, by issuing RDMA remote keys. In a region
+with the `Committed` layout, a process *commits* a value by writing it to one of its two *slots* for the register, and
+then swapping the register's 64-bit *word* to point there.
 """
 
 from __future__ import annotations
@@ -92,7 +96,8 @@ class Port:
         if count:
             for found in completed:
                 owner = self._owners.pop(found.wr_id, None)
-                if owner is not None:  # otherwise it was flushed after a failure, or was abandoned
+                # No owner: the list has already failed and this request was flushed, or the list was abandoned.
+                if owner is not None:
                     owner.outcome = outcome = _OUTCOMES.get(found.status, UNKNOWN)
                     if outcome == UNKNOWN:
                         status = STATUS.get(found.status, found.status)
@@ -173,7 +178,10 @@ class Side:
         return process in region.permission.writers or region.legal_change is not static
 
     def take(self, keys: Keys) -> None:
-        """Adopt keys from the agent. Its list of committed slots is accurate, because we have no write in flight."""
+        """Adopt the keys that the agent sent, and its record of which slots this process has committed.
+
+        That record is up to date, because this process has no write in flight while it waits for the agent.
+        """
         self.slots = dict(keys.slots)
         if keys != self.keys:
             self.keys = keys
@@ -185,8 +193,10 @@ class Side:
         self.take(NO_KEYS)
 
     def committed(self, register: int, word: int, which: int | None) -> None:
-        """Record that this process has swapped ``word`` into a register, pointing to slot ``which`` unless that is
-        None.
+        """Record that this process has swapped ``word`` into a register.
+
+        Args:
+            which: the index of the slot that the word points to, or None if the word holds the value itself.
         """
         self.words[register] = word
         if which is not None:
