@@ -31,10 +31,11 @@ def open_file_system(uri: str) -> tuple[Any, str]:
 
 
 def take_credentials(uri: str) -> str:
-    """Move the credentials of a URI to this process's keyring, and return the URI without them.
+    """Move a URI's credentials to `keyring`, this process's in-memory table, and return the URI without them.
 
-    In ``s3://key:a@b/c@d``, the secret may be ``a`` or ``a@b/c``. The path ``b/c@d`` is safe to display only if the
-    secret is ``a``, so this function first checks that the bucket accepts that secret.
+    The returned URI appears in errors and logs, so it must not contain any part of the secret. A second ``@`` makes
+    that uncertain: ``s3://key:a@b/c@d`` is either the secret ``a`` with the path ``b/c@d``, or the secret ``a@b/c``
+    with the path ``d``. This function assumes the first reading, but only if the bucket accepts the shorter secret.
 
     Raises:
         UsageError: the URI is ambiguous, and the bucket did not accept the shorter secret.
@@ -53,7 +54,7 @@ def _opens_bucket(uri: str) -> bool:
     """Return whether a URI's bucket exists and accepts its credentials. The rest of the path is not sent."""
     try:
         files, path = open_file_system(uri)
-        # For an empty bucket name, pyarrow would report a directory without making a request.
+        # Reject an empty bucket name, for which pyarrow would report a directory without checking the credentials.
         bucket = path.partition("/")[0]
         return bool(bucket) and files.get_file_info(bucket).type.name == "Directory"
     except (OSError, ValueError):  # the error is dropped because it may quote a part of the secret
@@ -107,7 +108,7 @@ class Bucket:
         return self._with_credential_retry(list_names)
 
     def _with_credential_retry(self, request: Callable[[], T]) -> T:
-        """Return the result of a request. If it fails, retry with the other known credentials: keys get rotated."""
+        """Return the result of a request. If it fails, try the other known credentials, in case a key was rotated."""
         tried: list[Credentials] = []
         causes = []
         while True:
@@ -207,7 +208,7 @@ class Bucket:
     def _put(self, name: str, data: bytes) -> None:
         if (directory := name.rpartition("/")[0]) not in self._directories:
             self._files.create_dir(f"{self._path}/{directory}")
-        self._directories.discard(directory)  # if the write fails, the directory may be what is missing
+        self._directories.discard(directory)  # if the write fails, the retry must create the directory again
         with self._files.open_output_stream(f"{self._path}/{name}", compression=None) as stream:
             stream.write(encode_piece(data))
         self._directories.add(directory)

@@ -1,7 +1,7 @@
 """Separates the credentials of a storage URI from its path, which ends up in handles, files, names and errors.
 
-`rayrdma.storage.bucket.take_credentials` splits them off when a URI enters the package. They are added back only to
-open the bucket.
+`rayrdma.storage.bucket.take_credentials` splits them off when a URI enters the package, and keeps them in `keyring`, an
+in-memory table of this process (not the operating system's keyring). They are added back only to open the bucket.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ _MISPLACED_CREDENTIALS = re.compile(r"(?!file:)\w+(?:://[^/?\[]*:(?!\d+(?:[/?]|$
 """Matches a URI whose host is followed by a colon but no port, or that has credentials after a malformed scheme."""
 _UNUSABLE_CREDENTIALS = re.compile(
     r"(?:\s+\w+|s3[an]|\w*[A-Z]\w*)://.*:.*@"  # credentials after a scheme that pyarrow cannot open
-    # Credentials that were cut in two: no bucket or option name has a colon.
+    # Credentials that were split at the wrong "@": no bucket or option name has a colon.
     r"|(?:s3|gs)://(?:[^/?]*|[^?]*\?[^=]*):.*@"
     r"|\w+://[^/?@]*%3[Aa][^/?@]*@"  # credentials whose colon is escaped
 )
@@ -113,7 +113,7 @@ def storage_key(uri: str) -> str:
 
 
 def _keyring_keys(uri: str) -> list[str]:
-    """Return the keyring keys of a URI and of its parent, since it may name a storage path or an actor's directory."""
+    """Return the keyring keys of a URI and of its parent, which is the storage path if the URI names an actor."""
     path, mark, options = storage_key(uri).partition("?")
     return [f"{each}{mark}{options}" for each in (path, path.rpartition("/")[0])]
 
@@ -152,7 +152,7 @@ class Keyring:
         return merge_credentials(*(self._known.get(key, ()) for key in _keyring_keys(uri)))
 
     def preferred(self, uri: str) -> Credentials:
-        """Return the credentials to try first, or `NO_CREDENTIALS`, with which pyarrow uses the environment's."""
+        """Return the credentials to try first, or `NO_CREDENTIALS`, which makes pyarrow use the environment's."""
         known = self.known(uri) or (() if storage_key(uri) in self._known else self.refresh(uri))
         return known[0] if known else NO_CREDENTIALS
 

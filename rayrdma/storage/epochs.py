@@ -63,7 +63,7 @@ def claim_epoch(
 
 def withdraw_claim(epoch: int, nonce: str) -> Steps[None]:
     """Withdraw the claim of an epoch that has not started and never will, so that the previous owner can continue."""
-    # A write that reported a failure may still have left a snapshot.
+    # Delete any snapshot first. Even a write that reported a failure may have left one.
     for name in files_by_slot(SNAPSHOT_FILE, (yield List(epoch))):
         yield Delete(name)
     # Make the deletion durable: a snapshot that reappeared after a power loss would hide the previous owner's later
@@ -105,8 +105,8 @@ def files_of_later_epochs(epoch: int, epochs: Iterable[int]) -> Steps[list[str]]
         epochs: the result of a recent `Epochs` operation.
     """
     listed = {epoch}
-    # A later epoch may also be empty because it was just deleted. That happens only after an even later one has
-    # started, so list the epochs again until no new one appears.
+    # An empty later epoch does not prove that there is no later owner: the owner of an even later epoch may just have
+    # deleted its files. So list the epochs again until no new one appears.
     while later := sorted(each for each in epochs if each > epoch and each not in listed):
         files = []
         for each in later:

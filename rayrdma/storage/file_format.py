@@ -85,7 +85,7 @@ def decode_file(location: str, name: str, content: bytes) -> list[bytes | None]:
     return pieces
 
 
-@lru_cache(maxsize=256)  # warn only once, although a restore reads a stream several times
+@lru_cache(maxsize=256)  # the cache suppresses repeated warnings, since a restore reads a stream several times
 def _warn_about_unreadable_tail(path: str, size: int) -> None:
     logger.warning(
         "ignoring %d unreadable bytes at the end of %s: this is harmless if a crash interrupted the write, but if the "

@@ -1,11 +1,12 @@
 """The names of the journal's files, and what can be concluded from a listing alone.
 
-Each epoch is a directory with an eight-digit number. Slots in file names have twenty digits::
+An *epoch* is a period in which one cluster owns the actor. Each has a directory with an eight-digit number, which holds
+the files below. SLOT is a position in the log, with twenty digits, and NONCE identifies the writer::
 
     claim-NONCE           a cluster's claim of the epoch; ``claim-end`` means that the actor was stopped
     alive-NONCE           one leader's heartbeat
     SLOT.snapshot         the state after that slot
-    SLOT-NONCE.batches    a stream of one leader's batches, starting at that slot
+    SLOT-NONCE.batches    a *stream*, to which one leader appends batches of calls, starting at that slot
     FILE.past-TIME        marks FILE as superseded at that time, and retained only for point-in-time restores
 """
 

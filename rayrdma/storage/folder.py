@@ -127,7 +127,10 @@ class Folder:
                 os.rmdir(path.parent)
 
     def _make_directory(self, directory: Path) -> None:
-        """Create a directory if necessary, and sync its ancestors: another creator may have died before doing so."""
+        """Create a directory if it is missing, and sync its ancestors so that it survives a power loss.
+
+        An existing directory is synced once too, because the process that created it may have died before syncing.
+        """
         if _make_directories(directory) or directory not in self._durable:
             self._durable.discard(directory)
             device = os.stat(directory).st_dev
@@ -170,7 +173,7 @@ class _Stream:
             try:
                 os.posix_fallocate(self._file, self.end, len(piece) + PREALLOCATE_BYTES)
             except OSError as error:
-                # These two only mean that the file system cannot preallocate.
+                # Ignore the two errors that only mean that this file system cannot preallocate.
                 if error.errno not in (errno.EOPNOTSUPP, errno.EINVAL):
                     raise
             self._allocated = end + PREALLOCATE_BYTES

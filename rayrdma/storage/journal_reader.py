@@ -1,5 +1,8 @@
 """Reads a stored actor's journal: its latest state, its state at a past time, and its claims and heartbeats.
 
+An *epoch* is a period in which one cluster owns the actor. Its files are the cluster's claim, heartbeats, snapshots,
+and *streams*, to which leaders append *pieces*. A piece holds the batches of calls of consecutive slots of the log.
+
 A reader reports a gap instead of returning an older state (rule K6 in `rayrdma.storage.journal`). The cluster that owns
 the actor may delete files during a read, in which case the reader starts again. The functions are generators that yield
 storage operations and receive their results.
@@ -41,12 +44,12 @@ def read_latest_state(epochs: Iterable[int]) -> Steps[StoredState | None]:
         epochs: the numbers of all epochs, highest first.
 
     Raises:
-        Incomplete: a file that is needed is missing or damaged.
+        JournalIncomplete: a file that is needed is missing or damaged.
     """
     for epoch in epochs:
         if (stored := (yield from read_epoch(epoch))) is not None:
             return stored
-        # The actor was stopped, so files of earlier epochs are leftovers.
+        # If the actor was stopped at this epoch, it has no state, and any files of earlier epochs are leftovers.
         if stop_marker_name(epoch) in (yield List(epoch)):
             break
     return None
@@ -56,7 +59,7 @@ def read_epoch(epoch: int) -> Steps[StoredState | None]:
     """Return the last state of an epoch, or None if the epoch has not started, that is, has no snapshot yet.
 
     Raises:
-        Incomplete: a snapshot or batch that was durable is missing or damaged.
+        JournalIncomplete: a snapshot or batch that was durable is missing or damaged.
     """
     while True:
         # Read the heartbeat before listing the files, so that the listing includes every slot that it reports.
@@ -72,7 +75,7 @@ def read_epoch(epoch: int) -> Steps[StoredState | None]:
             needed = [name for name, pieces in tails.items() if not 0 < last_slot_in(pieces) <= slot]
             batches, durable, streams = yield from _read_streams(needed)
             durable = max(durable, 0 if heartbeat is None else heartbeat.stored)
-            # A damaged snapshot may have been the only copy of its last slots.
+            # Even a damaged snapshot proves that its slots were durable, and it may have been their only copy.
             durable = max(durable, *snapshots.values())
             last = slot
             while last + 1 in batches:
@@ -90,7 +93,7 @@ def read_state_at(time: float, time_of: Callable[[bytes], float]) -> Steps[Store
         time_of: returns the timestamp of an encoded batch, in seconds since 1970.
 
     Raises:
-        Incomplete: the state at that time is no longer stored, although earlier or later states are.
+        JournalIncomplete: the state at that time is no longer stored, although earlier or later states are.
     """
     for epoch in sorted((yield Epochs()), reverse=True):
         while (claim := (yield from read_claim(epoch))) is not None and claim.time <= time:
@@ -106,7 +109,7 @@ def _read_epoch_at(epoch: int, time: float, time_of: Callable[[bytes], float]) -
     batches, _, streams = yield from _read_streams(files_by_slot(STREAM_FILE, names))
     if later := [slot for slot, batch in batches.items() if time_of(batch) > time]:
         last = min(later) - 1
-        # If the batch of slot `last` is gone, it may have been later than `time` too.
+        # `last` is the right slot only if its own time is known not to be later, so its batch must still exist.
         is_certain = last in batches or last == min(snapshots.values())
     else:
         last, is_certain = max((*batches, *snapshots.values())), True

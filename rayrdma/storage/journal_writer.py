@@ -36,8 +36,8 @@ RETAINED_SNAPSHOTS = 2
 """The snapshots that an epoch retains besides its first: the newest, and a fallback in case that is damaged."""
 CHECKPOINTS_PER_RETENTION = 8
 CHECKPOINT_BYTES = 1 << 20
-"""With a retention time, a snapshot is retained for point-in-time restores `CHECKPOINTS_PER_RETENTION` times per
-retention period, and also after `CHECKPOINT_BYTES` of batches.
+"""A *checkpoint* is a garbage collection that retains a snapshot for point-in-time restores. With a retention time,
+there are `CHECKPOINTS_PER_RETENTION` per retention period, and one more after every `CHECKPOINT_BYTES` of batches.
 """
 
 
@@ -61,7 +61,8 @@ class JournalWriter:
 
     def __init__(self, epoch: int, nonce: str) -> None:
         self.epoch, self._nonce = epoch, nonce
-        # Each leader has its own heartbeat file, because a predecessor may still write one with a lower slot.
+        # Each leader has its own heartbeat file. In a shared one, a deposed leader could overwrite the last durable
+        # slot with a lower one.
         self._heartbeat_name = f"{epoch:08}/alive-{nonce}"
         self.stored = 0
         self._stream = ""  # the name of the stream that is open for appending; empty if there is none
@@ -77,8 +78,8 @@ class JournalWriter:
 
         Args:
             decided: the last slot that was decided when this leader took over.
-            known: a slot that is known to be durable, namely the ``stored`` of a journal that failed. Without it, each
-                retry after an error would rewrite the last batches into a new file.
+            known: a slot that is known to be durable: the ``stored`` attribute of the failed writer that this one
+                replaces. Without it, each retry after an error would rewrite the last batches into a new file.
         Raises:
             Moved: another cluster owns the actor.
         """
@@ -94,7 +95,9 @@ class JournalWriter:
         yield Sync(self.epoch)
         last, (batches, durable) = _last_contiguous_slot(slot, tails), batches_in(tails)
         durable = max(durable, known)
-        # A stream that starts by `decided` is either a predecessor's, or a successor's that never grows (see `store`).
+        # Garbage collection needs an upper bound on the slots in other leaders' streams. It has one for each stream
+        # that starts at or before slot `decided`: that is either a predecessor's, or a successor's that never grows
+        # (see `store`).
         self._decided, bound = decided, max([decided, *map(last_slot_in, tails.values())])
         self._inherited = {name: bound for name, first in files_by_slot(STREAM_FILE, names).items() if first <= decided}
         self.stored = min(last, max(slot, durable))
@@ -111,7 +114,9 @@ class JournalWriter:
         """
         first, last = self.stored + 1, self.stored + len(batches)
         piece = ENCODE(Batches(first, tuple(batches)))
-        if first <= self._decided:  # a deposed leader takes this stream for a predecessor's, so it must never grow
+        # A deposed leader would take a stream that starts this early for a predecessor's, and delete it on the
+        # assumption that it has ended (see `recover`). So write this piece as a stream of its own, which never grows.
+        if first <= self._decided:
             yield Put(self._stream_name(first), piece)
         else:
             self._stream = self._stream or self._stream_name(first)
@@ -130,11 +135,13 @@ class JournalWriter:
         self.stored = slot
 
     def check_ownership(self) -> Steps[None]:
-        """Check that no other cluster has claimed a later epoch (K3). The check covers only writes that have returned.
+        """Check that no other cluster has claimed a later epoch (K3).
+
+        If none has, any later owner will see all writes that returned before this check.
 
         Raises:
             Moved: another cluster owns the actor.
-            Incomplete: this epoch's files are not in the storage path.
+            JournalIncomplete: this epoch's files are not in the storage path.
         """
         epochs = yield Epochs()
         if max(epochs, default=0) > self.epoch and (yield from files_of_later_epochs(self.epoch, epochs)):
@@ -148,16 +155,19 @@ class JournalWriter:
     def write_heartbeat(self, host: str, pid: int, time: float, pid_namespace: str = "") -> Steps[None]:
         """Write a heartbeat, and check that this cluster still owns the actor.
 
+        A leader that only serves reads writes nothing else, so this check is how it learns that its state is stale.
+
         Raises:
-            Moved: another cluster owns the actor. This also stops a leader that only serves reads from stale state.
+            Moved: another cluster owns the actor.
         """
         yield Put(self._heartbeat_name, ENCODE(SignOfLife(host, pid, time, self.stored, pid_namespace)))
         yield from self.check_ownership()
 
     def collect_garbage(self, now: float = 0.0, keep: float = 0.0) -> Steps[None]:
-        """Close the current stream, and return the steps that delete the files that two snapshots cover (K5).
+        """Close the current stream, and return the operations that delete the files that two snapshots cover (K5).
 
-        The steps share no state with this journal. Another thread may run them while this one stores, or drop them.
+        The returned generator shares no state with this writer. Another thread may run it while this writer continues
+        to store batches, and it is safe never to run it.
 
         Args:
             now: the current time, in seconds since 1970.
@@ -199,9 +209,9 @@ def _collect_garbage(
     """Delete the files that two snapshots cover, or mark them as past and delete them ``keep`` seconds later.
 
     Args:
-        nonce: the nonce of the calling journal, which identifies its streams.
-        stored: the calling journal's last durable slot. It has closed all its streams that start by this slot.
-        inherited: upper bounds on the slots of other journals' streams.
+        nonce: the nonce of the calling `JournalWriter`, which identifies its streams.
+        stored: that writer's last durable slot. It has closed all its streams that start at or before this slot.
+        inherited: an upper bound on the slots in each of the other writers' streams, by file name.
         checkpoint: whether to delete or mark the covered streams now. Between checkpoints, streams stay and extend the
             oldest unmarked snapshot, so the snapshots after that one need not be retained.
     """
@@ -214,7 +224,8 @@ def _collect_garbage(
         if int(mark[2]) < now - keep:
             yield Delete(mark[1])
             yield Delete(mark[0])
-    old = [*snapshots][1:-RETAINED_SNAPSHOTS]  # keep the first snapshot, which a restarted manager needs
+    # Keep the epoch's first snapshot: if Ray restarts the actor's manager, the manager reads it again.
+    old = [*snapshots][1:-RETAINED_SNAPSHOTS]
     for name in old[1:]:
         yield Delete(name)
     if not checkpoint:

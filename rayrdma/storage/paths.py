@@ -27,7 +27,7 @@ MAX_DIRECTORY_NAME_CHARS = 80
 def normalize_storage_path(storage_path: str | Path) -> str:
     """Return a storage path in a form that means the same in all processes of this node.
 
-    A directory becomes absolute. A URI is returned without its credentials, which move to this process's keyring.
+    A directory becomes absolute. A URI is returned without its credentials, which this process keeps in memory.
 
     Raises:
         UsageError: the path is malformed, or it or one of its parents is a file.
@@ -57,7 +57,7 @@ def actor_path_of(storage_path: str | Path, name: str) -> str:
 
 
 def sibling_actor_path(actor_path: str, name: str) -> str:
-    """Return the path of the actor ``name`` in the storage path that contains another actor's path.
+    """Return the path of the actor ``name``, in the same storage path as the actor at ``actor_path``.
 
     This function does no I/O, so replicated methods may call it.
     """

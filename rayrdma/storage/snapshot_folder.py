@@ -14,7 +14,10 @@ from rayrdma.storage.paths import normalize_storage_path
 MAX_RETAINED_SNAPSHOTS = 2
 """The number of snapshots to retain: the newest, and a fallback in case that is damaged."""
 _HEADER = Struct(">IQQH")
-"""The format version (1), the slot, the size of the data, and the size of the log's name, which follows the header."""
+"""The header of a snapshot: the format version (1), the slot, the size of the data, and the size of the log's name.
+
+The name and then the data follow it.
+"""
 _SNAPSHOT_NAME = re.compile(r"(\d{20})\.snapshot")
 
 logger = logging.getLogger(__name__)

@@ -65,10 +65,11 @@ class ClassCode(Record, frozen=True):
         kind: the class, pickled with cloudpickle: by name if a module exports it, and otherwise by value.
         methods: maps each public method's name to whether the method is read-only.
         packed: the bundled modules, encoded and compressed. `modules` decodes them.
-        captured: a digest of the code and values in ``kind``; empty if the class is pickled by name, or was stored in
-            format 3. Unlike ``version``, it may differ between runs of one program, so only an upgrade compares it.
-        migration: a digest of the source of the class's ``migrate`` method; None if the class was stored in format 3.
-        migrates: whether the upgrade to this version calls ``migrate``.
+        captured: a digest of the code and values in ``kind``; empty if the class is pickled by name, or was stored by
+            an older release (storage format 3). Unlike ``version``, it may differ between runs of one program, so only
+            an upgrade compares it.
+        migration: a digest of the source of the class's ``migrate`` method; None in storage format 3.
+        migrates: whether the upgrade to this version calls ``migrate``, which converts the previous version's state.
     """
 
     version: str
@@ -117,16 +118,18 @@ def bundle_class(
     _collect_sources([*_modules_named_in(pickling.dumps(value), own), *others], own, modules)
     version = blake2b(ENCODE((cls.__qualname__, meaning, written.digests)), digest_size=8).hexdigest()
     sources, captured = zlib.compress(ENCODE(modules)), captured_digest(cls, packed, current)
-    # With an instance, the id must stay: the initial state has a copy of the class, which must load as the same class.
+    # Give the class a cloudpickle id that depends on its content, so that a replica keeps its versions apart. If there
+    # is an initial instance, keep the id: that instance's pickle has the old id, and must load as this class.
     if value is None:
         packed = with_content_class_id(cls, packed, sources)
     return ClassCode(version, packed, dict(methods), sources, captured, _migration_digest(cls))
 
 
 def bundle_upgrade(cls: type, methods: Mapping[str, bool], before: ClassCode) -> ClassCode | None:
-    """Return the bundle for upgrading an actor from ``before`` to a class, or None if code and values are unchanged.
+    """Return the bundle for upgrading an actor from the bundle ``before`` to ``cls``, or None if nothing changed.
 
-    If the class's source is unchanged, its ``migrate`` has already run on the state, and is not called again.
+    If only captured values or other modules have changed, and not the class's source, then the class's ``migrate`` has
+    already converted the state, and the upgrade does not call it again.
 
     Raises:
         EnvironmentProblem: a module's file was changed after this process imported it.
@@ -170,7 +173,8 @@ def user_modules_in(pickled: bytes, cls: type) -> tuple[str, ...]:
 def check_same_modules(code: ClassCode) -> None:
     """Check that this process has imported, or would import, the same version of each module in a bundle.
 
-    This is for a user's process, whose own modules cannot be replaced by the bundled ones.
+    A user's process needs this check before it runs a replica, because its own modules cannot be replaced by the
+    bundled ones.
 
     Raises:
         CodeUnavailable: a module is missing or differs, so this process cannot run a replica.
@@ -397,7 +401,7 @@ def _imports(tree: ast.AST, module: str, is_package: bool) -> Iterator[str]:
         elif isinstance(part, ast.ImportFrom):
             try:
                 start = resolve_name("." * part.level + (part.module or ""), package) if part.level else part.module
-            # A relative import that cannot be resolved; the module must be handling that failure itself.
+            # Skip a relative import that cannot be resolved. It names nothing to bundle, and fails at run time too.
             except ImportError:
                 continue
             yield from (f"{start}.{name.name}" for name in part.names)
@@ -426,7 +430,7 @@ class _ScriptSource:
             for statement in _parse_without_docstrings("".join(linecache.getlines(file))).body:
                 for name in _bound_names(statement):
                     defined.setdefault(name, []).append(statement)
-        # The loop appends the names that each definition uses.
+        # Start with the class's name. The loop appends the names that each definition uses.
         for name in (names := [cls.__qualname__.partition(".")[0]]):
             if name in self.digests or name not in defined:
                 continue

@@ -39,7 +39,8 @@ def captured_digest(cls: type, pickled: bytes, current: bool) -> str:
         return ""
     try:
         return f"{digest(cls, (lambda part: _decompose(_with_current_globals(part))) if current else _decompose):016x}"
-    # Only cloudpickle can traverse some value, so hash the pickle: a needless upgrade is better than a missed one.
+    # Some value can only be traversed by cloudpickle, so hash the pickle instead. Equal classes may then look
+    # different, but a needless upgrade is better than a missed one.
     except Exception:
         return blake2b(pickled, digest_size=8).hexdigest()
 
@@ -72,11 +73,14 @@ def _with_current_globals(part: Any) -> Any:
 
 
 def with_content_class_id(cls: type, pickled: bytes, modules: bytes) -> bytes:
-    """Return the pickle of a class with a class id that depends on its content, so that it loads as a distinct class.
+    """Return a class's pickle with cloudpickle's class id replaced by a hash of the pickle and of ``modules``.
 
     cloudpickle gives a class one id for the life of a process, and loading a pickle overwrites the class that has its
-    id. Without a new id, two versions that differ only in the values or the ``modules`` that they use would become one
+    id. Without a new id, two versions that differ only in the values or the modules that they use would become one
     class in a replica.
+
+    Args:
+        modules: the encoded sources of the modules that are bundled with the class.
     """
     tracked = getattr(cloudpickle.cloudpickle, "_DYNAMIC_CLASS_TRACKER_BY_CLASS", {}).get(cls)
     if tracked is None:

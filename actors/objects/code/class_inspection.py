@@ -11,9 +11,10 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.state_machine.methods import READ_ONLY_MARKER, is_command
 
 RESERVED_NAMES = frozenset({"join", "status", "stop"})
-"""The public attributes of `Handle`, which would hide members of the same name in a user's class.
+"""The public methods of an actor's `Handle`, which would hide members of the same name in a user's class.
 
-``upgrade`` is not reserved, because classes could define it before handles did. A class's own ``upgrade`` wins.
+Handles also have ``upgrade``. It is not reserved, because users' classes could define it before handles did. If a class
+has its own ``upgrade``, its handles call that one.
 """
 
 

@@ -20,12 +20,12 @@ FOREIGN_CODE_MESSAGE = (
 def forbid_pickled_code(own: str | None) -> None:
     """Patch cloudpickle so that this process never runs bytecode from a pickle, only code from imported modules.
 
-    Each function that was pickled by value is loaded as a stub. The stub raises `SystemExit` when it is called, and
-    `dumps` does so when it finds a stub. The actor's class is imported from its module instead of being unpickled.
+    Each function that was pickled by value is loaded as a stub. Calling a stub raises `SystemExit`, and so does
+    pickling one with `dumps`. The actor's class is imported from its module instead of being unpickled.
 
     Args:
-        own: the dotted name of the actor's class. The class was pickled by value if the `replicated` decorator replaced
-            it in its module. None stands for every class that the decorator has replaced.
+        own: the dotted name of the actor's class. Even a module's class is pickled by value if the `replicated`
+            decorator has replaced it in that module. None selects every class that the decorator has replaced.
     """
     make_class, fill_class = cloudpickle._make_skeleton_class, cloudpickle._class_setstate
     make_function = cloudpickle._make_function

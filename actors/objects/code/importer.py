@@ -1,7 +1,8 @@
 """Makes ``import`` return the modules that are bundled with an actor, in a process that only runs replicas.
 
 The bundled modules keep their usual names. Pickled values therefore find them in the replica, and results that are sent
-back find the caller's own modules.
+back find the caller's own modules. The replicas of a *pool* host many actors, possibly of different classes, so they
+switch between several bundles.
 """
 
 from __future__ import annotations
@@ -43,8 +44,8 @@ class ModuleSet:
 
     Attributes:
         sources: the source of each module, by name.
-        set_aside: the modules that were imported from this set, but are set aside while another set is in
-            `sys.modules`.
+        set_aside: the modules that were imported from these sources, but are kept out of `sys.modules` while another
+            class's modules are in use.
     """
 
     def __init__(self, sources: Mapping[str, ModuleSource]) -> None:
@@ -57,7 +58,7 @@ class BundleImporter(MetaPathFinder):
 
     def __init__(self) -> None:
         self._sets: dict[bytes, ModuleSet] = {}
-        self._owners: dict[str, ModuleSet] = {}  # the set that currently provides each module name
+        self._owners: dict[str, ModuleSet] = {}  # the `ModuleSet` that currently provides each module name
         self._last: ModuleSet | None = None
 
     def use(self, code: ClassCode, alone: bool = True) -> None:
@@ -116,7 +117,7 @@ def make_class_loader(modules: Modules, first: ClassCode) -> Callable[[bytes], t
     """Return the function with which `ActorMachine` loads a version of its class from an encoded `ClassCode`.
 
     Args:
-        first: the version that the actor was created with, which an empty argument selects.
+        first: the version that the actor was created with. The function loads it if it is passed empty bytes.
     """
 
     def load(version: bytes) -> type:
@@ -137,7 +138,7 @@ def make_pool_class_loader(modules: BundleImporter) -> ClassLoader:
     def load(code: bytes, alone: bool) -> type:
         modules.use(code_of(code), alone)
         cls: type = class_of(code)
-        if alone:  # an upgrade loads its class alone, and must know whether to call migrate
+        if alone:  # only an upgrade passes alone=True, and it must know whether to call migrate
             set_migrates(cls, code_of(code).migrates)
         return cls
 

@@ -42,7 +42,7 @@ def _guarded(call: Callable[..., Any]) -> Callable[..., Any]:
 
 
 def _with_context(start: Callable[[Thread], None]) -> Callable[[Thread], None]:
-    """Wrap `Thread.start` so that a thread started by a replicated method stays guarded, even after it returns."""
+    """Wrap `Thread.start` so that a thread that a replicated method starts can never call Ray either."""
 
     @wraps(start)
     def started(thread: Thread) -> None:

@@ -1,4 +1,4 @@
-"""Rejects values that an actor cannot keep: ObjectRefs, and handles of Ray actors that may die before it does.
+"""Rejects values that a replicated actor cannot keep: ObjectRefs, and handles of Ray actors that it may outlive.
 
 Ray frees the value of an ObjectRef, and kills an actor that is not detached, when the process that owns it exits.
 """

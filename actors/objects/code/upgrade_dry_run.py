@@ -15,7 +15,8 @@ from rayrdma.replication.serde.values import load
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 
 DRY_RUN_MOMENT = Moment(1, 1)
-"""The fixed timestamp and seed that `now` and `random` use during a dry run, so that results are comparable."""
+"""The log timestamp and seed behind `now` and `random` in a dry run. They are fixed, so that dry runs are comparable.
+"""
 
 
 def dry_run_upgrade(first: ClassCode, version: bytes, state: bytes, timeout: float) -> int | bytes | str:

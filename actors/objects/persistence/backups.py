@@ -1,4 +1,9 @@
-"""Lists, backs up and restores stored actors. It implements the commands ls, backup and restore, and needs no Ray."""
+"""Lists, backs up and restores stored actors. It implements the commands ls, backup and restore, and needs no Ray.
+
+A *stand-alone* actor has its own directory in the storage path. A *pool* is one replicated actor that hosts many pooled
+actors, its *members*, which are stored together in the pool's directory. A stored state is a snapshot and the *batches*
+of calls after it, one for each slot of the log. An *epoch* is a period in which one cluster owns the actor.
+"""
 
 from __future__ import annotations
 
@@ -55,10 +60,10 @@ class StoredActor(msgspec.Struct, frozen=True):
     """One entry of ``rayrdma ls``: a stored actor or pool. The field names are the keys of its JSON output.
 
     Attributes:
-        name: the actor's full name, or the name of its directory if the actor cannot be identified or found there.
+        name: the actor's full name. It is the directory's name instead if the actor's description is unreadable or the
+            directory has been renamed.
         kind: the name of the actor's class.
-        seen: the time of the last heartbeat of a cluster that owned the actor, in seconds since 1970; 0 if there is
-            none.
+        seen: when a cluster that owned the actor last wrote a heartbeat, in seconds since 1970; 0 if none has.
         host: the host that wrote that heartbeat.
         trouble: why the actor cannot be restored; empty if it can.
     """
@@ -98,7 +103,10 @@ def list_stored_actors(storage_path: str) -> list[StoredActor]:
 
 
 def _check_stored_actor(path: str) -> list[StoredActor]:
-    """Return the entry of the actor stored at a path, or those of a pool and its actors; none if it was stopped."""
+    """Check the directory at ``path``, and return its entries for ``rayrdma ls``.
+
+    A stand-alone actor has one entry, a pool has its own and one for each of its actors, and a stopped actor has none.
+    """
     found = StoredActor(path.partition("?")[0].rpartition("/")[2])
     members: dict[str, tuple[str, str]] = {}
     try:
@@ -167,13 +175,13 @@ def back_up(storage_path: str, name: str, file: Path, at: float | None = None, f
     """
     if not (folder := file.absolute().parent).is_dir():
         raise NotWritten(f"cannot write {file}: the directory {folder} does not exist")
-    if file.exists() and not file.is_file():  # for example /dev/null, which a write by root would replace
+    # The write renames a file to this path, which would replace even /dev/null.
+    if file.exists() and not file.is_file():
         raise NotWritten(f"cannot write {file}: it is not a regular file")
     if file.exists() and not force:
         raise UsageError(f"{file} already exists; pass --force to overwrite it")
-    if name.startswith(
-        POOL_NAME_PREFIX
-    ):  # a running pool's name has a suffix for its storage path, which the stored name lacks
+    # A running pool's name ends in a suffix that identifies its storage path. The pool is stored without that suffix.
+    if name.startswith(POOL_NAME_PREFIX):
         name = POOL_NAME_PREFIX + name.removeprefix(POOL_NAME_PREFIX).partition(".")[0]
     try:
         backup = _stand_alone_backup(storage_path, name, at) or _pooled_backup(storage_path, name, at)
@@ -203,7 +211,11 @@ def _read_state(path: str, at: float | None) -> StoredState | None:
 
 
 def _stand_alone_backup(storage_path: str, name: str, at: float | None) -> Backup | None:
-    """Return a backup of a stand-alone actor or a whole pool, or None if no directory of that name has the state."""
+    """Return a backup of the stand-alone actor or whole pool ``name``, as of the time ``at`` (None for the latest).
+
+    Return None if ``name`` has no directory of its own, as is the case for a pooled actor, or if no state is stored for
+    that time.
+    """
     path = actor_path_of(storage_path, name)
     if (description := read_description(path)) is None or (stored := _read_state(path, at)) is None:
         return None
@@ -223,7 +235,7 @@ def _pooled_backup(storage_path: str, name: str, at: float | None) -> Backup | N
 
 
 def restore(storage_path: str, name: str, file: Path, replace: bool = False) -> None:
-    """Store the content of a backup file under a name. The next cluster that requests that name starts from it.
+    """Store a backup file's content as the actor ``name``. The next cluster that requests the actor starts from it.
 
     Args:
         replace: whether to replace a stored actor of that name. That actor must not be running.
@@ -255,7 +267,7 @@ def restore(storage_path: str, name: str, file: Path, replace: bool = False) -> 
     write_new_epoch(
         path, msgspec.structs.replace(backup.about, name=name), lambda _: (backup.slot, backup.snapshot), True
     )
-    for pool in pools:  # remove the replaced actor from its pool, where a lookup would find it first
+    for pool in pools:  # remove the replaced actor from its pool, or lookups would find it before the restored one
         description = read_description(pool)
         assert description is not None
         write_new_epoch(pool, description, partial(_pool_without_actor, description.name, pool, name), False)
@@ -297,7 +309,7 @@ def write_new_epoch(
     """Claim a new epoch for a stored actor and write its first snapshot, without starting the actor.
 
     Args:
-        first: returns the slot and the snapshot to write, given the state that is currently stored.
+        first: a function that takes the currently stored state, and returns the slot and the snapshot to write.
         discard_stored: whether to skip reading the stored state, which may be damaged, and pass None to ``first``.
     """
     files, nonce = open_storage_files(path), uuid.uuid4().hex

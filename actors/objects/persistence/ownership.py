@@ -1,6 +1,7 @@
 """Takes and releases a cluster's ownership of a stored actor, and restores the state that the cluster starts from.
 
 Each period of ownership is an *epoch*. A cluster claims an epoch by writing a file to the actor's directory in storage.
+The claim is made by the actor's *manager*, the Ray actor that holds its name.
 """
 
 from __future__ import annotations
@@ -95,7 +96,9 @@ def begin_epoch(spec: ActorSpec, storage: Storage, again: bool = False) -> Actor
 
 
 def write_first_heartbeat(spec: ActorSpec) -> None:
-    """Write the epoch's first heartbeat, so that other clusters see an owner before a leader writes one each second.
+    """Write the epoch's first heartbeat, so that other clusters see at once that the actor has an owner.
+
+    The leader writes the later heartbeats, one per second.
 
     Raises:
         Moved: another cluster has claimed a later epoch in the meantime.
@@ -133,9 +136,12 @@ def _with_stored_retention(storage: Storage) -> Storage:
         return storage
     try:
         description = read_description(storage.place)
-    except StorageProblem:  # continuing without the retention time would delete the history
+    # Storage may work again later. Fail now, rather than continue without ``keep`` and delete the history.
+    except StorageProblem:
         raise
-    except EnvironmentProblem:  # the stored description is damaged, so the retention time is unknown
+    # The description is damaged, so a retry would not find ``keep`` either. Restore the actor anyway, with the default
+    # retention, although that may delete its history.
+    except EnvironmentProblem:
         return storage
     if description is not None and description.settings is not None and (kept := description.settings.keep) is not None:
         return replace(storage, settings=msgspec.structs.replace(storage.settings, keep=kept), keep=kept)
@@ -172,9 +178,8 @@ def encode_stored_snapshot(spec: ActorSpec, state: bytes) -> bytes:
     Raises:
         UsageError: the state cannot be unpickled, so the snapshot would be useless.
     """
-    if (
-        len(state) >= HUGE_SNAPSHOT_BYTES and not spec.is_pool
-    ):  # smaller states and pools were checked when they were pickled
+    # Only a huge state needs this check. Smaller ones, and the actors in a pool, were test-loaded when pickled.
+    if len(state) >= HUGE_SNAPSHOT_BYTES and not spec.is_pool:
         try:
             load(split_snapshot(extract_machine_snapshot(state))[1])
         except Exception as error:

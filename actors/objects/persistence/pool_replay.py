@@ -1,7 +1,11 @@
 """Finds and replays stored pools, and converts pooled actors to the format of stand-alone ones.
 
-A replay runs user code, so it happens in a subprocess, where `SystemExit` reports a one-line error to the parent. An
-*epoch* is a period in which one cluster owns the pool or actor. This module needs no Ray.
+A *pool* is one replicated actor that hosts many pooled actors, its *members*. It keeps a *record* for each: the pickled
+state, and any calls that this state does not reflect yet. An *epoch* is a period in which one cluster owns the pool or
+actor.
+
+A replay runs user code, so it happens in a subprocess, where `SystemExit` reports a one-line error to the parent. This
+module needs no Ray.
 """
 
 from __future__ import annotations
@@ -184,7 +188,8 @@ def replay_in_subprocess(
     snapshot = read_snapshot(stored.state)
     if snapshot.kind == POOL_KIND:
         result = call_in_subprocess(partial(replay_pool, stored, name, accept, without))
-        # Pickling one actor hung or crashed. Retry without pickling, because one actor must not block the others (P3).
+        # If pickling one actor hung or crashed, retry without pickling: one actor must not keep the others from being
+        # restored (claim P3 in `pool_machine`).
         if isinstance(result, StepAborted) and result.step == PICKLING_STEP:
             result = call_in_subprocess(partial(replay_pool, stored, name, accept, without, packs=False))
     else:
@@ -211,11 +216,12 @@ def replay_pool(
     warn_unverified(name, replayed)
     for record in filter(None, map(pool.find_by_name, without)):
         pool.remove(record.origin)
-    # The next epoch will not know of these outages, so credit them to each ttl now.
+    # Outages do not count against a ttl, but the next epoch will not know of this epoch's. So move each actor's time of
+    # last use forward by the outages since then.
     for record in pool.records.values():
         if record.ttl:
             record.used += downtime_ns(replayed.outages, record.used)
-    if packs:  # calls that stay in a record would be executed again later, perhaps under other libraries
+    if packs:  # pickle the states, or the replayed calls would run again later, perhaps under other libraries
         begin_step(PICKLING_STEP, STEP_TIMEOUT_S)
         pool.may_pickle = True
         unpacked = (origin for origin, record in pool.records.items() if record.since or record.deferred)
@@ -243,7 +249,7 @@ def _replay_and_verify(
     while True:
         try:
             pool, replayed = _replay_batches(stored, withheld, is_accepted)
-        except ReplayDiffers as error:  # another actor in the pool called an actor whose calls are withheld
+        except ReplayDiffers as error:  # an actor whose calls are withheld was called by another, so both are affected
             raise SystemExit(f"{error.difference}; {replay_remedy(name)}") from error
         differences = replayed.differences()
         refused = {origin: each for origin, each in differences.items() if not is_accepted(pool.records.get(origin))}
@@ -267,11 +273,12 @@ def _replay_batches(
     withheld: Iterable[str] = (),
     is_accepted: Callable[[MemberRecord], bool] = lambda record: False,
 ) -> tuple[Pool, Replay]:
-    """Load a pool's stored snapshot and apply the batches after it. Return the pool and the record of the replay.
+    """Load a pool's stored snapshot and apply the batches after it. Return the pool, and the `Replay` that checked it.
 
     Args:
         withheld: the ids of actors whose calls are kept in their records instead of being executed.
-        is_accepted: returns whether the operator accepts a differing replay of an actor's previously withheld calls.
+        is_accepted: takes the record of an actor whose calls an earlier restore withheld, and returns whether the
+            operator accepts their replay even if it differs.
     """
     snapshot = read_snapshot(stored.state)
     if other_python := snapshot.python != PYTHON_VERSION:

@@ -45,16 +45,16 @@ class Description(Record, frozen=True):
 
 
 class Snapshot(Record, frozen=True):
-    """The content of a stored snapshot. Its slot is in the name of its file.
+    """The content of a stored snapshot. The last log slot that it includes is in the name of its file.
 
     Attributes:
         kind: the name of the actor's class.
         code: the class and its modules, as of the start of the epoch.
         first: in an epoch's first snapshot, the pickled actor and its outbox; otherwise empty.
-        state: in a later snapshot, the log's state, which consists of the sessions and the actor; otherwise empty.
+        state: in a later snapshot, a replica's whole state: the client sessions and the actor. Otherwise empty.
         time: in an epoch's first snapshot, the log's timestamp at the start of the epoch, in nanoseconds.
         atomic: whether a method that raises leaves the state unchanged.
-        batches: the batches to replay on top of the state. Only a snapshot that comes from a backup has any.
+        batches: the batches of calls to replay on top of the state. Only a snapshot that comes from a backup has any.
         python: the version of Python that wrote the snapshot. Another version cannot run the code of a class that was
             pickled by value, such as one defined in a script.
         origin: the actor id, by which messages address the actor.
@@ -93,7 +93,7 @@ def read_description(path: str) -> Description | None:
 
 
 def similar_stored_names(path: str) -> list[str]:
-    """Return the names of stored actors that resemble that of the missing actor at a path, as suggestions."""
+    """Return "did you mean" suggestions for a missing actor: the stored names that resemble the one in its ``path``."""
     found = []
     for other in similar_actor_paths(path):
         with suppress(EnvironmentProblem):  # do not suggest an actor whose description is damaged
@@ -105,8 +105,9 @@ def similar_stored_names(path: str) -> list[str]:
 def check_no_live_owner(name: str, files: StorageFiles, advice: str = "") -> None:
     """Raise EnvironmentProblem if another running cluster owns the actor.
 
-    This waits up to `OWNER_HEARTBEAT_TIMEOUT_S` seconds for a new heartbeat, or less if the last heartbeat's process is
-    on this host and has exited. It never compares the clocks of different hosts.
+    The owner is alive if it writes a new heartbeat within `OWNER_HEARTBEAT_TIMEOUT_S` seconds, so this call may block
+    that long. It returns sooner if the last heartbeat's process was on this host and has exited. The clocks of
+    different hosts are never compared.
 
     Args:
         advice: the fix with which the error message ends; empty for the default, which suggests ``take_over=True``.
@@ -129,7 +130,7 @@ def check_no_live_owner(name: str, files: StorageFiles, advice: str = "") -> Non
 
 
 def heartbeat_steps(journal: JournalWriter) -> Steps[None]:
-    """Return the storage operations that write this process's heartbeat. They raise `Moved` if it lost ownership."""
+    """Return the storage operations that write this process's heartbeat. They raise `Moved` after a takeover."""
     return journal.write_heartbeat(socket.gethostname(), os.getpid(), time.time(), pid_namespace())
 
 

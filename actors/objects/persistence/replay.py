@@ -78,7 +78,8 @@ def _initial_machine(modules: BundleImporter, snapshot: Snapshot) -> ActorMachin
     # Assign the value directly: the constructor would check that it can be copied, which is slow for a large state.
     machine.value = load_snapshot(first) if first else object.__new__(cloudpickle.loads(snapshot.code.kind))
     machine.outbox = Outbox(outbox)
-    # Releases that stored no actor id also stored calls without checking that they can be loaded.
+    # A snapshot without an actor id comes from an old release, which logged calls without checking that their arguments
+    # can be loaded. A load error is then the call's result, not a sign that this host lacks a module.
     machine.arguments_checked = bool(snapshot.origin)
     return machine
 
@@ -103,7 +104,10 @@ def apply_batches(replayed: Replay, stored: StoredState, snapshot: Snapshot, cou
 
 
 def warn_unverified(name: str, replayed: Replay) -> None:
-    """Warn about each replayed call that has no stored outcome and raised an error that suggests a changed library."""
+    """Warn about each replayed call that raised an error typical of a changed library, and cannot be verified.
+
+    Old releases stored no outcomes, so it is unknown whether such a call also raised originally.
+    """
     for call, error in replayed.unverified.items():
         if error.startswith(("ImportError", "ModuleNotFoundError", "AttributeError", "NameError", "TypeError")):
             logger.warning(

@@ -82,7 +82,7 @@ def resolve_storage(name: str, storage_path: str | Path | None, settings: Settin
 
 def check_storage_path(storage_path: str | Path | None) -> None:
     """Raise UsageError if the storage path is malformed or names a file. This check is cheap, and needs no Ray."""
-    # Without Ray there is no job setting, so the environment applies.
+    # Before Ray is initialized, `rayrdma.init` cannot have set a path for the job, so check the environment's.
     if storage_path is None and not ray.is_initialized():
         storage_path = _path_from_environment()
     normalize_storage_path(storage_path or "")
@@ -138,9 +138,10 @@ def _warn_once(key: str, message: str) -> None:
 
 
 def _is_new_warning_key(key: str, ray: tuple[str, str] | None) -> bool:
-    """Return whether this process sees a key for the first time in this Ray connection.
+    """Return whether this process sees a warning's key for the first time since it connected to Ray.
 
-    This saves a request to Ray's key-value store, which takes longer than creating a pooled actor.
+    `_warn_once` skips known keys, which saves a request to Ray's key-value store. That request takes longer than
+    creating a pooled actor.
     """
     new = (key, ray) not in _seen_warning_keys
     if len(_seen_warning_keys) > 1_000:

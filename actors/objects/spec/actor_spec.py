@@ -1,4 +1,8 @@
-"""The specification of a replicated actor: its class, initial state, size, placement and storage."""
+"""The specification of a replicated actor: its class, initial state, size, placement and storage.
+
+A *pool* is a replicated actor that hosts many pooled actors in one log. A *primitive* is a built-in actor, such as a
+Dict or a Queue. An actor's *manager* is the Ray actor that holds its name.
+"""
 
 from __future__ import annotations
 
@@ -129,13 +133,16 @@ class ActorSpec:
     def is_primitive(self) -> bool:
         """Whether the actor is a primitive, such as a Dict or a Queue.
 
-        Stored specs have no flag for this. A primitive's label includes its arguments, as in ``Queue(0)``, whereas that
-        of a user's class is a dotted name.
+        Stored specs have no flag for this, so ``kind`` decides: a primitive's ends with its arguments, as in
+        ``Queue(0)``, whereas that of a user's class is a dotted name.
         """
         return self.kind.endswith(")")
 
     def for_pooled_actor(self, facts: MemberFacts) -> ActorSpec:
-        """Return the spec of an actor in this pool, with the fields that its callers and its outbox dispatcher need."""
+        """Return the spec of one actor in this pool, given the ``facts`` that the pool reports about that actor.
+
+        Only the fields that its callers and its outbox dispatcher need are replaced. The others describe the pool.
+        """
         storage = None if self.storage is None else self.storage.for_sibling(facts.name, self.storage.settings)
         return replace(
             self,
@@ -167,7 +174,8 @@ class ActorSpec:
     def pack(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> bytes:
         """Return the arguments of a call, serialized for the log.
 
-        The caller checks their size, because a call that the log rejected would delay the next call.
+        Their size is checked here, on the client, because a call that the log rejected would delay the client's next
+        call.
 
         Raises:
             UsageError: the arguments cannot be serialized, or exceed the actor's size limit.
@@ -190,7 +198,7 @@ class ActorSpec:
             if method in (UPGRADE, CLASS_VERSION) or method.startswith(OUTBOX_PREFIX):
                 return method == CLASS_VERSION
             if self.is_primitive and not method.startswith("_"):
-                return False  # a stored primitive's method table may predate the method
+                return False  # an older release may have stored the primitive before it had this method
             raise AttributeError(f"{self.kind} has no method {method!r}; it has {', '.join(self.reads)}")
         return self.reads[method]
 

@@ -27,9 +27,9 @@ def shape_for(state_bytes: int) -> LogShape:
 
 
 POOL_SHAPE = replace(shape_for(NO_LIMIT), ring=2048)
-"""The dimensions of a pool's log.
+"""The dimensions of the log of a pool, which hosts many actors.
 
-The ring is larger, so that it does not wrap around while a follower writes a snapshot of thousands of actors.
+The log's ring of slots is larger, so that it does not fill up while a follower snapshots thousands of actors.
 """
 
 
@@ -47,6 +47,7 @@ def state_capacity_bytes(size: int = 0) -> int:
     A state needs four times its size: the state and its snapshot, and as much again while a new snapshot is written.
 
     Args:
-        size: the state's current size. The state and its snapshot already occupy twice that, which counts as available.
+        size: the state's current size in bytes. The state and its snapshot already occupy twice this much, which is
+            added to the free memory.
     """
     return (free_memory_bytes() + 2 * size) // 4

@@ -6,7 +6,7 @@ log          One promise register per process (its latest term number), followed
              one exclusive writer: the process that most recently requested the write permission.
 notes        Three registers per process, written only by that process: the commit index that it has published, and
              the headers of its two snapshots.
-snapshot p   The chunks of the two snapshots of process p, in two halves. Only p writes here.
+snapshot p   The chunks of the two snapshots of process p, each in its own half of the region. Only p writes here.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from rayrdma.model.regions import UNLIMITED_BYTES, Record, Region, Value
 
 LOG, NOTES = "log", "notes"
 CHUNK_FILE_NAME_BYTES = 128
-"""The inline size of a chunk's register if chunks may be large: enough for the name of the file that holds one."""
+"""The bytes that a chunk's register holds inline. A larger chunk is kept in a file, and the register holds its name."""
 PUBLISHED_COMMIT_OFFSET, SNAPSHOT_HEADERS_OFFSET, NOTES_PER_PROCESS = 0, 1, 3
 """The layout of a process's registers in `NOTES`: the offset of its published commit index, the offset of the first of
 its two snapshot headers, and the number of registers per process.
@@ -110,7 +110,7 @@ class Upgraded(Record, frozen=True):
 
 
 class Expire(Record, frozen=True):
-    """A request to expire a stand-alone actor whose ttl has elapsed. No command is executed afterwards.
+    """A request to expire an actor that has been idle for its whole ttl. No command is executed afterwards.
 
     Attributes:
         after: the last slot that the leader had applied. If any request was decided since then, this one is ignored.
@@ -170,9 +170,9 @@ class SnapshotHeader(Record, frozen=True, tag="Header"):
 class Chunk(Record, frozen=True, gc=True, weakref=True):
     """One register's worth of a snapshot.
 
-    A snapshot starts with chunks of the state after ``slot``. Any later chunks hold the batches up to their ``slot``.
-    The writer may overwrite a snapshot during a read, and the reader detects that by a chunk whose ``slot`` is higher
-    than the header's.
+    A snapshot's first chunks hold the state as it was after their ``slot``. Any later chunks hold the batches that
+    followed, up to their own ``slot``. If the writer overwrites a snapshot while it is being read, the reader finds a
+    chunk whose ``slot`` is higher than the header's.
     """
 
     OVERHEAD_BYTES: ClassVar[int] = 24  # bytes of a register reserved for everything except `part`
@@ -228,7 +228,7 @@ class LogShape(Record, frozen=True):
 
     @property
     def command_bytes(self) -> int:
-        """The maximum size of a command. The parts that have been decided so far must fit into a snapshot."""
+        """The maximum size of a command, in bytes. A snapshot must have space for a partly decided command's parts."""
         return self.snapshot_bytes // 4
 
     def register(self, slot: int, n: int) -> int:

@@ -1,6 +1,7 @@
 """The ttl of a stand-alone actor. Expiry is decided in the log, so a partitioned replica cannot delete the actor.
 
-1. The actor's manager sends the read `CHECK_TTL`, which only a leader with a quorum handles.
+1. The actor's manager (the Ray actor that holds its name) sends the read `CHECK_TTL`, which only a leader with a quorum
+   handles.
 2. If the ttl has elapsed, the leader proposes `Expire`. It takes effect only if nothing else was decided meanwhile.
 3. From then on no command is executed, and the read's result instructs the manager to delete the actor.
 """

@@ -21,7 +21,7 @@ It changes nothing. Its argument is the packed exception, which it returns to th
 CLASS_VERSION = "version of the class"
 """The built-in read that returns the argument of the last `UPGRADE`, or empty bytes if there has been none."""
 NO_STATE = b"none"
-"""The class version of a state machine that has no state yet, and must first restore a snapshot."""
+"""The placeholder class version of a state machine that has no state yet, and must first restore a snapshot."""
 HUGE_SNAPSHOT_BYTES = 1 << 24
 """A snapshot above this size in bytes is restored without copying it, and only after the old state has been freed."""
 
@@ -34,8 +34,8 @@ class Moment(Record, frozen=True):
         seed: seeds the command's random numbers, together with the time. It differs between commands, or at least
             between batches.
         outages: recent periods in which the actor could not serve calls.
-        legacy: whether the command was logged in format 3. True is the default, because stored moments of that format
-            lack the field.
+        legacy: whether an older release logged the command, in storage format 3. True is the default, because stored
+            moments of that format lack the field.
     """
 
     time_ns: int
@@ -48,7 +48,12 @@ class Moment(Record, frozen=True):
         return self.time_ns - since_ns - downtime_ns(self.outages, since_ns)
 
     def lease_seconds_left(self, until: float, seconds: float) -> float:
-        """Return the seconds left of a lease of length ``seconds`` that ends at ``until``. Outages extend the lease."""
+        """Return the seconds left of a lease. Outages since it was granted or last renewed extend it.
+
+        Args:
+            until: the log time at which the lease would end without outages, in seconds since 1970.
+            seconds: the lease's full length.
+        """
         left = until - self.time_ns / 1e9
         if not self.outages or math.isinf(until):
             return left

@@ -2,9 +2,11 @@
 
 Each memory holds a copy of the log in a ring of slots, and only one process at a time has permission to write it. A new
 leader revokes the old leader's permission, so an acknowledged write proves that the writer had not been deposed on that
-memory. The invariants L1 to L12 are listed in `rayrdma.replication.consensus.log`.
+memory. To *join* a memory is to take that permission, write a *promise* (the leader's term number) and read the log.
+The invariants L1 to L12 are listed in `rayrdma.replication.consensus.log`.
 
-Durations are in milliseconds. The simulator counts one message delay as one millisecond.
+Durations are in milliseconds. The simulator counts one message delay as one millisecond. A *depth* is the number of
+message delays on the longest causal chain so far, and is only used to report latency in traces.
 """
 
 from __future__ import annotations
@@ -179,7 +181,8 @@ class Leader:
     async def poll_for_higher_term(self, memory: int) -> None:
         """Poll a memory for a higher term, and step down if there is one. An idle leader never sees a rejected write.
 
-        The newer leader may have moved the log to other memories, and crashed before announcing them.
+        It cannot rely on an announcement either: the newer leader may have moved the log to other memories, and crashed
+        before announcing them.
         """
         process, watch = self.process, self.process.watch(memory)
         while True:
@@ -201,7 +204,8 @@ class Leader:
         await process.change_permission(memory, LOG, exclusive_writer(process.id, process.n))
         if not self.prepared.done:
             self._start_depth = process.current.depth - OPERATION_DELAYS
-        # b: Write the promise. Stop if it is rejected, because a lower term would then not see it in its step d.
+        # b: Write the promise. Stop if it is rejected, because a leader of a lower term would then not find this term
+        # in its own step d.
         if await process.write(memory, LOG, process.id, self.number) is NAK:
             return False
         # c: Read the log only after b is acknowledged. An older term's writes precede a, so this read sees them (L3).
@@ -254,9 +258,8 @@ class Leader:
         slot = progress.next
         if slot <= self.last:
             if slot <= self.last - self.ring:  # the memory is more than a ring behind, so rewrite the whole ring
-                slot = progress.next = (
-                    self.last - self.ring + 1
-                )  # write no commit index before slot `ring_complete_slot`
+                slot = progress.next = self.last - self.ring + 1
+                # The ring has gaps until this slot is written, so earlier entries must carry no commit index.
                 progress.ring_complete_slot = self.last
             there = progress.entries[slot % self.ring] if progress.entries else None
             if there is not None and there.index > slot:  # a snapshot covers this slot: keep the newer entry
@@ -408,7 +411,8 @@ class Leader:
 
     def has_free_slot(self) -> bool:
         """Return whether the next slot may be written: a snapshot must cover the slot that it overwrites (L7)."""
-        covered = max(self.base, self.state.snapshots.covered(self.memories.memories))  # this set has no slot <= base
+        # These memories hold no slot up to `base`, so those slots need no snapshot.
+        covered = max(self.base, self.state.snapshots.covered(self.memories.memories))
         self._space_check_slot = covered + self.ring - self.ring // 4
         self.needs_snapshot = self.last >= self._space_check_slot
         if self.needs_snapshot:
@@ -431,7 +435,7 @@ class Leader:
                 self.state.take_snapshot(leads=True)
 
     def up_to_date_memories(self, slot: int) -> list[int]:
-        """Return the memories that hold the whole log up to ``slot``, or none unless ``slot`` is the commit index."""
+        """Return the memories that hold the whole log up to ``slot``; an empty list if that is not the commit index."""
         if self.commit != slot:
             return []
         up_to_date = (one for one in self.progresses if one.state is MemoryState.CURRENT or one.match_slot == slot)

@@ -2,7 +2,9 @@
 
 A memory is a passive store that holds one copy of the log, in a ring of S slots. The log stays available while one
 process and a majority of the memories survive. Omega is the failure detector that nominates the leader, and a delay is
-the time that one message takes.
+the time that one message takes. A promise is the term number that a new leader writes to a memory. The log can move
+from one *set* of memories to another. The slot that decides the move is the new set's *base*, and *announcing* the new
+set notifies all processes that the older ones may be released.
 
 Assumptions:
     - Processes and a minority of the memories may crash.
@@ -100,7 +102,8 @@ class Replica:
         self.process = process
         self.shape = shape
         self.snapshots = Snapshots(process, shape, life > 0)
-        # A replica that joins at a later set of memories starts with none, and must first install a snapshot.
+        # A replica that starts after the log has moved cannot replay it from slot 1. Give it an empty set of memories,
+        # so that it waits until it has installed a snapshot from the announced set.
         first = memories if memories.base == 0 else MemorySet(0, ())
         if from_snapshot:  # a replica without state needs a snapshot even on the first set
             first = MemorySet(-1, ())
@@ -114,7 +117,7 @@ class Replica:
         self.leader: Leader | None = None
         self._memories_announced = process.signal()  # signalled when a newer set of memories is announced
         self._snapshot_due = process.signal()  # signalled when a snapshot of a large state is due
-        # Resumes polling the memories: the leader needs snapshots, or its term has ended.
+        # A leader does not poll the memories. This signal resumes polling when it needs snapshots or its term ends.
         self._resume_polling = process.signal()
 
     async def run(self) -> None:
@@ -131,9 +134,8 @@ class Replica:
                 self._memory_set_tasks.start(self.snapshot_large_state())
                 self._memory_set_tasks.start(self.follow_announcements())
                 await self._memory_set_tasks.first(1)
-            for (
-                memory
-            ) in self._previous_memories:  # the old memories get no further entry, so publish their final commit index
+            # The old memories get no further entry that could carry their final commit index, so publish it.
+            for memory in self._previous_memories:
                 self.process.write(
                     memory,
                     NOTES,
@@ -185,13 +187,12 @@ class Replica:
         return (self.highest_term_seen // n + 1) * n + self.process.id + 1
 
     def submit(self, request: Open | Command | Configure | Expire, answer: ResultCallback, more: bool = False) -> None:
-        """Submit a request. ``answer`` is called once: with the result when the request is applied, or with a
-        rejection.
+        """Submit a request, and call ``answer`` once: with the result when it is applied, or with a rejection.
 
         The callback must not raise. If it receives `AskAgain`, the caller must back off briefly before retrying.
 
-        With ``more``, the request is held back so that it is batched with the next one, which costs no extra round
-        trip. The caller must then submit another request or call `propose`.
+        If ``more`` is true, the request is held back so that it is batched with the next one, which costs no extra
+        round trip. The caller must then submit another request or call `propose`.
         """
         leader = self.leader
         if leader is None:
@@ -323,9 +324,10 @@ class Replica:
                 self.leader.step_down()
 
     def _leave_memories(self) -> None:
-        """Leave a set of memories that has decided its last slot.
+        """Stop using a set of memories that has decided its last slot, and end this replica's term if it is the leader.
 
-        This must happen without yielding, because a leader on the new set may respond to clients from now on.
+        No other task may run first: a leader on the new set may respond to clients from now on, so this term's reads
+        could be stale.
         """
         if (leader := self.leader) is not None:
             self._previous_memories = leader.up_to_date_memories(self.state.sessions.memories.base)

@@ -1,7 +1,8 @@
 """A replica's view of log time, and of the outages since the last batch. See "Clocks" in docs/guarantees.md.
 
 Log time is the timestamp that the leader puts on each batch. It is divided into service, when the actor could serve
-calls, and outages, when it could not. Only service counts against a lease or a ttl.
+calls, and outages, when it could not. Only service counts against a lease or a ttl. A replica computes log time as its
+monotonic clock plus an *offset*.
 
 Invariants:
     T1  Log time advances with elapsed time. The wall clock only changes its rate, by at most a tenth.
@@ -65,7 +66,10 @@ class LogClock:
         self._leader_offsets: list[tuple[int, int]] = []  # offset ranges from `synchronize`, for the next sample
 
     def tick(self) -> None:
-        """Record that the replica is running. Once called, this or `alive` must be called within `MAX_DELAY_NS`."""
+        """Record that the replica is running.
+
+        After the first call, a gap of more than `MAX_DELAY_NS` without a call of `tick` or `alive` is an outage.
+        """
         if (now := self.elapsed()) >= self._next_sample:
             self._sample(now)
         self._is_ticking = True
@@ -77,7 +81,7 @@ class LogClock:
             self._alive_at = now
 
     def read(self, last_time: int) -> tuple[int, int]:
-        """Return the log time, and how much of the time since the last batch, stamped ``last_time``, was an outage."""
+        """Return the log time, and the nanoseconds of outage since the last batch, whose timestamp is ``last_time``."""
         self._sample(self.elapsed())
         time = max(self._sampled_at + self._offset, last_time)
         passed = time - last_time
@@ -139,7 +143,10 @@ class LogClock:
         self._waiting_since = None
 
     def confirmed(self, asked_at: int) -> None:
-        """Record that a quorum has confirmed a read that began at this `elapsed` time."""
+        """Record that a quorum has confirmed a read that began at the `elapsed` time ``asked_at``.
+
+        A slow confirmation means that the quorum was lost for a while, which counts as an outage.
+        """
         if (waited := self.elapsed() - asked_at) > MAX_CONFIRMATION_NS:
             self._discount_recent_service(waited)
 

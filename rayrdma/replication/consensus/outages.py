@@ -11,13 +11,13 @@ Outages: TypeAlias = tuple[tuple[int, int], ...]
 """The start and end of each outage in nanoseconds of log time, oldest first. They do not overlap."""
 
 MAX_OUTAGES = 16
-"""The number of outages retained. A dropped outage counts as service, so frequent outages cannot prevent expiry."""
+"""The number of outages retained. A dropped one counts as normal time, so frequent outages cannot prevent expiry."""
 MAX_GAP_NS = 100_000_000
 """Outages at most this far apart are merged, because each batch during a storage stall reports a piece of the stall."""
 
 
 def with_outage(outages: Outages, start_ns: int, end_ns: int) -> Outages:
-    """Return the history with a new outage added. If it is full, drop the outage that is shortest for its age."""
+    """Return ``outages`` with a new one added. At `MAX_OUTAGES`, drop the one that is shortest relative to its age."""
     kept = list(outages)
     if kept and start_ns <= kept[-1][1] + MAX_GAP_NS:
         start_ns = kept.pop()[0]

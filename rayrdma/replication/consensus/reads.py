@@ -47,8 +47,8 @@ class PendingReads:
         """Complete the reads that a majority of the memories has confirmed and whose slots are decided.
 
         Args:
-            confirmed: for each memory, the number of the latest read that arrived before an acknowledged write was
-                sent.
+            confirmed: for each memory, the number of the latest read that it has confirmed, by acknowledging a write
+                that was sent after that read arrived.
             commit: the leader's commit index.
         """
         majority_confirmed = sorted(confirmed, reverse=True)[self._majority - 1]

@@ -41,14 +41,12 @@ class RequestQueue:
         self.waiting: deque[tuple[Request, int]] = deque()
         self.proposed: list[ResultCallback] = []
         self.batch_capacity_bytes = (shape.batch_bytes or shape.entry_bytes) - Entry.OVERHEAD_BYTES
-        self._max_request_bytes = (
-            shape.entry_bytes - Entry.OVERHEAD_BYTES
-        )  # the size limit for a request that has a slot to itself
+        # The size limit for a request that has a slot to itself.
+        self._max_request_bytes = shape.entry_bytes - Entry.OVERHEAD_BYTES
         self._shape = shape
         self._growth = growth
-        self._callbacks: dict[
-            Any, ResultCallback
-        ] = {}  # the callback of each queued request, by the request's identity
+        # The callback of each queued request, by the request's `_identity`, which a retry shares.
+        self._callbacks: dict[Any, ResultCallback] = {}
 
     def add(self, request: Open | Command | Configure | Expire, answer: ResultCallback) -> None:
         """Queue a request. If the queue is full or the request is too large, call ``answer`` at once instead.
@@ -78,32 +76,31 @@ class RequestQueue:
 
     def _too_large_message(self, request: Request, size: int) -> str:
         if type(request) is Command:
-            most, remedy = self._shape.command_bytes, "a quarter of a snapshot; increase chunks"
+            limit, remedy = self._shape.command_bytes, "a quarter of a snapshot; increase chunks"
         else:
-            most, remedy = self._max_request_bytes, "one slot; increase entry_bytes"
-        return f"a request of {size} bytes is too large for this log, whose limit of {most} bytes is {remedy}"
+            limit, remedy = self._max_request_bytes, "one slot; increase entry_bytes"
+        return f"a request of {size} bytes is too large for this log, whose limit of {limit} bytes is {remedy}"
 
     def take_batch(self, most: int = MAX_QUEUED_REQUESTS) -> tuple[Request, ...]:
         """Dequeue and return the next batch: as many requests as fit into a slot, but no more than ``most``.
 
         A command that is large, or whose effect on the state's size is unknown, gets a batch to itself.
         """
-        waiting, room = self.waiting, self.batch_capacity_bytes
+        waiting, free_bytes = self.waiting, self.batch_capacity_bytes
         taken: list[Request] = []
         callbacks = self.proposed = []
         while waiting and len(taken) < most:
             request, size = waiting[0]
             if type(request) is Command:
                 size = max(size, self._growth(request.method, request.arguments))
-            if taken and size > room:
+            if taken and size > free_bytes:
                 break
             waiting.popleft()
             taken.append(request)
-            more = (
-                type(request) is CommandPart and request.index < request.parts - 1
-            )  # only the last part of a command produces its result
+            # Only the last part of a command produces its result.
+            more = type(request) is CommandPart and request.index < request.parts - 1
             callbacks.append(_discard_result if more else self._callbacks.pop(_identity(request)))
-            room -= size
+            free_bytes -= size
         return tuple(taken)
 
     @property

@@ -95,9 +95,8 @@ class Server:
         self._wait_timeout_ms = longest
         self._waits = BlockingReads(process, replica, self._respond, listens)
         self._reads = 0
-        self._is_batching = (
-            False  # whether commands are being held back, to be batched with those that arrived with them
-        )
+        # Whether commands are being held back, to be proposed in one batch with the requests that follow them.
+        self._is_batching = False
 
     async def run(self) -> None:
         """Run the replica and serve requests. Never returns."""
@@ -128,7 +127,9 @@ class Server:
         self._is_batching = more
         if message.number or not self._replica.requests.is_queued(message.request):
             self._replica.submit(message.request, partial(self._respond, client, message.number), more)
-        elif not more:  # already queued: a retry that wants no response must not replace the waiting callback
+        # The command is already queued, and this retry wants no response. Submitting it would replace the callback of
+        # an attempt that does, so only propose what was held back.
+        elif not more:
             self._replica.propose()
 
     def _respond(self, client: int, number: int, answer: Any) -> None:

@@ -2,6 +2,10 @@
 
 Sessions change only when a slot is applied, so they are identical on all replicas, and they are part of every snapshot.
 A client must retry a command with the same session id and sequence number, at any replica, until it gets a result.
+
+This module also decides which calls get a *dry run*: the leader executes the call on a copy of the state before
+proposing it, for example to see whether the state would outgrow its limit. If the dry run fails, the leader proposes a
+*refusal* instead: a `REFUSE` command that only returns the error to the caller.
 """
 
 from __future__ import annotations
@@ -40,13 +44,13 @@ from rayrdma.replication.consensus.outages import Outages, with_outage
 from rayrdma.replication.serde.calls import INTEGER_SCAN_BYTES, NO_ARGUMENTS, largest_number, search_large_integer
 
 POSITIONS_PER_SLOT = 1 << 20
-"""An upper bound on the requests in a batch, so that ``slot * POSITIONS + position`` identifies a request."""
+"""An upper bound on the requests in a batch, so that ``slot * POSITIONS_PER_SLOT + position`` identifies a request."""
 
 COSTLY_DRY_RUN_BYTES = 1 << 20
 """The state size in bytes from which a dry run, which copies the state, is too slow to be a routine precaution."""
 
 UNKNOWN_GROWTH_BYTES = 1 << 64
-"""The assumed growth in bytes of a call unlike any that has had a dry run. It exceeds every real limit."""
+"""The growth in bytes that is assumed for a call if no similar call has had a dry run. It exceeds every real limit."""
 
 SNAPSHOT_ARRAY_HEADER = b"\x96"
 """The MessagePack header of an array with six elements, one for each field of `SessionsSnapshot`."""
@@ -135,7 +139,7 @@ class GrowthEstimate:
     Attributes:
         bytes_per_call: the growth per call in bytes, as measured by the latest dry run.
         total_bytes: the estimated growth in bytes from all executed calls.
-        number: the largest number that a call's arguments may contain without requiring another dry run.
+        number: the largest integer argument that needs no further dry run. A larger one might be a size to allocate.
     """
 
     __slots__ = ("bytes_per_call", "number", "total_bytes")
@@ -223,8 +227,8 @@ class Sessions:
         """Execute a read and return its result. Occasional dry runs check that the method really changes nothing.
 
         A method may change the state only sometimes, so the check is repeated whenever the method's call count has
-        doubled. If the state has 64 KiB or more, only the first call is checked, and from `COSTLY_DRY_RUN_BYTES` bytes
-        on none is.
+        doubled. If the state has 64 KiB or more, only the first call is checked. If it has `COSTLY_DRY_RUN_BYTES` or
+        more, no call is.
         """
         calls = self._read_counts[method] = self._read_counts.get(method, 0) + 1
         tries = calls & (calls - 1) == 0 and self.size < (
@@ -296,8 +300,9 @@ class Sessions:
         return self._apply_command(Command(part.session, part.number, part.done_below, method, arguments), slot, moment)
 
     def estimate_growth(self, method: str, arguments: bytes) -> int:
-        """Return the estimated bytes that a call adds to the state, or `UNKNOWN_GROWTH_BYTES` if no similar call had a
-        dry run.
+        """Return the estimated bytes that a call adds to the state.
+
+        Return `UNKNOWN_GROWTH_BYTES` if no similar call has had a dry run.
         """
         known = self.vetted_methods.get(method)
         if known is None or largest_number(arguments) > known.number:
@@ -317,20 +322,24 @@ class Sessions:
         return True
 
     def touched(self) -> Callable[[str], bool]:
-        """Return a predicate: whether a read-only method's result may have changed since the previous call of this.
+        """Return a function that takes a read-only method's name, and returns whether its result may have changed.
 
-        This implementation tracks nothing, so its predicate is true for every method name.
+        Changes count from the previous call of `touched`. This implementation tracks nothing, so its function returns
+        True for every method name.
         """
         return bool
 
     def prepare_proposal(
         self, slot: int, time: int, requests: Sequence[Request], most: int, more: int, outage_ns: int = 0
     ) -> tuple[Request, ...]:
-        """Return the requests that the leader should propose for its next slot, with failing calls replaced by
-        refusals.
+        """Return the requests that the leader should propose for its next slot. Refusals replace failing calls.
 
         The arguments of every call are checked (`check_arguments`). A request that is alone in its batch may also get a
         dry run (`dry_run_request`).
+
+        Args:
+            most: the state's size limit in bytes.
+            more: a safety margin in bytes. A call that may bring the state this close to its limit gets a dry run.
         """
         if len(requests) == 1:
             return self.dry_run_request(slot, time, self.check_arguments(requests[0]), most, more, outage_ns)
@@ -355,8 +364,12 @@ class Sessions:
         """Return the requests to propose for a request that has a slot to itself, after a dry run if one is needed.
 
         An upgrade always gets a dry run, and is followed by the digest of the resulting state. Another call gets one if
-        its `estimate_growth` is unknown, or if that growth plus a margin of ``more`` bytes could take the state beyond
-        ``most`` bytes. If the dry run fails, a `REFUSE` command replaces the request, and the state does not change.
+        its `estimate_growth` is unknown, or if that growth plus a margin could take the state beyond its limit. If the
+        dry run fails, a `REFUSE` command replaces the request, and the state does not change.
+
+        Args:
+            most: the state's size limit in bytes.
+            more: the margin in bytes.
         """
         if type(request) is Command and (known := self.vetted_methods.get(request.method)) is not None:
             arguments = request.arguments
@@ -411,7 +424,10 @@ class Sessions:
         return b""
 
     def _can_grow_by(self, more: int, most: int) -> bool:
-        """Return whether the state can grow by ``more`` bytes without exceeding ``most``. Remeasure it if in doubt."""
+        """Return whether ``more`` additional bytes keep the state within the limit of ``most`` bytes.
+
+        If the estimated size is too large for that, measure the state first.
+        """
         if self.size + more > most:
             with suppress(UsageError):  # if the state cannot be serialized, the dry run reports that
                 self.measure()

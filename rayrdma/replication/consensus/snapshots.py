@@ -1,10 +1,12 @@
 """Snapshots, which let the leader reuse the slots of the ring and let a lagging replica catch up.
 
-A slot may be overwritten once a majority of the memories has a complete snapshot that covers it. A lagging replica can
-then always find such a snapshot, even if all other processes have crashed.
+A memory is a passive store that holds one copy of the log, in a ring of slots. A slot may be overwritten once a
+majority of the memories has a complete snapshot that covers it. A lagging replica can then always find such a snapshot,
+even if all other processes have crashed.
 
-On each memory, a process has two halves for its snapshots. It writes a new copy of the state to one half while the
-other keeps the previous snapshot intact.
+Snapshots are double-buffered: on each memory, a process has a region with two *halves*. It writes a new copy of the
+state to one half while the other keeps the previous snapshot intact. Once the new snapshot is complete, it blanks the
+previous one to free the space.
 """
 
 from __future__ import annotations
@@ -31,9 +33,10 @@ from rayrdma.replication.consensus.entries import (
 from rayrdma.replication.consensus.interface import StateTooLarge
 
 MIN_INCREMENT_BUDGET_BYTES = 1 << 16
-"""The bytes of batches that may be appended to a snapshot, however small its state, before the state is copied again.
+"""The minimum budget, in bytes, for batches that are appended to a snapshot before the state is copied again.
 
-A replica that installs the snapshot replays that much in a few milliseconds.
+The budget is the state's size if that is larger. A replica that installs the snapshot replays this minimum in a few
+milliseconds.
 """
 
 
@@ -78,9 +81,8 @@ class Snapshots:
         self._increment_budget_bytes = 0  # bytes of batches that may still be appended before a full copy is cheaper
         self._inherited_slot = 0  # the last slot in any snapshot of an earlier incarnation
         self.changed = process.signal()  # signalled when a snapshot is taken here or found complete on a memory
-        self._complete_slots = [0] * len(
-            process.memories
-        )  # per memory, the last slot in any process's complete snapshot
+        # For each memory, the last slot in any process's complete snapshot.
+        self._complete_slots = [0] * len(process.memories)
 
     def take(self, slot: int, pieces: Sequence[bytes]) -> None:
         """Start a full snapshot of the state after ``slot``. The `write` tasks copy it to the memories.
@@ -136,16 +138,20 @@ class Snapshots:
         process, size, ring = self._process, self._shape.chunks, self._shape.ring
         region, notes = snapshot_region(process.id), NOTES_PER_PROCESS * process.id + SNAPSHOT_HEADERS_OFFSET
         half = done = 0
-        state, there = -1, 0  # of the current half: the slot of its state, and the number of chunks written
+        # `state` is the slot of the state in the half that is in use, and `there` the number of chunks written to that
+        # half.
+        state, there = -1, 0
         if self._restarted:  # other replicas rely on the previous incarnation's newest snapshot, so do not overwrite it
             headers = [header or SnapshotHeader(0, 0) for header in await process.read_range(memory, NOTES, notes, 2)]
             newest = max(headers, key=attrgetter("slot"))
             half, done, there = headers.index(newest), newest.slot, newest.chunks
             self.record_complete(memory, done)
             self._inherited_slot = max(self._inherited_slot, done)
-            if self._base <= self._inherited_slot:  # take a new one, or a reader could mix chunks of two incarnations
+            # Force a new snapshot. This one is no newer than the previous incarnation's, so a reader could mix up their
+            # chunks.
+            if self._base <= self._inherited_slot:
                 self.slot = 0
-        older = 0  # the number of obsolete chunks in the other half
+        older = 0  # the previous snapshot's number of chunks, which are blanked once the new one is complete
         while True:
             while self.slot <= done or self.slot < base:
                 if there > 0 and self._complete_slots[memory] >= done + ring:  # superseded, so free its chunks
@@ -167,9 +173,8 @@ class Snapshots:
             self.record_complete(memory, done)
             if state == self._base:
                 self._chunks_written[memory] = there
-                written_everywhere = min(
-                    self._chunks_written.values()
-                )  # every memory has these chunks, so free the local copies
+                # Free the local copies of the chunks that every memory has.
+                written_everywhere = min(self._chunks_written.values())
                 self._chunks[:written_everywhere] = [Chunk(done, b"")] * written_everywhere
             if older > 0:
                 await process.write_range(memory, region, (1 - half) * size, [Chunk(done, b"")] * older)

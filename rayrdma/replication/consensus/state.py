@@ -24,11 +24,15 @@ NOT_KEPT = b"not kept"
 """The placeholder for the diagnostic copy of a state that is too large to keep a copy of."""
 
 LIMIT_REFRESH_INTERVAL_NS = 1_000_000_000
-"""The nanoseconds between a leader's checks of free memory, at which it also discards a small state's dry runs."""
+"""The nanoseconds between a leader's checks of free memory, from which it derives the state's size limit.
+
+If the state is small, each check also forgets which methods have passed a dry run, so that they get another.
+"""
 
 CHEAP_DRY_RUN_BYTES = 1 << 16
-"""The state size in bytes below which dry runs are cheap enough to repeat once every `LIMIT_REFRESH_INTERVAL_NS`
-nanoseconds.
+"""The state size in bytes below which dry runs are cheap enough to repeat every `LIMIT_REFRESH_INTERVAL_NS`.
+
+A dry run executes a call on a copy of the state, before the leader proposes the call.
 """
 
 DivergenceCallback = Callable[[int, bytes, Sequence[Call]], None]
@@ -145,7 +149,8 @@ class ReplicaState:
             data: the encoded batch.
             depth: the number of delays between the slot's proposal and its decision, for the trace.
         """
-        if self.process.observed and slot > self.process.slot:  # an earlier incarnation may already have traced it
+        # Trace the decision, unless this process did so before it restarted.
+        if self.process.observed and slot > self.process.slot:
             self.process.decide(batch, slot, depth)
         if batch.digest and self._divergence_baseline is not None and batch.digest != self._digest():
             before = (

@@ -86,9 +86,8 @@ class BlockingReads:
         self._waiting: dict[WaitCall, dict[Any, Waiting]] = {}  # each call's waiters, in order of arrival
         self._first_waiter_arrived = process.signal()  # signalled when the first waiter arrives
         self._round = 0
-        self._unfinished_methods: set[str] = (
-            set()
-        )  # methods with a changed result and waiters that have not been woken yet
+        # The methods whose result has changed, but that still have waiters to wake.
+        self._unfinished_methods: set[str] = set()
 
     def add(self, client: int, number: int, call: WaitCall) -> None:
         """Register a waiter, or respond at once if the result has already changed.
@@ -101,7 +100,8 @@ class BlockingReads:
         answer = self._state.sessions.read(call.method, call.arguments)
         if call.command is not None:
             event = msgspec.structs.replace(call, command=None)
-            if self._state.sessions.call_to_execute(call.command) is None:  # already executed, or not executable
+            # The command was already executed, or cannot be. Submit it now, so that the client learns which.
+            if self._state.sessions.call_to_execute(call.command) is None:
                 return self._wake(waiter, answer)
         if digest_of(answer) != call.seen:
             return self._wake(waiter, answer)
@@ -112,11 +112,11 @@ class BlockingReads:
         self._waiting.setdefault(event, {})[key] = waiter
 
     def _wake(self, one: Waiting, answer: bytes) -> None:
-        tell = partial(self._respond, one.client, one.number)
+        respond = partial(self._respond, one.client, one.number)
         if one.command is None:
-            tell(answer)
+            respond(answer)
         else:
-            self._replica.submit(one.command, tell)
+            self._replica.submit(one.command, respond)
 
     async def run(self) -> None:
         """Re-evaluate the pending calls whenever a slot has been applied. Never returns."""
@@ -129,20 +129,20 @@ class BlockingReads:
                 gone = [self._process.sleep(WAKE_NEXT_WAITER_MS)] if left else []
                 await self._process.first(1, [self._state.advanced.next(), *gone])
 
-    async def time_out_waiters(self, longest: float) -> None:
-        """Time out each waiter within ``longest`` milliseconds, so that departed clients leave nothing behind.
+    async def time_out_waiters(self, timeout_ms: float) -> None:
+        """Time out each waiter within ``timeout_ms``, so that departed clients leave nothing behind.
 
         Clients that are still alive resend their requests. Never returns.
         """
         while True:
             while not self._waiting:
                 await self._first_waiter_arrived.next()
-            await self._process.sleep(longest / 2)
+            await self._process.sleep(timeout_ms / 2)
             for event, waiting in list(self._waiting.items()):
                 for key, waiter in list(waiting.items()):
                     if waiter.round == self._round - 1:
                         self._respond(waiter.client, waiter.number, None)
-                    # A command keeps its position one more round.
+                    # A waiter with a command stays queued for one more round, so that its retry keeps its position.
                     if waiter.round < self._round - (waiter.command is not None):
                         del waiting[key]
                 if not waiting:

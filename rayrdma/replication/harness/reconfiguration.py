@@ -1,7 +1,8 @@
 """A test protocol that moves the replicated log to other memories while clients send requests.
 
-Replicas may start late, or lose their state and restart. The last process is the operator: it moves the log from one
-set of memories to the next, keeps a directory of the log's current set, and releases the old memories.
+Each memory holds one copy of the log. The memories are divided into equal *sets*, and the log lives on one set at a
+time. Replicas may start late, or lose their state and restart. The last process is the operator: it moves the log from
+one set to the next, keeps a directory of the log's current set, and releases the old memories.
 """
 
 from __future__ import annotations

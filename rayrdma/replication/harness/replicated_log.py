@@ -201,7 +201,8 @@ class Client:
                 working.start(self.work())
                 working.start(self.work())
                 await working.first(2)
-            if waits and self.process.rng.random() < 0.5:  # only sometimes, because these requests hide other bugs
+            # Finish with blocking reads in only half of the runs, because their extra requests can mask other bugs.
+            if waits and self.process.rng.random() < 0.5:
                 with self.process.nursery() as waiting:
                     seen = await self.read()
                     waiting.start(self.wait(seen))
@@ -253,7 +254,10 @@ class Client:
             self.note_result(number, answer)
 
     def random_replica(self) -> int:
-        """Return a random replica, skipping those before the leader: an accurate Omega names the first live one."""
+        """Return a random replica, but none with a lower id than the leader's.
+
+        An accurate failure detector nominates the first live replica, so those have crashed.
+        """
         return self.process.rng.randrange(self.process.leader() % self.replicas, self.replicas)
 
     async def swap(self) -> bool:

@@ -1,12 +1,14 @@
 """The dry runs with which a pool's leader checks a command before it proposes it (rule N1 in `pool_machine`).
 
-The leader keeps a *shadow copy* of each member (pooled actor) that runs user code, and calls that copy first. A shadow
-copy is not part of the replicated state, so a failure there is harmless: instead of the command, the leader proposes a
-*refusal*, which returns an error to the caller, or a *move*, which turns the member into a stand-alone actor. If the
-dry run kills or hangs the process, the marker it left (`ExecutionMarkers`) makes the member a *suspect* for the next
-leader. Replicas execute only what is in the log, and never consult a shadow copy.
+A pool is one state machine that hosts many actors, its *members*. The leader keeps a *shadow copy* of each member that
+runs user code, and calls that copy first. A shadow copy is not part of the replicated state, so a failure there is
+harmless: instead of the command, the leader proposes a *refusal*, which returns an error to the caller, or a *move*,
+which turns the member into a stand-alone actor. If the dry run kills or hangs the process, the marker it left
+(`ExecutionMarkers`) makes the member a *suspect* for the next leader, which moves it out. Replicas execute only what is
+in the log, and never consult a shadow copy.
 
-``origin`` is a member's actor id.
+``origin`` is a member's actor id. To *measure* a shadow copy is to pickle it, which yields its size and shows that it
+can be pickled.
 """
 
 from __future__ import annotations
@@ -42,15 +44,17 @@ MAX_MEMBER_BYTES = 4 << 20
 """The size above which a member is moved out of its pool, because pickling it would stall the other members."""
 TOO_LARGE_REASON = f"it has grown to more than {MAX_MEMBER_BYTES >> 20} MB"
 SLOW_CALL_NS = 100_000_000
-"""A call that takes longer than this is slow."""
+"""The duration above which a call counts towards `MAX_CONSECUTIVE_SLOW_CALLS`."""
 MAX_CONSECUTIVE_SLOW_CALLS = 3
 """A member is moved out of its pool after this many consecutive slow calls."""
 LARGE_GROWTH_BYTES = 1 << 14
-"""Growth beyond a call's arguments counts as large above this size, and so does an integer argument above it."""
-MEASURE_TIME_DIVISOR = 50
-"""A leader spends about 1 / `MEASURE_TIME_DIVISOR` of its time pickling shadow copies, to check their size and that
-they pickle.
+"""The threshold for measuring a shadow copy more often.
+
+A copy is measured if an integer argument, which might be a size to allocate, exceeds this. If its state has grown by
+this much more than the arguments explain, it is measured after the next call too.
 """
+MEASURE_TIME_DIVISOR = 50
+"""A leader spends about 1 / `MEASURE_TIME_DIVISOR` of its time on routine measurements of shadow copies."""
 MIN_MEASURE_COST_NS = 100_000
 """A call that is faster than this cannot have allocated much, so its duration is no reason to measure the state."""
 MISSING_IN_POOL_MARKER = "lacking_in_pool"
@@ -66,9 +70,8 @@ class ShadowCopy(Member):
 
     Attributes:
         slot: the log slot for which the copy was last called.
-        measure_cost_ns: the nanoseconds that measuring the copy last took. After a call that takes as long, it is
-            measured again. 0 if the state grew much more than the arguments explain, so that it is measured after every
-            call.
+        measure_cost_ns: how long the last measurement took. The copy is measured again after any call that takes as
+            long. 0 forces a measurement after every call, because the state grew much more than the arguments explain.
         slow_calls: the number of consecutive slow calls.
     """
 
@@ -136,9 +139,8 @@ class ShadowCopies(MemberGroup):
             assert member is not None
             pool.pack(member)
             shadow = self.loaded[origin] = self._copy(record, member.pooled)
-            if (
-                self._current_marker is not None
-            ):  # another member's method is calling this one, so restore that method's marker
+            # Loading has replaced the execution marker. If another member's method is the caller, restore its marker.
+            if self._current_marker is not None:
                 pool.markers.start_call(*self._current_marker)
         shadow.slot = self._slot
         return shadow
@@ -151,8 +153,9 @@ class ShadowCopies(MemberGroup):
         super().record_command(member, time)
         assert isinstance(member, ShadowCopy)
         self._changed[member.record.origin] = member
-        # Copies were discarded earlier in this slot, and their replacements lack the slot's earlier calls. This copy
-        # may have called one of them, so give it a count that marks it as stale in the next slot.
+        # If copies were discarded earlier in this slot, their replacements lack the slot's earlier calls. This copy may
+        # have called one of them, so set its command count to a value that makes `load_member` replace it in the next
+        # slot.
         if self._discarded_in_slot == self._slot:
             member.record.changes = -POSITIONS_PER_SLOT
 
@@ -185,7 +188,7 @@ class ShadowCopies(MemberGroup):
                 replacement = self._dry_run_transaction(load(arguments)[0][0], moment, full)
             else:
                 replacement = self._check_create(full, *load(arguments)[0]) if method == CREATE_MEMBER else None
-        # Making the member a stand-alone actor would not help, so do not mark the error for that.
+        # A replay would differ in a stand-alone actor too, so this error gets no `MISSING_IN_POOL_MARKER`.
         except ReplayDiffers as error:
             replacement = _refusal(EnvironmentProblem(str(error)))
         except CodeUnavailable as error:
@@ -194,7 +197,8 @@ class ShadowCopies(MemberGroup):
             replacement = _refusal(error)
         finally:
             self._pool.markers.end_call()
-        # Refuse the call, because replicas would run the suspect's code. The pool controller will move the suspect out.
+        # If the call reached a suspect, refuse it, because replicas would run the suspect's code. The suspect is moved
+        # out later, by the pool controller (the pool's background maintenance).
         if self._called_suspect:
             replacement = _refusal(not_in_pool_error(self._called_suspect))
         if replacement is not None:
@@ -205,14 +209,14 @@ class ShadowCopies(MemberGroup):
 
     def _check_create(self, full: StateTooLarge | None, data: bytes, given: bytes) -> ReplacementCommand | None:
         """Check that a new member fits into the pool and can be loaded in this process. Raise an exception if not."""
-        record, notes = read_record(data), self._pool.markers
+        record, markers = read_record(data), self._pool.markers
         pooled = read_class(given) if given else self._pool.classes.get(record.key)
         if full is not None and self._pool.find_by_name(record.name) is None:
             raise full
-        if record.origin in notes.suspects:
-            raise CodeUnavailable(notes.suspects[record.origin])
+        if record.origin in markers.suspects:
+            raise CodeUnavailable(markers.suspects[record.origin])
         if pooled is not None and record.watched:
-            notes.start_call(record.origin, "the import of its class", LOAD_MEMBER_TIMEOUT_S)
+            markers.start_call(record.origin, "the import of its class", LOAD_MEMBER_TIMEOUT_S)
             try:
                 self.load(pooled.code, False)
             except Exception as error:
@@ -264,9 +268,8 @@ class ShadowCopies(MemberGroup):
             except UsageError as error:
                 self._call_counts[record.key, method] = 0
                 raise UsageError(f"{cls.__name__}.{_display_name(method)} was not executed, because {error}") from None
-            if (
-                method != OUTBOX_PREFIX
-            ):  # outbox bookkeeping is exempt, because a full member needs it to drain its outbox
+            # Outbox bookkeeping is exempt from the size limit, because a full member needs it to drain its outbox.
+            if method != OUTBOX_PREFIX:
                 self._check_size(shadow, size_before, full)
         for other in self._changed.values():
             if other is not shadow:

@@ -1,4 +1,7 @@
-"""The serialized forms of a pool's member (a pooled actor) and of its class, for commands, snapshots and storage."""
+"""The serialized forms of a pool's member and of its class, for commands, snapshots and storage.
+
+A pool is one state machine that hosts many actors, its *members*.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +21,7 @@ class PooledClass(Record, frozen=True):
         code: the encoded code bundle, from which a process loads the class.
         version: a fingerprint that is equal for equal code.
         methods: the public method names, each mapped to whether the method is read-only.
-        ready_made: whether the class is a built-in primitive, whose methods are known to be fast.
+        ready_made: whether the class is a built-in primitive, such as a Dict, whose methods are known to be fast.
     """
 
     code: bytes

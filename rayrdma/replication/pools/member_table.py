@@ -1,8 +1,9 @@
-"""One replica's table of a pool's members (pooled actors). It loads, calls and unloads them.
+"""One replica's table of a pool's members. It loads, calls and unloads them.
 
-Every member has a serialized record. A member is *loaded* while its instance is also in memory. ``origin`` is a
-member's actor id. A *suspect* is a member whose code has hung or killed a process, or is otherwise due to be moved out
-of the pool. The pool's claims and rules are in `pool_machine`.
+A pool is one state machine that hosts many actors, its *members*. Every member has a serialized *record*, and is
+*loaded* while its Python instance is also in memory. ``origin`` is a member's actor id. A *suspect* is a member whose
+code has hung or killed a process, or is otherwise due to be moved out of the pool. The pool's claims and rules are in
+`pool_machine`.
 """
 
 from __future__ import annotations
@@ -52,8 +53,8 @@ class NotHere(RayrdmaError, RuntimeError):
     """The actor is no longer in this pool, so the call was not executed. Exit code 69.
 
     Attributes:
-        ticket: if the actor was moved, the call's position, from 1, among the calls of its session that were rejected
-            for that reason. They are forwarded to the stand-alone actor in this order. Otherwise 0.
+        ticket: 0 unless the actor was moved out of the pool. If it was, the pool numbers each session's rejected calls
+            from 1, and this is the call's number. The calls are forwarded to the stand-alone actor in that order.
     """
 
     exit_code = 69
@@ -102,9 +103,8 @@ class MemberTable(MemberGroup):
         self._seen_outbox_changes: dict[str, int] = {}  # the last seen change counter of each member's outbox
         # Why a member's replay in this process differs from its stored outcomes, by actor id.
         self._replay_differences: dict[str, str] = {}
-        self._maintenance_queue: deque[str] = (
-            deque()
-        )  # the ids of loaded members, in the order of their next maintenance check
+        # The ids of the loaded members, in the order of their next maintenance check.
+        self._maintenance_queue: deque[str] = deque()
         for record in records:
             if record.mail and not record.leaves:
                 self._index_outbox(record.origin, Outbox(record.mail))
@@ -121,7 +121,7 @@ class MemberTable(MemberGroup):
         self.records[record.origin], self._ids_by_name[record.name] = record, record.origin
         self.size += record.size
         self._maintain_next_member(record.used)
-        # Loading this member runs no user code, so do it now to keep its first call fast.
+        # If loading the member runs no user code, load it now to keep its first call fast.
         if not record.watched and len(self.loaded) < MAX_LOADED_MEMBERS:
             self._load_member(record)
 
@@ -186,7 +186,7 @@ class MemberTable(MemberGroup):
             if method.startswith(OUTBOX_PREFIX) and member.try_arguments(method, arguments):
                 raise CodeUnavailable(f"this process cannot load the arguments of a message for {record.name!r}")
             result = member.call(method, arguments, moment)
-            # A rollback would have to replay this call, which took over 1 ms, so have the state pickled early.
+            # If the call took over 1 ms, have the state pickled early, so that a rollback need not replay the call.
             if self.clock() > started + 1_000_000:
                 member.unsaved_bytes += REPICKLE_AFTER_BYTES
             self._account_for_command(member, arguments, moment)
@@ -224,9 +224,7 @@ class MemberTable(MemberGroup):
         self._release_class(before)
 
     def _account_for_command(self, member: Member, arguments: bytes, moment: Moment) -> None:
-        """Account for an executed command. Pickle the state once that is cheaper than replaying the calls since the
-        last pickle.
-        """
+        """Account for an executed command, and pickle the state if that is now cheaper than replaying its calls."""
         self.record_command(member, moment.time_ns)
         member.unsaved_bytes += CALL_OVERHEAD_BYTES + len(arguments)
         if member.unsaved_bytes > REPICKLE_AFTER_BYTES and member.unsaved_bytes > member.record.size:
@@ -283,7 +281,9 @@ class MemberTable(MemberGroup):
             return member.call(called, arguments, READ_MOMENT)
         except ReplayDiffers as error:
             return pack_exception(EnvironmentProblem(str(error)))
-        except CodeUnavailable:  # only a command reports what this process lacks, so make the caller look the member up
+        # This process cannot load the member. Only a command reports why, so return `NotHere`, which makes the caller
+        # locate the member with a command.
+        except CodeUnavailable:
             return pack_exception(NotHere())
         finally:
             self.markers.end_call()
@@ -325,8 +325,9 @@ class MemberTable(MemberGroup):
         self._replay_differences.pop(record.origin, None)
 
     def pack(self, member: Member) -> None:
-        """Bring a member's record up to date. If its state cannot or must not be pickled, save its recent calls
-        instead.
+        """Bring a member's record up to date.
+
+        If the state cannot or must not be pickled, save the calls since its last pickle instead.
         """
         origin = member.record.origin
         if member.record.watched and (origin in self.markers.suspects or not self.may_pickle):

@@ -1,9 +1,11 @@
-"""A loaded member of a pool (a pooled actor), and transactions over several members.
+"""A loaded member of a pool, and transactions over several members.
 
-A member's record holds a pickle of its state, and the calls that it has executed since then are kept too. That is
-enough to roll back a transaction, and to snapshot the pool even if one member holds a value that cannot be pickled.
+A pool is one state machine that hosts many actors, its *members*. A member's *record* holds a pickle of its state, and
+the calls that it has executed since then are kept too. That is enough to roll back a transaction, and to snapshot the
+pool even if one member holds a value that cannot be pickled.
 
-``origin`` is a member's actor id. The rules N1 to N3 are defined in `rayrdma.replication.pools.pool_machine`.
+``origin`` is a member's actor id. A *suspect* is a member that is due to be moved out of the pool, for example because
+its code has hung a process. The rules N1 to N3 are defined in `rayrdma.replication.pools.pool_machine`.
 """
 
 from __future__ import annotations
@@ -40,7 +42,9 @@ _OLD_POOLED_REF_MODULE = b"rayrdma.actors.objects.member_info"
 """The name of that module in pickles that release 5ff93e9 stored."""
 
 PastCall: TypeAlias = tuple[str, bytes, Moment, *tuple[int, ...]]
-"""A call to replay in a rollback: its method, arguments and moment, then the indexes of its successful cancellations.
+"""A call to replay in a rollback: its method, arguments and `Moment` (log timestamp and seed).
+
+Any further items are the positions of the call's successful message cancellations (see `removed_positions`).
 """
 ClassLoader: TypeAlias = Callable[[bytes, bool], type]
 """A function that makes this process import a code bundle's modules from now on, and returns the bundle's class.
@@ -63,8 +67,7 @@ def not_in_pool_error(name: str) -> UsageError:
 
 
 class ExecutionMarkers:
-    """Records which member's code this process is running, so that others can blame that member if it hangs or dies
-    (N1).
+    """Records which member's code is running, so that other processes know whom to blame for a hang or crash (N1).
 
     This base class records nothing. On Ray, a subclass writes markers to shared memory, where a watchdog reads them.
 
@@ -79,7 +82,7 @@ class ExecutionMarkers:
         """Record that a member's method starts. If it runs for longer than ``seconds``, this process may be killed."""
 
     def set_nested_call(self, origin: str = "", method: str = "") -> None:
-        """Record that the running method calls another member's method; without arguments, that it has returned."""
+        """Record that the running method calls another member's method. Empty arguments record that call's return."""
 
     def end_call(self) -> None:
         """Record that the running method has ended."""
@@ -104,9 +107,9 @@ class Member(ActorMachine):
         CodeUnavailable: this process cannot load the member's class or state.
     """
 
-    def __init__(self, home: MemberGroup, record: MemberRecord, pooled: PooledClass, mail: Outbox) -> None:
-        super().__init__(None, home.is_interruptible)
-        self.group, self.record, self.pooled, self.outbox, self.arguments_checked = home, record, pooled, mail, True
+    def __init__(self, group: MemberGroup, record: MemberRecord, pooled: PooledClass, mail: Outbox) -> None:
+        super().__init__(None, group.is_interruptible)
+        self.group, self.record, self.pooled, self.outbox, self.arguments_checked = group, record, pooled, mail, True
         self.calls_since_pickle: list[PastCall] = pickle.loads(record.since) if record.since else []
         self.unsaved_bytes, self.running, self._is_replaying = 0, False, False
         self.undo_call()
@@ -197,14 +200,14 @@ class Member(ActorMachine):
         If the method calls other members, it becomes a transaction, which commits when it returns and rolls back if it
         raises. An atomic member also rolls back a method that raises on its own.
         """
-        moment, home, self.running = self.moment, self.group, True
+        moment, group, self.running = self.moment, self.group, True
         if moment is not READ_MOMENT and has_pooled_handle(arguments):
             self.record.social = True
         try:
             result = super().execute(method, arguments)
         except BaseException as error:
-            if home.transaction:
-                home.roll_back()
+            if group.transaction:
+                group.roll_back()
             elif moment is not READ_MOMENT and self.record.atomic:
                 self.undo_call()
                 # Have the state pickled early, so that the next rollback has no calls to replay.
@@ -214,8 +217,8 @@ class Member(ActorMachine):
             raise
         finally:
             self.running = False
-        if home.transaction:
-            home.commit(moment)
+        if group.transaction:
+            group.commit(moment)
         elif moment is not READ_MOMENT:
             self._remember(method, arguments, moment)
         return result
@@ -232,8 +235,9 @@ class Member(ActorMachine):
     def call_pool_member(self, name: str, origin: str, method: str, arguments: bytes) -> bytes:
         """Call another member from a method of this one. Unless the call is a read, both join one transaction."""
         if self.moment is not READ_MOMENT:
-            # Only a member marked ``social`` may reach others, because the commands of any other member can be deferred
-            # (N3). A replayed call was never a transaction, so it got this same error originally.
+            # Replicas may defer the commands of a member that is not marked ``social`` (N3), so such a member must not
+            # reach others. During a replay, raise too: calls that reached other members are never replayed, so this one
+            # got the same error originally.
             if not self.record.social or self._is_replaying:
                 raise not_in_pool_error(name)
             self.group.transaction.setdefault(self.record.origin, self)
@@ -291,7 +295,8 @@ class MemberGroup(ABC):
     def run(self, name: str, origin: str, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Call a member's method within the current transaction or read, and return its packed result."""
         try:
-            # Suspects differ between replicas, so they must not affect a command. A read may safely avoid them.
+            # Replicas may know different suspects, so a command must ignore them or the replicas would diverge. A read
+            # changes nothing, so it may safely avoid a suspect.
             member = None if moment is READ_MOMENT and origin in self.markers.suspects else self.load_member(origin)
             if member is None:
                 raise not_in_pool_error(name)
@@ -354,7 +359,7 @@ class MemberGroup(ABC):
             self.roll_back()
             raise
         participants, self.transaction = self.transaction, {}
-        # Any member of the transaction may have passed a handle to any other.
+        # Any participant may have passed a handle to any other, so if one can reach other members, all can.
         social = any(member.record.social for member in participants.values())
         for member, state in zip(participants.values(), states, strict=True):
             member.store_state(state)
@@ -400,7 +405,10 @@ def own_class() -> type:
 
 
 class _OmitsMemberClass:
-    """A pickler mixin that omits the member's non-importable class. Otherwise every member's state would contain it."""
+    """A pickler mixin that writes `own_class` in place of the member's class.
+
+    Otherwise a class that is pickled by value would be repeated in every member's state.
+    """
 
     kind: type
 

@@ -11,8 +11,9 @@ Claims:
     P3  No member's behaviour or missing dependency prevents the others from being called, stored or restored.
 
 Rules:
-    N1  The leader dry-runs every call that runs user code, and first records that outside its process. So a call that
-        hangs or kills its process never enters the log. The next leader proposes `START_MOVE` instead: see `dry_run`.
+    N1  The leader dry-runs every call that runs user code, so a call that hangs or kills its process never enters the
+        log. Before the dry run, it leaves a marker outside its process that names the member. If the next leader finds
+        that marker, it proposes `START_MOVE` instead of the call: see `dry_run`.
     N2  `START_MOVE` is a member's last command in the pool. The stand-alone actor starts from the state at that point.
         Sessions stay in the pool: a client that retries a command learns from the pool's log whether it was executed,
         and sends it to the stand-alone actor only if it was not.
@@ -191,8 +192,8 @@ class Pool(MemberTable):
     def _create(self, moment: Moment, data: bytes, pooled: bytes) -> bytes | None:
         """Create a member unless its name is taken, and return the encoded `MemberFacts` of the member with that name.
 
-        Return None if ``pooled``, the encoded class, is empty and the pool does not have the class. The client must
-        then retry with it.
+        A client may leave out ``pooled``, the encoded class. If the pool does not have the class yet, return None, and
+        the client must retry with the class.
         """
         record = read_record(data)
         if self._closed:
@@ -243,7 +244,10 @@ class Pool(MemberTable):
         return record.trouble if record.leaves else True
 
     def _start_move(self, moment: Moment, origin: str, why: str) -> None:
-        """Stop a member from taking calls in the pool (N2), and raise `NotHere` for the call that this one replaces."""
+        """Stop a member from taking calls in the pool (N2), and raise `NotHere`.
+
+        The leader proposes this command in place of a client's call, so the exception is that call's result.
+        """
         if (record := self.records.get(origin)) is not None and not record.leaves:
             self.freeze(record, why)
             self._tickets[origin] = {}
@@ -258,7 +262,11 @@ class Pool(MemberTable):
         return NotHere(tickets[self.caller])
 
     def _finish_move(self, moment: Moment, origin: str, home: bytes) -> bool:
-        """Record that a member is now the stand-alone actor ``home``. Return False if it was stopped meanwhile."""
+        """Record that a member is now a stand-alone actor. Return False if the member was stopped meanwhile.
+
+        Args:
+            home: the pickled reference to the stand-alone actor.
+        """
         if (record := self.records.get(origin)) is not None:
             self.moved[origin] = Departure(record.name, record.leaves, home)
             self.remove(origin)
@@ -297,7 +305,7 @@ class Pool(MemberTable):
         return MemberFacts(*known, record.size, pooled.version, pooled.methods)
 
     def _find(self, name: str, short: str) -> bytes | bool:
-        """Look up a member by its full name, or by its ``short`` name if the member is visible in all namespaces.
+        """Look up a member by its full name, or by ``short``, the name without a namespace, if all namespaces see it.
 
         Return its encoded `MemberFacts`. If there is no such member, return whether one of that name was moved out.
         """

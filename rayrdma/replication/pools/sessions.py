@@ -1,7 +1,9 @@
 """The client sessions of a pool, which also decide what its leader proposes and which replicas serve its reads.
 
-A call to a member (a pooled actor) has the method name ``method@origin``, where ``origin`` is the member's actor id. In
-a member's record, ``watched`` means that its calls may run user code, and ``social`` that it may call other members.
+A pool is one state machine that hosts many actors, its *members*. A call to a member has the method name
+``method@origin``, where ``origin`` is the member's actor id. In a member's record, ``watched`` means that its calls may
+run user code, and ``social`` that it may call other members. A member that is too large, or *suspected* of hanging or
+killing a process, is *moved* out of the pool and becomes a stand-alone actor.
 """
 
 from __future__ import annotations
@@ -28,8 +30,9 @@ from rayrdma.replication.serde.calls import may_import, pack
 from rayrdma.replication.serde.values import load
 
 MIN_POOL_LIMIT_FOR_MOVES_BYTES = 256 << 20
-"""Large members are moved out only if the pool's size limit exceeds this, which shows that the node has memory to
-spare.
+"""Large members are moved out only if the pool's size limit exceeds this.
+
+That limit follows the node's free memory, so a lower one means that there is none to spare for another actor.
 """
 MAX_COMPARED_MEMBER_BYTES = 1 << 16
 """The size below which replicas compare a member's digest to detect divergence."""
@@ -50,8 +53,8 @@ class PoolSessions(Sessions):
         self._pool, self._shadow_copies = pool, ShadowCopies(pool)
 
     def begin_term(self) -> None:
-        # The previous leader may have died in a dry run. Find the member at fault, so that it is not run again (rule
-        # N1).
+        # The previous leader may have died in a dry run. Find the member at fault, so that its code is not run again
+        # (rule N1 in `pool_machine`).
         self._pool.markers.refresh_suspects()
         self._shadow_copies = ShadowCopies(self._pool)
 
@@ -73,12 +76,13 @@ class PoolSessions(Sessions):
         dry_run = calls & (calls - 1) == 0 and record.size < MAX_DRY_RUN_READ_STATE_BYTES
         refused_before = self._pool.refused_reads
         result = self._pool.read(method, arguments, dry_run)
-        if self._pool.refused_reads > refused_before:  # restart the count, so that the next call gets a dry run too
+        # After a refusal, reset the call count so that the next call is checked too.
+        if self._pool.refused_reads > refused_before:
             self._read_counts[record.key + called] = 0
         return result
 
     def reads_anywhere(self, method: str) -> bool:
-        # Only one replica serves reads that run user code, so that a read that hangs cannot block them all.
+        # Only the leader serves reads that run user code, so that a read that hangs cannot block every replica.
         record = self._pool.records.get(method.rpartition("@")[2])
         return method not in POOL_READS and (record is None or not record.watched)
 

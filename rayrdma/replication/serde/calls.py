@@ -24,11 +24,18 @@ NO_ARGUMENTS = ENCODE(((), {}))
 search_large_integer = re.compile(b"[\xcd-\xcf]").search
 """Search bytes for the MessagePack prefix of an integer of 256 or more. Strings can cause false positives."""
 INTEGER_SCAN_BYTES = 100
-"""How much of the packed arguments is scanned for large integers. Longer arguments are large in themselves."""
+"""How much of the packed arguments `largest_number` scans for large integers.
+
+The scan guesses whether a call with small arguments allocates much memory. Long arguments are large anyway.
+"""
 RAISED_TAG_SCAN_BYTES = 100
 """How much of a packed result is scanned for the class name of a `Raised` record."""
 MAX_PLAUSIBLE_SIZE_BYTES = 1 << 48
-"""An upper bound on any size in memory. A larger integer argument is not a size, but for example a timestamp."""
+"""The limit above which `largest_number` ignores an integer argument.
+
+That function guesses how many bytes a call such as ``allocate(n)`` may add to the state. No node has this much memory,
+so a larger integer must be something else, such as a timestamp.
+"""
 MISSING_CODE_ERRORS = ImportError, AttributeError
 """The exceptions that pickle raises if a module or a class is missing."""
 
@@ -46,7 +53,7 @@ class Raised(Record, frozen=True):
 
 
 class MethodError(RayrdmaError, RuntimeError):
-    """Stands in for an exception of a replicated method that cannot be pickled, and has its text. Exit code 65."""
+    """Replaces an exception of a replicated method if it cannot be pickled, and carries its text. Exit code 65."""
 
     exit_code = 65
 
@@ -113,7 +120,7 @@ def may_import(data: bytes) -> bool:
 
 
 def pack_with_result(arguments: tuple[Sequence[Any], dict[str, Any]], result: Any) -> bytes:
-    """Pack a ``then`` callback's arguments, with an earlier call's result or exception as the last positional one."""
+    """Pack the arguments of a message's ``then`` callback, adding the message's result or exception as the last one."""
     args, kwargs = arguments
     return pack((*args, _exception(result) if isinstance(result, Raised) else result), kwargs)
 

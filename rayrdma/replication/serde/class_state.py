@@ -30,10 +30,10 @@ def copy_class_attributes(kind: type) -> list[tuple[type, str, Any]]:
 
 
 def check_class_attributes_unchanged(shared: list[tuple[type, str, Any]]) -> None:
-    """Raise UsageError if a method has changed one of the class attributes that `copy_class_attributes` copied, and
-    reset it.
+    """Raise UsageError if a method has changed one of the class attributes that `copy_class_attributes` copied.
 
-    An attribute whose name starts with an underscore may be a harmless cache, so changing it only causes a warning.
+    The changed attribute is reset to its copy. An attribute whose name starts with an underscore may be a harmless
+    cache, so changing it causes a warning instead of an error.
     """
     for owner, name, value in shared:
         current = getattr(owner, name)

@@ -54,7 +54,11 @@ class SerializedInstance:
 
 
 def with_classes_of(kind: type, value: Any) -> Any:
-    """Return a copy of a value, with each non-importable class replaced by the same-named class that ``kind`` uses."""
+    """Return a copy of a value that uses the current versions of a script's classes.
+
+    Each non-importable class in the value is replaced by the class of the same name that the methods of ``kind``, the
+    actor's class, refer to.
+    """
     writer = _Writer(kind)
     writer.dump(value)
     return _read(writer.parts, kind, writer.classes[1:])
@@ -63,8 +67,10 @@ def with_classes_of(kind: type, value: Any) -> Any:
 def _read(parts: list[bytes], kind: type, others: list[type]) -> Any:
     """Load a pickle that a `_Writer` wrote, substituting classes.
 
-    ``kind`` replaces the writer's first class, and each class in ``others`` is replaced by the same-named class that
-    ``kind`` uses.
+    Args:
+        kind: the actor's class, which replaces the class with index 0.
+        others: the writer's other classes. Each is replaced by the class of the same name that the methods of ``kind``
+            refer to.
     """
     named = dict(_referenced_names(kind))
     token = _CLASSES.set([kind, *(_counterpart(named, each) for each in others)])
@@ -112,7 +118,7 @@ def is_importable(kind: type | FunctionType) -> bool:
 
 
 def _referenced_names(kind: type) -> Iterator[tuple[str, Any]]:
-    """Yield the name and value of each global and closure variable that a class's methods use, and of the class."""
+    """Yield the name and value of each global and closure variable that a class's methods use, then the class's own."""
     for value in vars(kind).values():
         value = value.__func__ if isinstance(value, classmethod | staticmethod) else value
         if isinstance(value, FunctionType):

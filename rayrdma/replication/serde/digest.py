@@ -96,13 +96,13 @@ def decompose_part(part: Any) -> tuple[str, Any]:
     if isinstance(part, ModuleType):
         return "name", [part.__name__]
     numpy = sys.modules.get("numpy")
-    if numpy and kind is numpy.ndarray:  # Hash an array by its elements, because a copy may have another memory layout.
+    if numpy and kind is numpy.ndarray:  # hash an array by its elements, because a copy may have another memory layout
         return "array", [part.dtype, part.shape, _elements(part)]
     reduced = dispatch_table[kind](part) if kind in dispatch_table else part.__reduce_ex__(4)
     if isinstance(reduced, str):
         return "name", [reduced]
     function, arguments, state, items, pairs = (*reduced, None, None, None)[:5]
-    # A subclass of set reduces to a list in hash order, which differs between processes.
+    # Pickle turns a subclass of set into a list in hash order, which differs between processes, so hash it as a set.
     if isinstance(part, set | frozenset) and arguments == ([*part],):
         arguments = (frozenset(part),)
     if type(state) is dict and not (cached := cached_property_names(kind)).isdisjoint(state):
@@ -127,7 +127,7 @@ def _is_own(definition: Any) -> bool:
 
 
 def _stable_name(definition: Any) -> Any:
-    """Return what stands for a class or callable in a digest: its name, or one fixed name for all of rayrdma's own.
+    """Return the name under which a class or callable is hashed. All of rayrdma's own share one fixed name.
 
     The module is left out, because a script's module is ``__main__`` in one process only.
     """

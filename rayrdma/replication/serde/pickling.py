@@ -17,7 +17,10 @@ import cloudpickle
 
 
 def recreate_exception(kind: type[BaseException], args: tuple[Any, ...]) -> BaseException:
-    """Create an exception without running any ``__init__`` that is written in Python. Stored pickles name this."""
+    """Create an exception without running any ``__init__`` that is written in Python.
+
+    Stored pickles refer to this function by name.
+    """
     error = kind.__new__(kind, *args)
     inits = (vars(each).get("__init__") for each in kind.__mro__)
     next(init for init in inits if init and not isinstance(init, FunctionType))(error, *args)

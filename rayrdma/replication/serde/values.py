@@ -72,7 +72,8 @@ def dump(value: Any, what: str, plain: bool = False, protocol: int = pickle.HIGH
         if plain or type(value) in MSGPACK_TYPES:
             return ENCODE(value)
         data = dumps(value, protocol, Pickler)
-        # Other processes cannot import __main__. find() takes a third of the time of the "in" operator.
+        # A pickle that refers to __main__ needs cloudpickle, because other processes cannot import that module. find()
+        # takes a third of the time of the "in" operator.
         if data.find(b"__main__") < 0:
             return data
     except Exception:  # if cloudpickle fails too, its error is reported below

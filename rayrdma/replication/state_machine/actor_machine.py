@@ -14,7 +14,9 @@ long as each method depends only on the instance and its arguments. Time and ran
             return True
 
 A call's *moment* is its log timestamp and random seed. Reads are not logged, and have the special moment `READ_MOMENT`.
-A *refusal* is a packed exception that the leader logs in place of a call whose dry run has failed.
+A *refusal* is a packed exception that the leader logs in place of a call whose dry run has failed. The *outbox* holds
+the messages that methods have sent with ``rayrdma.send``, until a *dispatcher* delivers them. A *pool* is another kind
+of state machine, which hosts many actors in one log.
 """
 
 from __future__ import annotations
@@ -183,7 +185,7 @@ class ActorMachine:
 
     @property
     def outboxes(self) -> dict[str, Outbox]:
-        """The outboxes by actor id, in the form that a pool has them. The only one here has the empty id."""
+        """The actor's outbox under an empty actor id, so that a dispatcher can treat this actor like a pool."""
         return {"": self.outbox}
 
     @property
@@ -254,7 +256,8 @@ class ActorMachine:
         try:
             return load(arguments)
         except Exception as error:
-            # Other replicas execute this call, and its result may have been acknowledged, so we must not skip it.
+            # The leader could load these arguments, so other replicas execute the call and may have acknowledged it.
+            # Returning an error here would make this replica diverge.
             if vetted and isinstance(error, MISSING_CODE_ERRORS):
                 raise CodeUnavailable(
                     f"this process cannot load the arguments of a call that was already executed: {error}; "
@@ -388,6 +391,6 @@ class ActorMachine:
 
 
 def lease_seconds_held(value: Any, moment: Moment) -> float:
-    """Return the seconds until the last lease in a primitive's state ends, or 0 if the state has no leases."""
+    """Return the seconds until the last lease in a built-in actor's state, such as a Lock's, ends; 0 if it has none."""
     leases: Callable[[], Iterable[tuple[float, float]]] = getattr(value, "_leases", tuple)
     return max((moment.lease_seconds_left(until, seconds) for until, seconds in leases()), default=0.0)

@@ -23,13 +23,14 @@ class AtomicMachine(ActorMachine):
     def _set_state(self, value: Any, version: bytes) -> None:
         super()._set_state(value, version)
         self._checkpoint = b""
-        # The commands since the checkpoint: method, arguments, moment, the number of messages then in the outbox, and
-        # the positions of the command's successful cancellations.
+        # The commands since the checkpoint. Each has its method, arguments and `Moment`, the number of messages then in
+        # the outbox, and the positions of its successful message cancellations, so that a replay behaves the same.
         self._commands_since_checkpoint: list[tuple[str, bytes, Moment, int, tuple[int, ...]]] = []
 
     def call(self, method: str, arguments: bytes, moment: Moment) -> bytes:
         """Take a checkpoint if one is due. Then execute the call, and return its packed result or exception."""
-        # Commands with the same moment share one random sequence, so a checkpoint must not separate them.
+        # Commands with the same `Moment` (log timestamp and seed) share one random sequence. A checkpoint must not
+        # separate them, because a replay would restart that sequence in the middle.
         full = (
             len(self._commands_since_checkpoint) >= COMMANDS_PER_CHECKPOINT
             and self._commands_since_checkpoint[-1][2] != moment

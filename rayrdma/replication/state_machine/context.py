@@ -47,7 +47,7 @@ _CONTEXT: ContextVar[MethodContext] = ContextVar("the context of the running rep
 """The context of the replicated method that this thread is running. Unset outside of such a method."""
 _SYSTEM_RANDOM = Random()
 
-# Every command calls both, so they are the bound methods themselves and not wrappers.
+# Every command calls the next two functions, so for speed they are bound methods of `_CONTEXT` and not wrappers.
 enter_context = _CONTEXT.set
 """Mark this thread as running a replicated method in the given context. Return a token for `leave_context`."""
 leave_context = _CONTEXT.reset
@@ -83,7 +83,8 @@ def now() -> float:
 def lease_seconds_left(until: float, seconds: float) -> float:
     """Return the seconds left of a lease that was granted or last renewed with ``until = now() + seconds``.
 
-    The lease has expired if the result is not positive. Outages since the renewal do not count against it.
+    The lease has expired if the result is not positive. Outages since the renewal, in which the actor could not serve
+    calls, do not count against the lease.
 
     Raises:
         UsageError: called from a read-only method. Reads are not logged, so they have no log time.
@@ -117,6 +118,8 @@ def in_replicated_method() -> bool:
 def call_within_pool(name: str, origin: str, method: str, arguments: bytes) -> bytes:
     """Call another actor from the running replicated method, and return the packed result.
 
+    Both actors must be in the same pool (``pool=``), so that they share one log.
+
     Args:
         name: the called actor's full name.
         origin: the called actor's id; empty if it is a stand-alone actor.
@@ -128,7 +131,11 @@ def call_within_pool(name: str, origin: str, method: str, arguments: bytes) -> b
 
 
 def forbid_call_in_method(what: str = "replicated actors") -> None:
-    """Raise UsageError inside a replicated method, where a call to ``what`` would be repeated by every replica."""
+    """Raise UsageError if called inside a replicated method, because every replica would repeat the method's calls.
+
+    Args:
+        what: the target of the forbidden call, such as ``"Ray"``, for the error message.
+    """
     if (context := _CONTEXT.get(None)) is not None:
         raise forbidden_call_error(context, what)
 
@@ -144,7 +151,11 @@ def forbid_in_method(what: str) -> None:
 
 
 def forbidden_call_error(context: MethodContext, what: str) -> UsageError:
-    """Return the error for a replicated method that tries to call ``what`` directly instead of sending a message."""
+    """Return the error for a replicated method that makes a call directly instead of sending a message.
+
+    Args:
+        what: the target of the forbidden call, such as ``"Ray"``.
+    """
     return UsageError(
         f"a method of {type(context.value).__name__} cannot call {what}, because every replica would repeat the call; "
         "use rayrdma.send(other.method, ...), or return a value and let the caller make the call"

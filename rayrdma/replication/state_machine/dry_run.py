@@ -46,7 +46,8 @@ def dry_run_command(machine: CopyableMachine, call: Call, max_bytes: int) -> int
     if method == OUTBOX_PREFIX:
         return 0
     if method.startswith(OUTBOX_PREFIX) and getattr(read_command(load(arguments)[0][0]), "sender", None) == "":
-        # Allow for the actor's messages to itself: they count towards its state now, but are about to be removed.
+        # The actor's messages to itself count towards its size now, but are removed once they are delivered. Raise the
+        # limit by their size.
         max_bytes += len(arguments)
     shadow = copy(machine)
     try:
@@ -59,10 +60,13 @@ def dry_run_command(machine: CopyableMachine, call: Call, max_bytes: int) -> int
     except UsageError as error:
         return pack_refusal(UsageError(f"{type(machine.value).__name__}.{method} was not executed, because {error}"))
     if raised_in(result, MemoryError):
-        return pack((result,))  # the call might succeed on a host with more memory, and the replicas would diverge
+        # Refuse the call: it might succeed on a host with more memory, and replicas would diverge.
+        return pack((result,))
     if size_after > max(size_before, max_bytes):
         return pack_refusal(StateTooLarge(size_after, max_bytes))
-    return max(1, size_after - size_before)  # never 0: a method that doubles the state adds nothing while it is empty
+    # Report at least 1 byte, so that the method is not taken for one that never grows the state. A method that doubles
+    # the state adds nothing while the state is empty.
+    return max(1, size_after - size_before)
 
 
 def dry_run_read(machine: CopyableMachine, method: str, arguments: bytes) -> bytes:

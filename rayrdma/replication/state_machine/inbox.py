@@ -19,7 +19,10 @@ from rayrdma.replication.state_machine.outbox_records import (
 )
 
 MAX_IDLE_SENDERS = 1_000
-"""The maximum number of stored senders to remember after `Forget`, in case one is restored from a backup."""
+"""The maximum number of idle senders to remember after `Forget`.
+
+A sender with a storage path may be restored from a backup, and then sends its old messages again.
+"""
 
 
 class Inbox:
@@ -42,7 +45,7 @@ class Inbox:
     def receive(self, command: Receive, execute: Callable[[list[Message]], list[Receipt]]) -> list[Receipt]:
         """Pass the messages that are not duplicates to ``execute``, and return a receipt for every message."""
         sender = command.sender
-        # A number up to `last` marks a duplicate (M2).
+        # A sender numbers its messages in ascending order, so one with a number up to `last` is a duplicate (M2).
         kept, last = self.receipts.get(sender, []), self.last_number(sender)
         if any(message.in_doubt for message in command.messages):
             self.pinned[sender] = None  # a duplicate may arrive at any time, so never forget this sender (M7)
@@ -55,7 +58,7 @@ class Inbox:
         return [known.get(message.number) or _substitute_receipt(message) for message in command.messages]
 
     def forget(self, command: Forget) -> None:
-        """Drop a sender's receipts if no duplicate can arrive. A stored sender is only marked as idle."""
+        """Drop a sender's receipts if no duplicate can arrive. If it may have a backup, only mark it as idle."""
         sender = command.sender
         # Keep the receipts if a duplicate may still arrive, or if newer messages have overtaken this command (M7).
         if sender in self.pinned or self.last_number(sender) != command.number:

@@ -115,7 +115,8 @@ class Outbox:
         self.timers = {timer.name: timer for timer in state.timers}
         self.pending_count = self.change_count = len(self.timers) + sum(map(len, self.due.values()))
         self.replayed_cancellations: Collection[int] | None = None
-        # Format 3 did not record checkouts, so any due message may be in flight: treat all as in doubt.
+        # Older releases (storage format 3) stored no `Checkout`, so any due message may be in flight. Treat all of them
+        # as in doubt.
         if state.checkouts is None:
             self._checkouts = {
                 receiver: Checkout(in_doubt=self._last_number) for receiver in self.due if receiver != ITSELF
@@ -404,7 +405,7 @@ def _next_batch(due: deque[Message], command: Collect) -> list[Message]:
 
 
 class _Snapshot(msgspec.Struct, array_like=True):
-    """The stored form of `Outbox`. In format 3 it ends after ``failures``.
+    """The stored form of `Outbox`. In storage format 3 it ends after ``failures``.
 
     Attributes:
         last: the highest message number assigned so far.

@@ -88,7 +88,10 @@ class Cancellation(Record, frozen=True):
 
 
 Outgoing: TypeAlias = Timer | Cancellation | str
-"""What a method has sent or cancelled. A string is a cancellation logged in format 3, which only removes a timer."""
+"""An entry in the list of messages that a running method has sent or cancelled.
+
+A string is the name in a cancellation that an older release logged (storage format 3). It only removes a timer.
+"""
 
 
 class Receipt(Record, frozen=True):

@@ -54,7 +54,7 @@ def check_pending_messages(
 
 
 def _distinct_pending_calls(mail: Outbox) -> Iterator[tuple[Receiver, Message]]:
-    """Return the distinct pending calls that the sender loads itself: those to itself and to plain Ray receivers."""
+    """Return the distinct pending calls that the sender loads itself: those to itself, Ray tasks and Ray actors."""
     calls = ((receiver, replace(message, number=0, then=None)) for receiver, message in mail.pending_calls())
     return iter(dict.fromkeys(call for call in calls if call[0] == ITSELF or call[0].plain))
 

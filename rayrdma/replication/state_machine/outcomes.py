@@ -76,7 +76,7 @@ def _errors(method: str, result: bytes) -> list[str]:
     if error := error_in(result):
         return [error]
     if method.startswith(OUTBOX_PREFIX):
-        with suppress(msgspec.DecodeError, TypeError):  # this outbox command returns no receipts
+        with suppress(msgspec.DecodeError, TypeError):  # only outbox commands that deliver messages return receipts
             return [receipt.error for receipt in _read_receipts(load(result)) if receipt.error]
     return []
 

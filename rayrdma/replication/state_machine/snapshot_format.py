@@ -55,16 +55,18 @@ def snapshot_pieces(version: bytes, value: Any, outbox: bytes) -> Sequence[bytes
     """
     for pickler in pickling.Pickler, pickling.CloudPickler:  # as in `dump`, cloudpickle is the slower fallback
         pieces: list[bytes] = []
-        # bytes() copies mutable buffers only, which later commands could change before the snapshot is written.
+        # Later commands could change a mutable buffer before the snapshot is written, so bytes() copies it. It does not
+        # copy a piece that already is a bytes object.
         file = SimpleNamespace(write=lambda piece, add=pieces.append: add(bytes(piece)))
         try:
             pickler(file, pickle.HIGHEST_PROTOCOL).dump(value)
         except Exception:
             continue
         if pickler is pickling.CloudPickler or all(piece.find(b"__main__") < 0 for piece in pieces):
-            if sum(map(len, pieces)) < HUGE_SNAPSHOT_BYTES:  # a larger state is checked when it is stored
+            if sum(map(len, pieces)) < HUGE_SNAPSHOT_BYTES:  # test-loading a huge state is left until it is stored
                 check_loads(value, b"".join(pieces))
             if outbox:
                 return _THREE_PARTS_HEADER, ENCODE(version), *Pieces(pieces).encoded, ENCODE(outbox)
             return (_TWO_PARTS_HEADER, ENCODE(version), *Pieces(pieces).encoded) if version else pieces
-    return (join_snapshot(version, pickle_state(value), outbox),)  # both picklers failed, so this raises the reason
+    # Both picklers failed, so `pickle_state` raises an error that names the attribute at fault.
+    return (join_snapshot(version, pickle_state(value), outbox),)

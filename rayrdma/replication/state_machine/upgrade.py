@@ -24,7 +24,9 @@ def load_no_version(version: bytes) -> type:
 
 
 def convert_state(actor: MethodContext, load: VersionLoader, old: bytes, new: bytes, dry_run: bool) -> Any:
-    """Return a copy of an actor's state as an instance of a new class version. The old version is loaded afterwards.
+    """Return a copy of an actor's state as an instance of a new class version.
+
+    This process is switched back to the old version's modules before the function returns.
 
     Args:
         old: the class version that the actor runs now.
