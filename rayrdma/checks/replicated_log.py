@@ -180,7 +180,7 @@ class LogReplay:
         """
         memories = event.message.memories
         logs = [self.logs[memory] for memory in memories.memories]
-        covered = sum(log.covers >= memories.base for log in logs)
+        covered = sum(log.snapshot_slot >= memories.base for log in logs)
         if self.bases.get(logs[0].number) != memories.base:
             yield Violation("L8", f"p{event.process} named a set of memories with the wrong base slot {memories.base}")
         if covered < self.majority:
