@@ -8,7 +8,7 @@ from typing import Any
 
 
 class ActorWrapper:
-    """The base of client classes, such as the primitives, whose methods wrap calls to a replicated actor."""
+    """The base of client classes, such as `Dict` and `Queue`, whose methods wrap calls to a replicated actor."""
 
     def _as_actor_call(self, method: str, args: tuple[Any, ...], kwargs: dict[str, Any]) -> tuple[Any, tuple[Any, ...]]:
         """Translate a call of one of this wrapper's methods into a single call to the underlying actor.

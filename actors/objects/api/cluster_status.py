@@ -1,4 +1,7 @@
-"""Collects the status of the replicated actors in a Ray cluster, for ``rayrdma status``."""
+"""Collects the status of the replicated actors in a Ray cluster, for ``rayrdma status``.
+
+A *pool* is one log and one set of processes that many small actors share.
+"""
 
 from __future__ import annotations
 

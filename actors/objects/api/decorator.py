@@ -320,7 +320,8 @@ class ReplicatedClass:
     if not TYPE_CHECKING:  # type checkers would otherwise accept any attribute
 
         def __getattr__(self, name: str) -> NoReturn:
-            # `ray.remote` has no hook, but it looks for `__func__` before it rejects an argument that is not a class.
+            # Give a clear error for ``@ray.remote`` on top of ``@replicated``. Ray offers no hook for that, but it
+            # looks for `__func__` before it rejects an argument that is not a class.
             if name == "__func__" and is_called_by_ray_remote():
                 raise _ray_remote_error(self._kind.__name__)
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
@@ -399,8 +400,8 @@ class ReplicatedClass:
             raise UsageError("a stored actor needs a name, by which it is restored. Add .options(name=...).")
         storage = resolve_storage(full_name(space or "", name), self._storage_path, self._settings)
         if self._shares and name and (known := find_in_known_pool(self._shares, full_name(space or "", name), storage)):
-            info = accept_existing(known, self.label, storage, self._get_if_exists)
-            return self._make_handle(info, _describe_for_pool(self._kind, b"", self.ready_made)[2])
+            ref = accept_existing(known, self.label, storage, self._get_if_exists)
+            return self._make_handle(ref, _describe_for_pool(self._kind, b"", self.ready_made)[2])
         value = self._kind(*args, **kwargs)
         if self._shares and (handle := self._create_in_pool(self._shares, value, space, name, storage)) is not None:
             return handle
@@ -454,16 +455,16 @@ class ReplicatedClass:
             state=state,
         )
         new = NewMember(pool, record, pooled, storage)
-        info = run_in_cluster(create_pooled, name, new, self._get_if_exists, self._storage_path == "")
-        return None if info is None else self._make_handle(info, version)
+        ref = run_in_cluster(create_pooled, name, new, self._get_if_exists, self._storage_path == "")
+        return None if ref is None else self._make_handle(ref, version)
 
     def _make_handle(self, info: ActorRef, version: str) -> Handle:
         """Return a handle to an actor that was just created or found.
 
         Warn, once per class, if the actor does not run ``version``, which is this process's version of the class.
         """
-        # A primitive that an earlier release stored may have an outdated list of methods and reads, so use the current
-        # one.
+        # Even with the same class version, a primitive that an earlier release stored may have an outdated table of
+        # methods. Use this process's table.
         if info.spec.present.version == version:
             if info.spec.reads != self._reads:
                 info.spec = replace(info.spec, reads=self._reads)

@@ -1,6 +1,8 @@
 """`Handle`, a reference to a replicated actor, and `Method`, one of its methods.
 
 Each handle has a `CallRouter`, which sends its calls and finds the actor again after a move or a restore.
+
+A *pool* is one log and one set of processes that many small actors share. A *stand-alone* actor has its own.
 """
 
 from __future__ import annotations
@@ -55,9 +57,8 @@ class Handle:
 
     def __getattr__(self, method: str) -> Method:
         if method not in self._info.spec.reads and not method.startswith("_"):
-            if (
-                in_replicated_method()
-            ):  # an upgrade may have added the method, but a replicated method cannot check that
+            # An upgrade may have added the method. A replicated method cannot check that, so accept the name.
+            if in_replicated_method():
                 return Method(self, method)
             self._router.refresh_version()
         # Called for its side effect: an unknown method raises an AttributeError that lists the known ones.

@@ -73,7 +73,7 @@ class Joined:
                 return call_stored(*args, **kwargs)
             return result(answer)
 
-        # cached, so the next lookup skips __getattr__.
+        # Cached, so that the next lookup skips __getattr__.
         found = self.__dict__[method] = call if self._rejoin is None else call_stored
         return found
 
@@ -120,11 +120,11 @@ def join_actor(router: CallRouter, leads: bool) -> Joined:
         if isinstance(current.ref, PooledRef):
             current.wait_for_ray_calls()
             current.switch_to(leave_pool(current.ref, "a process has joined it"))
-        # May restore the actor, which replaces `current.ref`, so it must come first.
+        # Read the version first, because that may restore the actor and so replace `current.ref`.
         version = current.refresh_version()
-        spec, folder = current.ref.fetch_full_spec().upgraded(version), current.ref.log_directory()
-        replica = LocalReplica(folder, spec, partial(folder.membership.claim_id, leads), directory=DIRECTORY)
+        spec, log_dir = current.ref.fetch_full_spec().upgraded(version), current.ref.log_directory()
+        replica = LocalReplica(log_dir, spec, partial(log_dir.membership.claim_id, leads), directory=DIRECTORY)
         rejoin = None if spec.storage is None else partial(join_actor, current, leads)
-        return Joined(current.ref.name, folder, spec, replica, rejoin)
+        return Joined(current.ref.name, log_dir, spec, replica, rejoin)
 
     return router.with_recovery(attempt, repeatable=True)

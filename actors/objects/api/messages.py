@@ -110,8 +110,8 @@ def cancel(name: str) -> bool:
     context = _sender_context("cancel()")
     if not isinstance(name, str):
         raise UsageError(f"cancel() takes the name that send() returned, not {name!r}")
-    # This call is replayed from a journal of storage format 3, whose `cancel` removed only timers and returned None. A
-    # replay must behave as the original did.
+    # ``legacy`` means that this call is being replayed from a journal of storage format 3. There `cancel` removed only
+    # timers and returned None, and a replay must behave as the original did.
     if context.moment.legacy:
         context.outgoing.append(name)
         return None  # type: ignore[return-value]

@@ -1,6 +1,9 @@
 """Implements `Method.on_change`: watches that call a callback when the result of a read changes.
 
 One background thread serves all watches of a process.
+
+A *pool* is one log and one set of processes that many small actors share. A watch follows an actor that leaves its
+pool.
 """
 
 from __future__ import annotations
@@ -133,11 +136,11 @@ class ChangeWatch:
 
     async def _wait(self, call: WaitCall) -> bytes:
         while True:
-            info = self._info
+            ref = self._info
             try:
-                return require_here(await info.wait_async(call))
+                return require_here(await ref.wait_async(call))
             except (NotHere, *ACTOR_GONE_ERRORS) as error:
-                self._info = await asyncio.to_thread(relocate, info, error)
+                self._info = await asyncio.to_thread(relocate, ref, error)
             # The actor has not moved, but its pool's leader cannot load it yet. Pause before retrying.
-            if self._info is info:
+            if self._info is ref:
                 await asyncio.sleep(MOVE_POLL_INTERVAL_S)

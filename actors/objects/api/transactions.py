@@ -1,4 +1,7 @@
-"""Transactions: atomic calls to several actors of one pool."""
+"""Transactions: atomic calls to several actors of one pool.
+
+A *pool* is one log and one set of processes that many small actors share. A *stand-alone* actor has its own.
+"""
 
 from __future__ import annotations
 
@@ -44,7 +47,8 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
     for handle in handles:
         handle._router.wait_for_ray_calls()
     handles[0]._router.probe_if_idle(timeout)
-    # The pool may have been restored, with some handles still referring to the old one. Refresh them before giving up.
+    # If the handles seem to be in different pools, their pool may have been restored while some of them still refer to
+    # its old processes. Refresh them before giving up.
     if _first_outside_pool(handles) is not None:
         for handle in handles:
             if can_restore(handle._info):
@@ -59,8 +63,8 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
     while True:
         try:
             return [unpack(response) for response in first.pool.call(TRANSACTION, packed, timeout=timeout)]
-        # Instead of executing the transaction, the leader moved or stopped one of the actors. The retry raises an error
-        # that names it.
+        # Instead of executing the transaction, the leader has moved or stopped one of the actors. Retry, to get an
+        # error that names that actor.
         except NotHere:
             continue
         except ACTOR_GONE_ERRORS as error:

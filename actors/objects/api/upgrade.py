@@ -3,6 +3,8 @@
 Before a class upgrade enters the log, it gets a dry run on a copy of the state, in a subprocess. There the new code can
 safely hang, crash, or fail to import a package that its node lacks. Every gateway (a Ray actor that hosts a replica)
 does the dry run, and all of them must produce the same new state.
+
+A *pool* is one log and one set of processes that many small actors share.
 """
 
 from __future__ import annotations
@@ -61,7 +63,8 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
     running = router.refresh_version()
     old_code = read_code(running) if running else router.ref.gateways.spec.code
     code = bundle_upgrade(cls, methods, old_code)
-    if code is not None and isinstance(info, PooledRef):  # the pool's leader does the dry run, on a shadow copy
+    # For a pooled actor, the pool's leader does the dry run itself, on a separate copy of the actor's state.
+    if code is not None and isinstance(info, PooledRef):
         try:
             router.call_once(UPGRADE, (ENCODE(PooledClass(ENCODE(code), code.version, methods)),), {}, None, False)
         # Retrying is safe: the retry compares versions first, and does nothing if this attempt succeeded.

@@ -3,6 +3,8 @@
 Such a call may still be on its way to the log, and must not execute after a later call of the same thread or task. So
 it is recorded here, and the next call first *settles* it: afterwards it has either executed or never will.
 
+An *instance id* identifies one log of an actor. The actor gets a new one when it is restored, recreated or moved.
+
 Threads and locks: `AbandonedCommands` is shared by all threads and has no lock. Its updates are single dict or set
 operations, and settling a command twice is harmless. `AbandonedRayCalls` is thread-local.
 """
@@ -64,7 +66,7 @@ class AbandonedCommands:
         deadline = None if timeout is None else time.monotonic() + timeout
         try:
             for _, command in sorted(self.pending.copy().items()):
-                # An earlier sequence number was rejected, so this command can never execute.
+                # AskAgain means that an earlier sequence number was rejected, so this command can never execute.
                 with contextlib.suppress(AskAgain):
                     if isinstance(client.ask(command, seconds_until(deadline)), RequestRefused):
                         client.ask(noop_for(command), seconds_until(deadline))
@@ -80,7 +82,7 @@ _with_pending: set[AbandonedCommands] = set()
 
 
 def abandoned_commands(instance_id: str) -> AbandonedCommands:
-    """Return the shared record for the log with this instance id, or a private record if the id is empty."""
+    """Return the process-wide `AbandonedCommands` of the log with this instance id; a new one if the id is empty."""
     return _by_log.setdefault(instance_id, AbandonedCommands()) if instance_id else AbandonedCommands()
 
 
@@ -125,9 +127,7 @@ class AbandonedRayCalls(threading.local):
         return seconds_until(deadline)
 
     async def wait_async(self, actor_id: str, sender: object) -> None:
-        """Wait until the abandoned call to an actor finishes, unless ``sender`` sent it, without blocking the event
-        loop.
-        """
+        """Wait for the abandoned call to an actor as `wait` does, without blocking the event loop."""
         if (result := self._in_flight(actor_id, sender)) is not None:
             await asyncio.gather(result.as_future(), return_exceptions=True)
 

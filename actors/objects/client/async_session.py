@@ -217,9 +217,8 @@ class AsyncSession:
         command = pending.request.request
         assert isinstance(command, Command)
         number = self._request_of.pop(call.answer)
-        if isinstance(
-            response, RequestRefused
-        ):  # later commands wait for this sequence number, so fill it with a no-op
+        # Later commands wait for a rejected command's sequence number, so fill that number with a no-op.
+        if isinstance(response, RequestRefused):
             self._enqueue(
                 PendingRequest(
                     ClientRequest(number, noop_for(command)), partial(self._on_noop_response, command, number)
@@ -261,7 +260,8 @@ class AsyncSession:
         if not self._in_flight:
             self._keep_until = pending.created_at + KEEP_SLOW_CONNECTION_S
         self._in_flight[pending.request.number] = pending
-        # This no-op replaces a rejected command; sort, so that a new leader receives all requests in order.
+        # Only a no-op that replaces a rejected command reuses an old request number. Sort, so that a new leader
+        # receives all requests in order.
         if pending.request.number < self._last_request_number:
             self._in_flight = dict(sorted(self._in_flight.items()))
         self._unsent.append(pending)
@@ -296,7 +296,10 @@ class AsyncSession:
         self._flush_unsent(connection)
 
     def _flush_unsent(self, connection: LocalSocketClient | TcpCaller) -> None:
-        """Send queued requests until the socket's buffer is full. Send only the oldest until a response arrives."""
+        """Send queued requests until the socket's buffer is full.
+
+        Until a response confirms that the replica is the leader, send only the oldest request.
+        """
         loop = asyncio.get_running_loop()
         while self._unsent and (
             self._leader_confirmed or self._unsent[0].request.number == next(iter(self._in_flight))
@@ -316,7 +319,7 @@ class AsyncSession:
             if isinstance(reply, Response):
                 self._leader_confirmed = True
                 self._response_count += 1
-                # If the number is unknown, this is a duplicate response.
+                # If the request is no longer in flight, this response is a duplicate and is ignored.
                 if (pending := self._in_flight.pop(reply.number, None)) is not None:
                     # A connection that had timed out has responded after all, so do not resend.
                     if self._unsent and self._unsent[0] is pending:
@@ -360,26 +363,20 @@ class AsyncSession:
         asyncio.get_running_loop().call_later(PROGRESS_CHECK_INTERVAL_S, self._check_progress)
 
     def _check_progress(self) -> None:
-        """Check for progress, and switch replicas after a crash or a timeout. This repeats while requests are in
-        flight.
-        """
+        """Switch replicas after a crash or a timeout. This check repeats while requests are in flight."""
         self._check_scheduled = bool(self._in_flight)
         if not self._check_scheduled:
             return
         now = time.monotonic()
         if self._response_count != self._response_count_at_last_check:
-            self._response_count_at_last_check, self._timeout_s, self._deadline = (
-                self._response_count,
-                INITIAL_ATTEMPT_TIMEOUT_S,
-                now + INITIAL_ATTEMPT_TIMEOUT_S,
-            )
+            self._response_count_at_last_check = self._response_count
+            self._timeout_s, self._deadline = INITIAL_ATTEMPT_TIMEOUT_S, now + INITIAL_ATTEMPT_TIMEOUT_S
             self._keep_until = now + KEEP_SLOW_CONNECTION_S
         elif self._connection is not None and self._pid is not None and is_process_dead(self._pid):
             self._switch_replica()  # the replica's process has died, but the kernel closes its sockets only later
         elif now > self._deadline:
-            if (
-                self._timeout_s > INITIAL_ATTEMPT_TIMEOUT_S
-            ):  # after repeated timeouts, check whether any replica is left at all
+            # After repeated timeouts, check whether any replica is left at all.
+            if self._timeout_s > INITIAL_ATTEMPT_TIMEOUT_S:
                 check = asyncio.get_running_loop().run_in_executor(None, self._check_replicas)
                 check.add_done_callback(lambda done: self._fail_all(done.exception()))
             restarted_since = (
@@ -394,7 +391,7 @@ class AsyncSession:
             if self._connection.unreachable:
                 self._switch_replica()
             else:
-                # Receiving also makes a TCP connection retry connecting when that is due.
+                # A `TcpCaller` retries a failed connect only while it receives, so poll it even if nothing has arrived.
                 self._receive(self._connection)
         self._schedule_check()
 

@@ -68,9 +68,7 @@ class AsyncLogClient:
             await asyncio.sleep(RETRY_DELAY_S)
 
     async def _attempt(self, request: Open | Command | WaitCall, timeout_s: float) -> Response | Redirect | None:
-        """Send a request to the presumed leader on a new connection. Return its reply, or None if there is none in
-        time.
-        """
+        """Send a request to the presumed leader on a new connection. Return its reply, or None if none arrives."""
         self._timed_out = False
         try:
             connection = self._dialer.connect(self._leader)
@@ -118,7 +116,7 @@ class AsyncWaitSession:
         until: float,
         issued: list[Command],
     ) -> Any:
-        """Wait until the result of the read ``event`` changes or ``until`` passes, then execute a command.
+        """Wait until the result of a read changes or a deadline passes, then execute a command.
 
         Args:
             method: the name of the actor's method.
@@ -142,10 +140,11 @@ class AsyncWaitSession:
             try:
                 response = await self._wait_then_execute(command, event, until)
             except BaseException:
-                # Settling this no-op also fills the gap in the session's sequence numbers.
+                # The command may never have reached the log. A no-op with its sequence number then fills the gap.
                 self._abandoned.add(noop_for(command))
                 raise
-            # The sequence number may be unused, which would block later commands, so start a new session.
+            # A rejected command may leave its sequence number unused, which would block later commands. After that, or
+            # if the session has expired, the next command opens a new session.
             if isinstance(response, RequestRefused | UnknownSession):
                 self._session = 0
             if not isinstance(response, UnknownSession) or self._client.repeated:

@@ -133,7 +133,7 @@ class LogClient:
         transfer_s = len(request.arguments) / ARGUMENT_BYTES_PER_S if isinstance(request, (Command, ReadCall)) else 0.0
         self.repeated = False
         while True:
-            # The local replica has seen a leader change; None means that it has stopped.
+            # If the replica in this process has seen a leader change, follow it. None means that replica has stopped.
             if (leader := self._known_leader()) != self._last_known_leader:
                 self._leader, self._last_known_leader = self._leader if leader is None else leader, leader
             attempt_at = time.monotonic()
@@ -179,8 +179,7 @@ class LogClient:
         return response
 
     def open(self, nonce: str, timeout: float | None = None) -> int:
-        """Open a session and return its id. Repeating a nonce returns the same session, so the request is safe to
-        retry.
+        """Open a session and return its id. The same nonce returns the same session, so a retry is safe.
 
         Raises:
             UsageError: the actor is full and cannot accept another session.
@@ -222,7 +221,7 @@ class LogClient:
             return reply
         # Keep a TCP connection that has only timed out. A new one would repeat the key exchange and lose the response,
         # which makes a slow node slower. A long poll must disconnect, though: otherwise the leader would execute its
-        # attached command for a caller that has left.
+        # attached command (a queue's get, for example) for a caller that has left.
         if (
             not is_long_poll
             and time.monotonic() > deadline
@@ -260,7 +259,7 @@ class LogClient:
             elif (
                 data is not None
                 or time.monotonic() > deadline
-                or connection.unreachable  # the timeout is for slow replicas; this one is partitioned or lost
+                or connection.unreachable  # do not wait for the timeout: the replica is partitioned or lost
                 or (pid is not None and is_process_dead(pid))
                 or self._known_leader() != self._last_known_leader
             ):

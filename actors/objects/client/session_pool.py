@@ -131,8 +131,7 @@ class BlockingSession:
         return response
 
     def settle(self, timeout: float | None = None) -> Any:
-        """Settle the last command if it was interrupted, and return its response; return None if there is no such
-        command.
+        """Settle the last command if it was interrupted, and return its response; otherwise return None.
 
         If the command has not executed yet, a no-op takes its sequence number, so it never will.
         """
@@ -201,7 +200,8 @@ class BlockingSession:
         if self._abandoned.pending:
             timeout = self._abandoned.settle(self.client, timeout)
         if self._dialer.prefers_local_reads and self._replica is None:
-            # A follower may wait for a slot that is never decided, so fall back to the leader.
+            # Try a replica on this node first. A follower may wait for a log slot that is never decided, so fall back
+            # to the leader after a short timeout.
             with contextlib.suppress(GetTimeoutError):
                 return self._nearest_client.ask(ReadCall(method, arguments), FOLLOWER_READ_TIMEOUT_S)
         return self._execute(ReadCall(method, arguments), timeout)[0]
@@ -238,7 +238,8 @@ class SessionPool:
         name: the actor's full name, under which its manager is registered in Ray.
         dialer: chooses replicas and connects to them.
         replica: the actor's replica in this process, or None if there is none.
-        birth: the instance id of the actor's log. All pools with the same id settle each other's abandoned commands.
+        birth: the instance id of the actor's log, which changes when the actor is restored or leaves its pool of
+            actors. All session pools with the same id settle each other's abandoned commands.
     """
 
     def __init__(self, name: str, dialer: Dialer, replica: InProcessReplica | None = None, birth: str = "") -> None:

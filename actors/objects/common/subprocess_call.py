@@ -94,11 +94,10 @@ def _aborted(step: str, outcome: str) -> StepAborted:
 
 
 def begin_step(what: str, timeout_s: float) -> None:
-    """Name the next step of a function that runs under `call_in_subprocess`, and limit the step to ``timeout_s``
-    seconds.
+    """Name the next step of a function that runs under `call_in_subprocess`, and set its time limit.
 
-    If the step hangs or crashes the child process, the failure message names the step. Outside such a child, do
-    nothing.
+    If the step takes over ``timeout_s`` seconds or crashes the child process, the failure message names the step.
+    Outside such a child, do nothing.
     """
     if _step_file is not None:
         os.pwrite(_step_file, what.encode(errors="replace")[:MAX_STEP_BYTES].ljust(MAX_STEP_BYTES), 0)

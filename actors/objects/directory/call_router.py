@@ -4,6 +4,8 @@ A call goes directly to the leader if this process can reach it, and otherwise t
 the actor is elsewhere, `relocate` finds the new location. The call is then repeated, unless it is a command that may
 already have been executed.
 
+A *pool* is one log and one set of processes that many small actors share. An actor that leaves its pool gets its own.
+
 Any number of threads may share a router, which has no thread lock. Calls from an event loop run their probes and
 recoveries on a temporary thread, under one ``asyncio.Lock`` per loop that keeps the calls in order.
 """
@@ -70,7 +72,7 @@ class AsyncCallOrder:
 
 
 class CallRouter:
-    """The private half of a `Handle`: it sends the handle's calls in order, and recovers when they fail.
+    """The implementation behind a `Handle`: it sends the handle's calls in order, and recovers when they fail.
 
     Normally a router updates `ref` when its actor has moved. If earlier calls are still in flight to the old location,
     it keeps `ref`, and a second router repeats the failed call at the new location. Methods that take or return a
@@ -300,7 +302,7 @@ class CallRouter:
                 # This router keeps the old location, because otherwise its next calls would overtake those in flight.
                 router = CallRouter(found)
                 router._order = self._order
-                # Setdefault is atomic, so all threads get the same successor.
+                # `setdefault` is atomic, so all threads get the same second router.
                 router = vars(self).setdefault("_successor", router)
             elif self.ref is ref:
                 self.switch_to(found)

@@ -1,5 +1,7 @@
 """Creates pooled and stand-alone actors, and ensures that no two actors have the same name.
 
+A *pool* is one log and one set of processes that many small actors share. A *stand-alone* actor has its own.
+
 A pooled actor is created by a command in its pool's log, and a stand-alone actor by starting Ray actors. A name could
 be taken in either way, so the lookup and the creation run under the name's cluster-wide `NameLock`. Everything runs on
 the calling thread.
@@ -124,9 +126,8 @@ def create_pooled(name: str, request: NewMember, get_if_exists: bool, meant_to_e
                     if found
                     else _create_in_pool(open_pool(request.pool, request.storage), request, lock)
                 )
-            except (
-                MISSING_CODE_ERRORS
-            ):  # the pool's processes lack a module, but stand-alone processes of this job may have it
+            # The pool's processes lack a module, but stand-alone processes of this job may have it.
+            except MISSING_CODE_ERRORS:
                 return None
             except NameLockLost:
                 ref = None
@@ -174,9 +175,9 @@ def accept_existing(ref: PooledRef, kind: str, storage: Storage | None, get_if_e
 
 
 def create_stand_alone(name: str, spec: ActorSpec, get_if_exists: bool, meant_to_end: bool) -> ActorRef:
-    """Create a stand-alone actor with `create_actor`, unless a pooled actor has the name.
+    """Create a stand-alone actor with `create_actor`, and return its reference.
 
-    Then apply `accept_existing` to that one.
+    If a pooled actor already has the name, return that actor or raise an error, as `accept_existing` decides.
     """
     qualified_name = full_name(spec.namespace or "", name)
     if spec.namespace is None:

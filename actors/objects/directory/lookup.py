@@ -1,5 +1,8 @@
 """Looks up actors by name, and restores them from storage if they are not running.
 
+A *pool* is one log and one set of processes that many small actors share. Those actors are its *members*. A
+*stand-alone* actor has its own log and processes.
+
 `rayrdma.get_actor` and the outbox dispatcher both use these lookups. The order is: the running pools, the running
 stand-alone actors, the stored stand-alone actors, and the stored pools.
 
@@ -105,7 +108,8 @@ def _find_running(name: str, short_name: str) -> ActorRef | None:
     deadline = time.monotonic() + LOOKUP_RETRY_TIMEOUT_S
     while True:
         running_names = actor_names()
-        # Search the pools first: an actor that is moving out belongs to its pool until the move is complete (rule N2).
+        # Search the pools first. An actor that is moving out may already have stand-alone processes, but it belongs to
+        # its pool until the move is complete (rule N2).
         if (member := find_member(name, short_name, running_names)) is not None:
             return member
         try:
@@ -306,7 +310,8 @@ def _has_storage_traces(receiver: Receiver, paths: list[str]) -> bool:
 
     Without traces, the storage may merely be unavailable, for example unmounted.
     """
-    # An id of this length belongs to an actor created in a pool, which has no files of its own.
+    # An id of this length belongs to an actor created in a pool. It has no files of its own, so any stored pool counts
+    # as a trace.
     if len(receiver.origin) == POOLED_ACTOR_ID_DIGITS and stored_pools(receiver.storage_path, ended=True):
         return True
     return any(open_storage_files(actor_path_of(path, receiver.name)).execute(Epochs()) for path in paths)

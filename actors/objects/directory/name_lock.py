@@ -75,8 +75,8 @@ class NameLock:
                     return
                 silent_s, takeovers = 0.0, takeovers + 1
             time.sleep(POLL_INTERVAL_S)
-            # Cap each step: while Ray's head or this process is paused, no renewal can be observed, so that time must
-            # not count.
+            # Cap the time that one poll adds. While Ray's head or this process is paused, no renewal can be observed,
+            # so that time must not count against the holder.
             silent_s += min(time.monotonic() - began, LEASE_S / RENEWALS_PER_LEASE)
 
     def _take_over(self, holder: bytes, attempt: int) -> bool:

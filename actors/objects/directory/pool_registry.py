@@ -1,5 +1,8 @@
 """Tracks the pools of a Ray cluster, and looks up a name among their members.
 
+A *pool* is one log and one set of processes that many small actors share. Those actors are its *members*. A
+*stand-alone* actor has its own log and processes.
+
 A pool responds only once its state is stored. Lookups are no exception: if one revealed an unstored stop, the name
 could be taken again, and the next cluster would restore both actors. A pool with slow storage can therefore block, so a
 lookup does not wait for one pool at a time. It queries them in rounds, and ends as soon as the name is found anywhere.
@@ -43,7 +46,7 @@ RETRY_DELAY_S = 0.05
 FIRST_ROUND_TIMEOUT_S = 0.5
 """How long a lookup first waits for each pool. The timeout doubles every round, so a slow pool gets to respond."""
 SLOW_LOOKUP_S = 7.0
-"""After this time a lookup raises if it waits only for pools whose storage fails. Otherwise it logs a warning."""
+"""The time after which a lookup is slow. It then raises if only pools with failing storage delay it, or else warns."""
 
 logger = logging.getLogger(__name__)
 
@@ -76,8 +79,7 @@ def evict_pool(name: str) -> None:
 
 
 def prepare_retry(name: str, error: Exception, deadline: float) -> None:
-    """Prepare a retry after an actor or pool has raised one of `POOL_GONE_ERRORS`: clear away its remains, and pause
-    briefly.
+    """Prepare a retry after one of `POOL_GONE_ERRORS`: clean up after the actor or pool, and pause briefly.
 
     Args:
         name: the Ray actor name of the actor or pool.

@@ -1,5 +1,8 @@
 """Finds an actor again after a call has failed: it may have left its pool, or it may be lost and need a restore.
 
+A *pool* is one log and one set of processes that many small actors share. An actor that leaves its pool gets its own,
+and is then *stand-alone*.
+
 `relocate` is the single recovery step behind every feature of a handle. Sessions do not survive a restore, so a command
 that was in flight when the actor was lost raises an error: whether it was executed is unknown.
 
@@ -71,8 +74,7 @@ def is_final(ref: ActorRef, error: BaseException) -> bool:
 
 
 def probe(ref: ActorRef, timeout: float | None) -> None:
-    """Check with a read that the processes behind this reference exist, and raise one of `ACTOR_GONE_ERRORS` if they
-    are lost.
+    """Check with a read that the actor's processes exist. Raise one of `ACTOR_GONE_ERRORS` if they are lost.
 
     Raises:
         NotHere: the actor has left its pool, so its stand-alone processes have to be probed instead.
@@ -109,9 +111,8 @@ def relocate(ref: ActorRef, error: Exception, timeout: float | None = None) -> A
         if isinstance(error, NotHere):
             return ref.follow(timeout)
         found = leave_pool_for_modules(ref) if vars(error).pop(MISSING_IN_POOL_MARKER, False) else None
-    except (
-        ACTOR_GONE_ERRORS
-    ) as gone:  # the pool is lost, or it has forgotten this actor because the actor was lost after moving out
+    # The pool is lost, or it has forgotten this actor because the actor was lost after moving out.
+    except ACTOR_GONE_ERRORS as gone:
         return _restore(ref, gone)
     if found is None:
         raise error
@@ -156,7 +157,7 @@ def _require_ray(ref: ActorRef, error: Exception) -> None:
 
 
 def _is_being_torn_down(ref: ActorRef) -> bool:
-    """Return whether an actor that Ray still lists has lost its log. It may then be lost or stopped."""
+    """Return whether an actor that Ray still lists no longer responds, because it was lost or is being stopped."""
     try:
         probe(ref, PROBE_TIMEOUT_S)
     except (*ACTOR_GONE_ERRORS, GetTimeoutError, NotHere):
@@ -186,9 +187,8 @@ def restore_all(storage_path: str, take_over: bool = False) -> Iterator[tuple[bo
     for location in list_actor_paths(storage_path):
         name = display_path(location).rpartition("/")[2]
         try:
-            if (
-                description := read_description(location)
-            ) is None:  # this actor was stopped, so there is nothing to restore
+            # An actor without a description was stopped, so there is nothing to restore.
+            if (description := read_description(location)) is None:
                 continue
             name = description.name
             if description.settings is None:

@@ -7,6 +7,9 @@ survives any failover.
 Ray runs the methods in four groups of threads, so that blocked calls cannot starve the others: the default group for
 `Gateway.call`, then `CALLS_GROUP`, `WAITS_GROUP` and `STATUS_GROUP`. The gateway has no lock of its own. Each thread
 has its own `LogClient`, and methods copy ``self._replica`` into a local variable because another thread may clear it.
+
+The *manager* is the Ray actor that holds the actor's name. A *memory* is one copy of the actor's log. A *pool* is one
+log and one set of processes that many small actors share. Those actors are its *members*.
 """
 
 from __future__ import annotations
@@ -253,7 +256,7 @@ class Gateway:
 
     @ray_method(concurrency_group=CALLS_GROUP)  # type: ignore[untyped-decorator]
     def fill(self, command: bytes) -> None:
-        """Turn an encoded `Command` and its session's earlier ones into no-ops if missing, so later ones can run."""
+        """Fill a session's gaps with no-ops, up to and including an encoded `Command`, so that later ones can run."""
         self._client().fill(_decode_filled(command))
 
     def _may_start_replica(self) -> bool:
@@ -262,7 +265,8 @@ class Gateway:
         A call that kills the process which executes it does so again after each restart. Delaying the replica leaves a
         few seconds between crashes in which a user can inspect or stop the actor.
         """
-        # The marker uses the Ray actor's id, because looking up its name would cost a request to Ray's head.
+        # The marker file records the last start. It is named after the Ray actor's id, because looking up the Ray
+        # actor's name would cost a request to Ray's head.
         marker = self._log_directory.path / f"born-{ray.get_runtime_context().get_actor_id()}"
         restarted_quickly = marker.exists() and -1 < time.time() - marker.stat().st_mtime < CRASH_LOOP_WINDOW_S
         marker.touch()
@@ -497,7 +501,8 @@ def _response_if_ready(call: ray.ObjectRef) -> list[Any] | None:
 
 GATEWAY_RAY_OPTIONS: dict[str, Any] = {
     "num_cpus": 0,
-    "enable_task_events": False,  # task events cost time, and would show every method under the name "call"
+    # Task events cost time, and Ray's dashboard would show every method under the name "call".
+    "enable_task_events": False,
     "max_restarts": -1,
     "max_task_retries": -1,
     "concurrency_groups": {CALLS_GROUP: THREADS_PER_GROUP, WAITS_GROUP: THREADS_PER_GROUP, STATUS_GROUP: 1},

@@ -2,11 +2,13 @@
 
 Creating an actor with `Inventory.remote()` takes these steps:
 1. `ReplicatedClass` builds the initial state and describes the actor in an `ActorSpec`.
-2. `make` starts an `ActorManager` under the actor's name. A concurrent creator gets the existing one.
+2. `create_actor` starts an `ActorManager` under the actor's name. A concurrent creator gets the existing one.
 3. The manager creates the memories, which are the log's copies: in a local `LogDirectory`, or on several nodes through
    a `MemoryPlacement`.
 4. The manager starts the other replicas (`ReplicaHost`), and hosts the first leader itself.
-5. `make` fetches the spec from the gateways and returns an `ActorRef`, which the caller's `Handle` wraps.
+5. `create_actor` fetches the spec from the gateways and returns an `ActorRef`, which the caller's `Handle` wraps.
+
+A *pool* is one log and one set of processes that many small actors share. It has a manager like any other actor.
 
 Besides the threads of its `Gateway` and its replica, the manager runs one daemon thread each for health checks, node
 replacement (on several nodes), the ttl (if set) and the pool controller (for a pool). Temporary threads retry a failed
@@ -82,9 +84,8 @@ class ActorManager(Gateway):
         super().__init__(name, spec, LogDirectory(spec.shared_memory_name(name, this_node_id())), directory)
         self._restarted, self._has_epoch = was_restarted(), False
         self._stopped, self._replica_lock = threading.Event(), threading.Lock()
-        self._prepared_nodes: set[str] = (
-            set()
-        )  # the nodes on which installing the actor's runtime_env has been requested
+        # The nodes on which installing the actor's runtime_env has been requested.
+        self._prepared_nodes: set[str] = set()
         if not self._restarted:
             self._create()
         # Retry on a thread, because Ray never restarts a Ray actor whose constructor raised.
@@ -156,7 +157,8 @@ class ActorManager(Gateway):
     def _open_storage(self) -> None:
         """Begin this cluster's epoch in the actor's storage or, after a restart, reopen that epoch.
 
-        Reopening only reads, so a manager can restart while the disk is full.
+        An *epoch* is a period in which one cluster owns the actor. Reopening only reads, so a manager can
+        restart while the disk is full.
         """
         spec = self._spec
         if spec.storage is not None and not self._has_epoch:
@@ -168,9 +170,8 @@ class ActorManager(Gateway):
 
     def _start_background_jobs(self) -> None:
         """Start the background threads that monitor and repair the actor."""
-        self._staffed_memories = (
-            self._log_directory.segments.active_set
-        )  # the latest memory set whose nodes have been given replicas
+        # The latest memory set whose nodes have been given replicas.
+        self._staffed_memories = self._log_directory.segments.active_set
         _spawn("health check", self._health_check_loop)
         if self._placement is not None:
             _spawn("placement", partial(self._placement_loop, self._placement))
@@ -183,7 +184,8 @@ class ActorManager(Gateway):
             )
 
     def _check_lookup(self) -> EnvironmentProblem | None:
-        # The creator normally kills this process; the timer covers a creator that has died.
+        # After a failed creation, the creator normally kills this process to free the name. The timer does so if the
+        # creator has died.
         if isinstance(self._lookup_error, NotRestored):
             threading.Timer(REFUSAL_LINGER_S, self._exit).start()
         return super()._check_lookup()
@@ -206,7 +208,8 @@ class ActorManager(Gateway):
         name, spec, log_directory = self._name, self._spec, self._log_directory
         self._placement = MemoryPlacement(name, spec) if len(spec.machines) > 1 else None
         if self._placement is None and self._restarted:
-            # Raise if the memories are lost, because recreating them empty would silently lose the state.
+            # The manager has restarted, so the memories must exist. Raise if they are lost, because recreating them
+            # empty would silently lose the state.
             log_directory.check_available()
         log_directory.create(spec.shape, spec.processes, owner_pid=raylet())
         if self._placement is not None:
@@ -294,11 +297,9 @@ class ActorManager(Gateway):
 
         While it waits, this also releases an actor that is lost.
         """
+        deadline = time.monotonic() + HEALTH_CHECK_INTERVAL_S
         # The 25% margin gives the followers time to see a size above `LARGE_STATE_BYTES` too.
-        deadline, was_small = (
-            time.monotonic() + HEALTH_CHECK_INTERVAL_S,
-            self._state_bytes() <= 1.25 * LARGE_STATE_BYTES,
-        )
+        was_small = self._state_bytes() <= 1.25 * LARGE_STATE_BYTES
         while time.monotonic() < deadline and not (was_small and self._state_bytes() > 1.25 * LARGE_STATE_BYTES):
             if self._stopped.wait(SIZE_CHECK_INTERVAL_S):
                 return True
@@ -343,7 +344,8 @@ class ActorManager(Gateway):
 
     def _repair_placement(self, placement: MemoryPlacement) -> None:
         """Run one round of repairs after lost or draining nodes: move the log, or give the actor up as lost."""
-        # Read this before checking whether Ray has ended on this node, because that also removes the directory.
+        # Ray's exit on this node also removes the directory. Reading this flag before `_is_orphaned` ensures that such
+        # a removal is not mistaken for an emptied /dev/shm.
         removed = self._log_directory.removed
         if _is_orphaned():
             return
@@ -370,16 +372,15 @@ class ActorManager(Gateway):
             self._start_replica_actors()  # a replica on a remaining node has to commit the move
         self._prepare_spare_node(placement)
         placement.repair(self._client())
-        if (
-            self._staffed_memories != placement.memories
-        ):  # the log has moved, or the previous round failed in this block
+        # Start replicas on the new nodes if the log has moved, or if the previous round failed to start them.
+        if self._staffed_memories != placement.memories:
             self._record_placement(placement)
             self._start_replica_actors()
             self._staffed_memories = placement.memories
             self._start_own_replica()
 
     def _prepare_spare_node(self, placement: MemoryPlacement) -> None:
-        """Have Ray install the actor's runtime_env on a spare node now, because that would delay a move by minutes."""
+        """Have Ray install the actor's runtime_env on a spare node now. During a move, that could take minutes."""
         if ray.get_runtime_context().runtime_env.keys() & {"pip", "uv", "conda"}:
             for node in set(islice(placement.spare_nodes(), 1)) - self._prepared_nodes:
                 self._prepared_nodes.add(node)
@@ -449,8 +450,8 @@ class ActorManager(Gateway):
         The caller then kills the manager itself.
 
         Raises:
-            Unavailable: the storage is failing. If the actor has already stopped accepting calls, the manager finishes
-                the shutdown once the storage works.
+            ManagerUnavailable: the storage is failing. If the actor has already stopped accepting calls, the manager
+                finishes the shutdown once the storage works.
         """
         if self._lookup_error is not None and self._spec.storage is not None and not self._has_epoch:
             raise self._lookup_error

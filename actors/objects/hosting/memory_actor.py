@@ -3,6 +3,9 @@
 It creates and removes the shared-memory segments, and serves them to other nodes over TCP. Processes on the same node
 access the segments directly, without this Ray actor.
 
+A *memory set* is the group of memories that the log lives on at one time, and its *placement* says which node hosts
+which of them. A *pool* is one log and one set of processes that many small actors share.
+
 Ray runs its methods one at a time, so it needs no lock. The TCP server and, for a pool, the watchdog have their own
 threads.
 """
@@ -53,9 +56,8 @@ class LogMemoryHost:
     def __init__(self, name: str, shape: LogShape, processes: int, extra_regions: Sequence[Region], pool: str) -> None:
         self._log_directory = log_directory = LogDirectory(name)
         if was_restarted():
-            if (
-                log_directory.removed
-            ):  # stay up only to report the removal to the manager, which then replaces this node
+            # If the directory is gone, stay up only to report that to the manager, which then replaces this node.
+            if log_directory.removed:
                 return
             log_directory.check_available()
         log_directory.create(shape, processes, owner_pid=raylet())

@@ -89,9 +89,8 @@ class MemoryPlacement:
 
     def __init__(self, name: str, spec: ActorSpec) -> None:
         self._name, self._spec = name, spec
-        self._needs_cleanup = (
-            True  # whether a move may be unfinished, or may have left old memories or Ray actors behind
-        )
+        # Whether a move may be unfinished, or may have left old memories or Ray actors behind.
+        self._needs_cleanup = True
         # By node id: the monotonic time at which the node was found to have no capacity.
         self._full_since: dict[str, float] = {}
         self._emptied: set[str] = set()  # the ids of current nodes whose /dev/shm was emptied
@@ -225,7 +224,8 @@ class MemoryPlacement:
         if len(kept) == len(self.shares) and not new_nodes and unfinished is None:
             if len(kept) == len(spec.machines) and not draining():
                 background_failures.resolve(spec.origin, MOVE_JOB)
-            if self._needs_cleanup:  # a round has passed since the move, so every process has seen it
+            # One repair round has passed since the move, so every process has seen it and the old memories can go.
+            if self._needs_cleanup:
                 self._call_memory_actors(kept, "tidy")
                 self._stop_vacated_actors()
                 self._needs_cleanup = False
@@ -245,7 +245,9 @@ class MemoryPlacement:
         memories: MemorySet = client.ask(Configure(self.memories.base, numbers), MOVE_COMMIT_TIMEOUT_S)
         while sum(self._call_memory_actors(shares, "covers", memories)) < majority(spec.memories):
             if self._count_alive(shares) < majority(spec.memories):
-                self.shares = shares  # the actor is lost, which the manager learns from `live_memory_count`
+                # The new memories have lost their majority, so the actor is lost. Record their placement, so that
+                # `live_memory_count` reveals the loss to the manager.
+                self.shares = shares
                 return
             time.sleep(SNAPSHOT_POLL_INTERVAL_S)
         # A majority of the new memories has a snapshot, so a replica can start without the old memories.
@@ -271,12 +273,13 @@ class MemoryPlacement:
     def _reserve_new_nodes(self, shares: MachineShares, new_nodes: Sequence[str]) -> bool:
         """Create the memories on the new nodes, and return whether all of them accepted the placement.
 
-        The nodes that stay receive the placement only afterwards, because they would keep even a failed one for good.
+        The nodes that stay receive the placement only afterwards. A node never replaces the first placement that it
+        receives for a memory set, so it must not receive one that a new node may still refuse.
         """
         new = [share for share in shares if share.machine in new_nodes]
         for share in new:
             try:
-                # This node already has another placement, from an earlier attempt.
+                # A different result means that the node has kept another placement, from an earlier attempt.
                 if self._call_memory_actors([share], "take", shares) != [shares]:
                     return False
             except EnvironmentProblem as error:
@@ -285,9 +288,8 @@ class MemoryPlacement:
                 refused = f"{self._name!r} cannot move to {addresses().get(share.machine)}: {cause}"
                 background_failures.report(self._spec.origin, MOVE_JOB, EnvironmentProblem(refused))
                 return False
-        return len(new) == len(
-            new_nodes
-        )  # a node is missing if a memory actor from an earlier attempt still had the name
+        # A new node has no share if its memory actor's name was still taken by one from an earlier attempt, elsewhere.
+        return len(new) == len(new_nodes)
 
     def _actors(self, role: str, without: MachineShares) -> list[Any]:
         """Return the Ray actors of one role, "replica" or "memory", except those of the shares in ``without``."""

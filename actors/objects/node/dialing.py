@@ -54,7 +54,7 @@ class LocalDialer:
     """A `Dialer` for a log that has a directory on this node. It reaches local replicas by Unix socket, others by TCP.
 
     Args:
-        directory: the log's shared-memory directory. The dialer shares this view's cached placement.
+        directory: the log's shared-memory directory. The dialer uses the placement that this Python object has cached.
     """
 
     def __init__(self, directory: LogDirectory) -> None:

@@ -7,6 +7,9 @@ copies of the log) and `membership` (the replicas' processes). Clients connect t
 A sweeper process removes the directory soon after Ray exits on the node, no matter which processes were killed.
 
 This module has no threads or locks. Processes coordinate through marker files and atomic renames.
+
+A *memory set* is the group of memories that the log lives on at one time. The log moves to a new set when a node is
+lost or drained.
 """
 
 from __future__ import annotations
@@ -129,7 +132,8 @@ class LogDirectory:
         self.add_memory_set(shares, None)  # 3. Only now can clients learn the new placement.
         self.segments.activate(memories)
         self.segments.remove_all()
-        self.segments.discard_shares_after(memories.memories[0])  # an abandoned move may have recorded some
+        # An abandoned move may have recorded the placement of a later memory set.
+        self.segments.discard_shares_after(memories.memories[0])
 
     @property
     def vacated(self) -> bool:

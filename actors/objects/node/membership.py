@@ -120,10 +120,8 @@ class Membership:
         """
         middle = self.ids[len(self.ids) // 2]
         lowest = next((process for process in self.ids if process not in free), middle)
-        below, above = (
-            [candidate for candidate in free if candidate < lowest],
-            [candidate for candidate in free if candidate > lowest],
-        )
+        below = [candidate for candidate in free if candidate < lowest]
+        above = [candidate for candidate in free if candidate > lowest]
         return next(iter([*reversed(below), *above] if leads else [*above, *below]), None)
 
     def _try_lock(self, process: int) -> int | None:
@@ -140,7 +138,10 @@ class Membership:
         return lock
 
     def register(self, process: int) -> None:
-        """Publish the caller's pid under a process id, and create its liveness mutex. Open its socket first."""
+        """Publish the caller's pid under a process id, and create the mutex that shows that it is alive.
+
+        The caller must already be listening on its socket, because clients connect as soon as they see the pid.
+        """
         RobustMutex.create(self._path / f"{process}.mutex")
         temporary = self._path / f"{process}.new"
         temporary.write_text(str(os.getpid()))

@@ -1,6 +1,7 @@
 """Carries the credentials of storage URIs to the processes that open the bucket, through Ray's key-value store.
 
-Importing this module connects the process's keyring to that store.
+The *keyring* is this process's in-memory table of bucket credentials, unrelated to the operating system's keyring.
+Importing this module makes the keyring fetch missing credentials from Ray's store.
 """
 
 from __future__ import annotations
@@ -20,7 +21,7 @@ from rayrdma.storage.credentials import Credentials, keyring, merge_credentials,
 
 _decode = msgspec.msgpack.Decoder(tuple[Credentials, ...]).decode
 _shared: dict[str, tuple[tuple[str, str] | None, frozenset[Credentials]]] = {}
-"""By storage key: the connection to Ray through which this process last shared credentials, and those credentials."""
+"""The credentials that this process last published, by storage key, each with the connection to Ray that it used."""
 
 
 def share_credentials(storage_path: str | Path | None) -> None:
@@ -58,7 +59,11 @@ keyring.fetch = _fetch
 
 
 class _PublicPath(str):
-    """A URI whose credentials are in the keyring. They are shared when it is pickled, as for a task's argument."""
+    """A storage URI whose credentials were moved to the keyring.
+
+    Pickling the URI, for example as a task's argument, publishes the credentials so that the receiver can open the
+    bucket.
+    """
 
     __slots__ = ()
 

@@ -58,12 +58,14 @@ class Gate:
         """
         if self.broken:
             raise BrokenBarrierError
-        if party in self.unheard:  # its task was killed before it learned that it was released, and Ray has retried it
+        # The party's task was killed before it learned of its release, and Ray has retried it. Repeat the result.
+        if party in self.unheard:
             return self.unheard[party]
         self._expire()
         round, places = self.round, {who: place for place, (who, _) in self.waiting.items()}
         free = set(range(self.parties)) - set(self.waiting)
-        if party not in places and not free:  # the round is full, and only waits for the action to finish
+        # The round is full and stays closed only until the action has finished, so wait for the next round.
+        if party not in places and not free:
             return round + 1, NO_PLACE
         place = places[party] if party in places else min(free)
         self.waiting[place] = party, now() + PARTY_LEASE_S

@@ -12,6 +12,8 @@ A blocking call, such as `jobs.get()`, works as follows:
 A restore replays stored commands with the current state classes, not with those of the release that stored them. A
 command that has been released must therefore keep its behaviour for the arguments that it accepted then, and must not
 be removed even if clients no longer send it.
+
+A *pool* is one log and one set of processes that many small actors share. A *stand-alone* actor has its own.
 """
 
 from __future__ import annotations
@@ -179,7 +181,7 @@ class Primitive(ActorWrapper):
         """Call a state method that renews a lease of ``seconds``. Return its result, or None if the actor is gone."""
         info, timeout = self._actor._info, max(seconds / RENEWALS_PER_LEASE, MIN_RENEWAL_TIMEOUT_S)
         try:
-            # Ray has been shut down, and a call through it would start a new one.
+            # If Ray has been shut down, a call through Ray would start a new cluster. Treat the actor as stopped.
             if not ray.is_initialized() and info.callers is None:
                 raise ActorStopped
             return self._actor._router.call(method, args, {}, timeout, False, repeatable=True)
@@ -201,8 +203,8 @@ def until_true(method: str, *args: Any, in_turn: bool = True) -> WaitCall:
         args: its arguments.
         in_turn: if True, waiters are woken one at a time, in order of arrival. If False, all are woken at once.
     """
-    # Use `pack` directly, because this can run inside a replicated method: unpickling the method's arguments may import
-    # the primitives, which build their conditions at import time.
+    # Pack the arguments with the plain `pack`, because this function must also work inside a replicated method.
+    # Unpickling such a method's arguments may import the primitives, which build their conditions at import time.
     return WaitCall(method, pack(args), FALSE_DIGEST, in_turn)
 
 

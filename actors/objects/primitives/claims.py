@@ -1,5 +1,8 @@
 """Calls that take something from a primitive, and that are undone if the caller never receives it.
 
+A *primitive* is a built-in replicated actor, such as a `Queue` or a `Lock`. A *pool* is one log and one set of
+processes that many small actors share.
+
 A caller can fail after the log has executed its command: a signal handler raises, its task is cancelled, or the result
 cannot be unpickled in its process. Every operation that takes an item or a lease therefore has this form:
 
@@ -265,7 +268,7 @@ class Claim:
         try:
             value = load(response) if isinstance(response, bytes) else None
         except Exception as error:
-            # A second try succeeds, so the exception came from a signal handler and not from the data.
+            # If a second try succeeds, the exception came from a signal handler and not from the data, so re-raise it.
             if _can_load(response):
                 raise
             raise self._undecodable(error) from error

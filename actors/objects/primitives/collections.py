@@ -72,12 +72,11 @@ class Count:
 
     def __init__(self) -> None:
         self.value = 0
-        # `once` key -> the total that its first `add` returned, or None if an earlier release stored the key without
-        # it.
+        # By idempotency key: the total that its first `add` returned; None if an earlier release stored only the key.
         self.counted: dict[Any, int | None] = {}
 
     def add(self, amount: int, once: Any) -> int:
-        """Add ``amount`` and return the new total. For a ``once`` key seen before, only return that call's total."""
+        """Add ``amount`` and return the new total. If the key ``once`` is known, only return its first call's total."""
         if once is not None and once in self.counted:
             first_total = self.counted[once]
             return self.value if first_total is None else first_total

@@ -72,7 +72,7 @@ class StoredGroup(Agreements):
     def look(self, rank: int, kind: Kind, memory: int, region: str, *arguments: Any) -> Any:
         """Execute a read operation.
 
-        The group declares this method read-only, so unlike `run_memory_operation` it skips the log.
+        The group declares this method read-only, so unlike `operate` it skips the log.
         """
         return self.operate(rank, kind, memory, region, *arguments)
 

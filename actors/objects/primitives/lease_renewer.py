@@ -1,4 +1,8 @@
-"""Renews the leases that this process holds, until it releases them or dies."""
+"""Renews the leases that this process holds, until it releases them or dies.
+
+A lease is granted by a *primitive*: a built-in replicated actor, such as a `Lock` or a `Queue`. Many primitives may
+share one log and one set of processes, which is called a *pool*.
+"""
 
 from __future__ import annotations
 
@@ -50,10 +54,11 @@ def shared_lease_renewer(birth: str, kind: type) -> LeaseRenewer:
 
 
 class LeaseRenewer:
-    """Renews a set of leases in the background.
+    """The background renewer of a set of leases.
 
-    One thread schedules the renewals, and usually one more executes them in turn. A renewal can block, for example
-    while its primitive leaves a pool. More threads are started then, so that the other leases do not expire.
+    One thread schedules the renewals, and normally a single worker thread executes them one after another. A renewal
+    can block, for example while its lock or queue is being moved to other processes. More worker threads are then
+    started, so that the other leases do not expire.
     """
 
     def __init__(self) -> None:
@@ -153,9 +158,8 @@ class LeaseRenewer:
                 return
             with self._lock:
                 self._failing.add(holder)
-            background_failures.report(
-                renewal.actor_id, RENEWAL_JOB, error
-            )  # Not under the lock: a log handler may block.
+            # Report without holding the lock, because a log handler may block.
+            background_failures.report(renewal.actor_id, RENEWAL_JOB, error)
             if holder in self._held:
                 return
             held = False

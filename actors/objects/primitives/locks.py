@@ -228,7 +228,11 @@ class LeasedPrimitive(Primitive):
         return super()._call(method, *args)
 
     def _acquire_permit(self, says: Any, timeout: float | None) -> int:
-        """Wait for a permit, and return its token, or 0 after the timeout. ``says`` describes this holder to others."""
+        """Wait for a permit, and return its token, or 0 after the timeout.
+
+        Args:
+            says: a description of this holder, which other processes can read.
+        """
         _forbid_lease_in_method()
         permit, deadline, seen = self._new_permit(), deadline_after(timeout), _highest_token(self._actor._info.name)
         claim = Claim(

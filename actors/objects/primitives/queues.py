@@ -129,8 +129,11 @@ class Items:
     def done(self, holder: str, well: bool, error: str = "") -> bool:
         """End a loan, and return whether it still existed.
 
-        If ``well`` is True, the item is consumed. Otherwise the attempt has failed with ``error``, and the item returns
-        to the queue or becomes a dead letter.
+        Args:
+            holder: the id of the loan's holder.
+            well: True if the attempt succeeded, which consumes the item. If False, the item returns to the queue or
+                becomes a dead letter.
+            error: why the attempt failed.
         """
         self._take_back()
         if holder not in self.lent:
@@ -193,8 +196,8 @@ class Items:
     def _take_back(self) -> None:
         if not self.lent:
             return
-        # Outages only extend a lease, so a loan that ends after this time cannot have expired. That skips the full
-        # check for most loans.
+        # An outage of the actor can only extend a lease, so a loan whose ``until`` is in the future has not expired.
+        # Testing that first skips the slower `lease_seconds_left` for most loans.
         log_time = now()
         expired = [
             holder

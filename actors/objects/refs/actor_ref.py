@@ -1,8 +1,10 @@
 """The reference to a stand-alone replicated actor, and the functions that create one or find one by name.
 
 A reference (`ActorRef`) knows two routes to its actor: direct sessions with the replicas, and the gateways, which are
-Ray actors. It refers to one instance of the actor. Following a restore or a move is the job of
-``directory/call_router.py``.
+Ray actors. It refers to one *instance* of the actor, that is, to one log. A restore from storage or a move out of a
+pool creates a new instance, and following the actor there is the job of ``directory/call_router.py``.
+
+A *pool* is one log and one set of processes that many small actors share. A *stand-alone* actor has its own.
 
 Everything runs on the calling thread, without locks. Routes are resolved on first use and then cached.
 """
@@ -177,7 +179,7 @@ class ActorRef:
         return spec_from_response(self.name, description)
 
     def addressed(self, call: WaitCall) -> WaitCall:
-        """Return the request as the actor's log expects it. Only a pooled actor's reference has to change it."""
+        """Return a wait request with its method name addressed to this actor. Only a pooled actor needs a change."""
         return call
 
     def wait(self, call: WaitCall, timeout: float) -> Any:
@@ -231,7 +233,7 @@ class ActorRef:
         # The manager's node is busy or lost, and Ray may need a minute to restart the manager. Clean up from here.
         except (ActorDiedError, GetTimeoutError):
             with contextlib.suppress(ValueError):
-                # This actor was stopped earlier, and a newer one has its name.
+                # If the name now belongs to a newer actor, this one was stopped earlier. Leave the newer one alone.
                 if ray.get_actor(self.name, namespace=NAMESPACE) != manager:
                     return
             stop_helper_actors(self.name)
@@ -243,7 +245,7 @@ class ActorRef:
         ray.kill(manager)
         LogDirectory(self._home).remove()
         close_sessions_of_stopped_actors()
-        # Sessions over TCP to another node are not in the cache that was just cleaned up.
+        # The call above closes only the sessions of local actors, so close those over TCP to another node here.
         if (callers := vars(self).get("callers")) is not None:
             callers.close()
 
@@ -340,7 +342,7 @@ def _start_ray_actors(name: str, spec: ActorSpec, directory: Directory, get_if_e
     options = pinned_actor_options(spec.machines[0]) | {"get_if_exists": get_if_exists}
     # Use soft affinity, so that Ray restarts the manager on another node if this one is lost.
     if len(spec.machines) > 1:
-        # Ray first places an actor that requests no resources on any node, whatever its strategy. So request one byte.
+        # Ray ignores the strategy when it first places an actor that requests no resources. So request one byte.
         options |= {"scheduling_strategy": NodeAffinitySchedulingStrategy(spec.machines[0], soft=True), "memory": 1}
     try:
         manager = ObjectManagerActor.options(name=name, **options).remote(name, store_spec(spec), directory)

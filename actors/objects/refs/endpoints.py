@@ -77,10 +77,8 @@ class RemoteDialer:
         if self._gateways.connection != connection():
             if not ray.is_initialized():  # a lookup would start a new Ray, which must not happen here
                 raise ActorStopped("the actor is on another node, and this process has disconnected from Ray")
-            self._gateways, self._placement_request = (
-                find_gateways(self._gateways.name, self._gateways.spec.birth),
-                None,
-            )
+            self._gateways = find_gateways(self._gateways.name, self._gateways.spec.birth)
+            self._placement_request = None
         if self._placement_request is None:
             self._placement_request = self._gateways.current().shares.remote()
         if not ray.wait([self._placement_request], timeout=0)[0]:

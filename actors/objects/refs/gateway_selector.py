@@ -41,7 +41,9 @@ class GatewayRank(IntEnum):
 
     LOCAL_REPLICA = 0
     LOCAL_MANAGER = 1
-    """The manager hosts the first leader, so if it dies, its calls also have to wait for a failover."""
+    """Worse than a local replica: the manager hosts the first leader, so its death also makes calls wait for a
+    failover.
+    """
     REMOTE_MANAGER = 2
     """Better than a remote replica: if the manager's node is lost, Ray restarts it elsewhere and retries its calls."""
     REMOTE_REPLICA = 3
@@ -123,15 +125,15 @@ class GatewaySelector:
             timeout: seconds after which to keep the current gateway if none has responded. None waits for a response.
         Raises:
             RayActorError: the manager is dead, so the actor no longer exists.
-            Unavailable: the manager cannot restart yet, and no other gateway responds.
+            ManagerUnavailable: the manager cannot restart yet, and no other gateway responds.
         """
         unavailable: ManagerUnavailable | None = None
         found: dict[GatewayRank, GatewayCandidate] = {}
-        # Pass a keyword argument: if this version cannot load the manager's class, Ray accepts no positional ones.
+        # Pass ``format`` by keyword. If this rayrdma version cannot load the manager's class, Ray rejects positional
+        # arguments, and the version mismatch would not be reported.
         pending = {self.manager.describe.remote(format=FORMAT): self.manager}
-        if (
-            head().is_reachable()
-        ):  # if the head is down, reuse the known gateways, so that calls do not depend on the head
+        # Listing the gateways needs Ray's head. If it is down, reuse the known ones, so that calls keep working.
+        if head().is_reachable():
             self._replica_gateways = [actor for name, actor in gateways_of(self.name).items() if name != self.name]
         # No retries: Ray prints a warning for each retry, and a dead replica host can simply be skipped.
         for actor in self._replica_gateways:
@@ -159,7 +161,7 @@ class GatewaySelector:
                 unavailable, deadline = description, deadline or time.monotonic() + WITHOUT_MANAGER_TIMEOUT_S
                 continue
             spec = spec_from_response(self.name, description)
-            # This gateway belongs to a newer actor that has the same name.
+            # Skip a gateway with another instance id: it belongs to a newer actor that has the same name.
             if spec.birth != getattr(self, "spec", spec).birth:
                 continue
             self.spec = spec

@@ -1,5 +1,7 @@
 """References to a pool and to the pooled actors (*members*) in it.
 
+A *pool* is one log and one set of processes that many small actors share.
+
 All members of a pool share the pool's gateways and sessions. A call selects its member by the suffix ``@actor_id`` on
 the method name. A member may leave its pool to become a stand-alone actor; `PooledRef.follow` finds it then.
 
@@ -67,16 +69,13 @@ class PoolRef:
     def __init__(self, packed: bytes) -> None:
         self.packed = packed
         self.ref: ActorRef = pickle.loads(packed)
-        self._control_calls = RemoteCalls(
-            self.ref
-        )  # a separate session for the pool's own commands, which are never forwarded
+        # A separate session for the pool's own commands, which are never forwarded to a member that has moved out.
+        self._control_calls = RemoteCalls(self.ref)
         self._shared_calls: RemoteCalls | None = None
         self._shared_checked_at = -math.inf
 
     def call(self, method: str, *args: Any, timeout: float | None = None) -> Any:
-        """Execute one of the pool's own commands or reads, such as `FIND_MEMBER` or `STOP_MEMBER`, and return its
-        result.
-        """
+        """Execute one of the pool's own commands or reads, such as `FIND_MEMBER`, and return its result."""
         forbid_call_in_method()
         if (callers := self.ref.callers) is None:
             return get_result(self._control_calls.call(method, args, {}), timeout)
@@ -97,12 +96,13 @@ class PoolRef:
         return PooledRef(_decode_facts(facts), self.packed)
 
     def remote_calls(self) -> RemoteCalls:
-        """Return the session for calls through Ray. Members' handles share it, as a log keeps few sessions."""
+        """Return the session for calls through Ray. Members' handles share it, because a log limits its sessions."""
         shared = self._shared_calls
         if shared is not None and time.monotonic() > self._shared_checked_at + SHARED_SESSION_CHECK_INTERVAL_S:
             self._shared_checked_at = time.monotonic()
-            # Replace the session if a slow call holds it up. Also replace it if there is no direct connection, because
-            # a moved member's calls are then forwarded in a session that nothing keeps alive.
+            # Replace the session if a slow call holds it up. Also replace it regularly if this process can reach the
+            # pool only through Ray: calls to a member that has moved out are then forwarded in a session of its new
+            # log, and nothing keeps that session from expiring.
             if shared.has_slow_call or self.ref.callers is None:
                 shared = None
         if shared is None:
@@ -168,7 +168,7 @@ class PooledRef(ActorRef):
         deadline = time.monotonic() + (math.inf if timeout is None else timeout)
         while "_moved" not in vars(self):
             location: bool | str | bytes = ""
-            # NotHere means that the leader replaced this request with the actor's move or expiry, so ask again.
+            # NotHere means that the leader has moved or expired the actor instead of executing this request. Retry.
             with contextlib.suppress(NotHere):
                 location = self.pool.call(LOCATE_MEMBER, self.facts.origin, timeout=timeout)
             if location is True:

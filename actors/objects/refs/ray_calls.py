@@ -12,6 +12,8 @@
 A command with ObjectRef arguments, with large arguments or for a pool goes only to the gateway, which restores the
 order (`Gateway.call_in_turn`).
 
+A *pool* is one log and one set of processes that many small actors share.
+
 Calls are sent on the caller's thread, under a reentrant lock per `RemoteCalls`. One daemon thread per process
 (`InFlightMonitor`) resends overdue commands and fills the gaps that failed calls leave in a session. It takes the same
 locks, one at a time, and releases them before it waits for the log.
@@ -56,7 +58,9 @@ MAX_BATCHED_CALLS, BATCH_GAP_S = 8, 0.0001
 and commits once. The gateway submits the calls of a final, incomplete batch.
 """
 MAX_INLINE_ARGUMENT_BYTES = 1 << 16
-"""Ray may pass larger arguments through its object store. It then has to resolve them, and later calls can overtake."""
+"""The maximum size of arguments that Ray delivers in order. It may pass larger ones through its object store, and later
+calls can then overtake while it fetches them.
+"""
 SESSION_CHECK_AFTER_S = 1.0
 """Idle time after which a session is checked before its next use. The log may have evicted it meanwhile."""
 OVERDUE_AFTER_S = 0.02
@@ -164,14 +168,14 @@ class RemoteCalls:
                     self._unsent_batch.append(command)
                     if len(self._unsent_batch) == MAX_BATCHED_CALLS or after_pause:
                         batch, self._unsent_batch = self._unsent_batch, []
-                        callers.send_best_effort(
-                            batch
-                        )  # the commands usually reach the log before Ray has reached the gateway
+                        # Sent directly, the commands usually reach the log before Ray has reached the gateway.
+                        callers.send_best_effort(batch)
                 self._last_call_at = time.monotonic()
                 self._in_flight.append(
                     InFlightCall(command, result_ref, has_references, self._last_call_at + OVERDUE_AFTER_S)
                 )
-            # After Ctrl-C this sequence number may never reach the log, and later calls would wait for the gap.
+            # After Ctrl-C this sequence number may never reach the log, and later calls would wait for it. Record it,
+            # so that the gap gets filled.
             except BaseException:
                 self._last_unordered = number
                 raise
@@ -302,7 +306,7 @@ class RemoteCalls:
 
     @property
     def has_slow_call(self) -> bool:
-        """Whether a call has been in flight for so long that it keeps the session from forgetting later results."""
+        """Whether a call is long overdue. Until it ends, the log must keep the results of all later calls."""
         if held_by_this_thread(self._lock):
             return False
         with self._lock:
@@ -364,7 +368,8 @@ class InFlightMonitor:
         self._wake_signal = threading.Lock()
         self._wake_signal.acquire()
         self._calls: WeakSet[RemoteCalls] = WeakSet()
-        # Strong references: a session that awaits an argument must outlive its handle.
+        # Strong references to the sessions with an unresolved ObjectRef argument. They must stay monitored even if
+        # their handle is garbage-collected.
         self._pinned: set[RemoteCalls] = set()
         self._thread: threading.Thread | None = None
 
@@ -395,7 +400,7 @@ class InFlightMonitor:
         for calls in list(self._calls):
             self._calls.discard(calls)
             self._pinned.discard(calls)
-            # Clear the flag first: the check sees earlier calls, and a later call registers again.
+            # Clear the flag before the check: the check covers earlier calls, and a later call registers again.
             calls.is_monitored = False
             with background_failures.attempt(calls.actor_id, "resending of .remote() calls"):
                 in_flight = True

@@ -7,6 +7,8 @@ A snapshot limits how many calls a restore has to replay. A snapshot is stored:
 * when the actor has gone idle or its Ray cluster is about to shut down. The leader does this, so that most restores
   replay nothing.
 
+A *batch* is the group of commands in one slot of the log.
+
 Threads and locks: the storage thread calls `Checkpoints.poll`, which starts the work on a short-lived "checkpoint"
 thread. Neither calls nor heartbeats wait for that thread's writes, and its failures stop neither. At most one such
 thread runs at a time. This module has no lock, but the ``snapshot`` callback takes the replica's lock.
@@ -29,7 +31,9 @@ from rayrdma.storage.paths import is_bucket
 MIN_BYTES_BETWEEN = 1 << 20
 """The minimum bytes of batches between two snapshots of a busy actor, and between two routine garbage collections."""
 BUCKET_WRITE_BYTES = 2 << 10
-"""The size that each write to a bucket counts as, because it creates a file that a restore must list and read."""
+"""The size charged for each write to a bucket when deciding whether a snapshot is due. Each write creates a file that a
+restore must list and read.
+"""
 IDLE_AFTER_S = 1.0
 """The minimum time without a new batch after which an actor counts as idle."""
 MIN_IDLE_INTERVAL_S = 5.0
@@ -37,8 +41,10 @@ MIN_IDLE_INTERVAL_S = 5.0
 IDLE_BYTES_PER_S = 1 << 20
 """The maximum average write rate of idle snapshots. It keeps a large actor that is rarely called cheap."""
 PAUSE_BYTES_PER_S = 10 << 20
-"""An idle snapshot requires one second without commands per this many bytes of state, because a call that arrives
-during the snapshot must wait until the state is pickled.
+"""The bytes of state for which an idle snapshot requires one second without commands.
+
+A larger state must be idle for longer, because a call that arrives during the snapshot waits until the state is
+pickled.
 """
 RETRY_AFTER_S = 2.0
 """The minimum delay before a failed snapshot or garbage collection is retried."""
@@ -62,18 +68,13 @@ class Checkpoints:
         snapshot: Callable[[], tuple[int, bytes] | None],
         is_preferred: Callable[[], bool],
     ) -> None:
-        self._storage, self._actor_id, self._take_snapshot, self._is_preferred = (
-            storage,
-            actor_id,
-            snapshot,
-            is_preferred,
-        )
+        self._storage, self._actor_id = storage, actor_id
+        self._take_snapshot, self._is_preferred = snapshot, is_preferred
         self._files = open_storage_files(storage.place)
         self._bytes_per_write = BUCKET_WRITE_BYTES if is_bucket(storage.place) else 0
         self._thread: threading.Thread | None = None
-        self._applied_slot = self._snapshot_slot = (
-            0  # the last applied slot, and the last slot in this replica's stored snapshot
-        )
+        # The last applied slot, and the last slot in this replica's stored snapshot.
+        self._applied_slot = self._snapshot_slot = 0
         self._applied_at = 0.0
         self._applied_bytes = self._writes = 0  # both are counted since the last snapshot
         self._written_bytes = 0  # bytes of batches stored since the last garbage collection

@@ -56,7 +56,7 @@ def synchronize(clock: weakref.ref[LogClock], log_dir: LogDirectory, actor_id: s
     The timestamps of old batches are not enough, because a log that has been idle looks the same as a local clock that
     runs ahead.
     """
-    # The second request is faster, and so more precise, because the leader is then known.
+    # Synchronize twice. The second request is faster, and so more precise, because the leader is known by then.
     request, pending = ReadCall(LOG_TIME, NO_ARGUMENTS), 2
     with contextlib.closing(LogClient(LocalDialer(log_dir))) as client:
         while pending and clock() is not None and not (log_dir.removed or log_dir.vacated):

@@ -71,7 +71,10 @@ class IdleAwareOmega(LiveOmega):
         return self._count + 2 - self._count % 2 + (not self._woken and time.monotonic() > self._active_until)
 
     def _missed(self, process: int) -> float:
-        """Return how many missed heartbeats one silent step of a process counts as: less than one if it is idle."""
+        """Return how many missed heartbeats to charge a process for one detector period without a heartbeat from it.
+
+        An idle process is charged a fraction, because its heartbeats are further apart.
+        """
         if self._last[process] < 0 or self._last[process] % 2 == 0:
             return 1
         expected, deadline = self._redirected_to
@@ -88,7 +91,7 @@ class IdleAwareOmega(LiveOmega):
             self.idle, self._woken, self._active_until = False, False, now + self._active_period_s
         self._period = IDLE_HEARTBEAT_INTERVAL_S if self.idle else self._fast_period_s
         super()._wait_for_next_step()
-        if not self.idle:  # if `wake` interrupted the sleep, count this step as a short one
+        if not self.idle:  # `wake` may have cut an idle sleep short, so count this period as a fast one
             self._period = self._fast_period_s
 
     def _sleep(self) -> None:

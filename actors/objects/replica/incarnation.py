@@ -4,6 +4,8 @@ An `Incarnation` attaches the memories (the copies of the log), opens a Unix soc
 `ReplicaProtocol`. That protocol consists of a `Replica`, which follows or leads the log, and a `Server`, which handles
 client requests.
 
+A *pool* is one log and one set of processes that many small actors share.
+
 Threads and locks: an incarnation starts a heartbeat thread (`IdleAwareOmega`) and, if the actor is stored, a storage
 thread (`WalWriter`). The protocol has no thread of its own. It runs on whichever thread holds the replica's lock,
 `ReplicaSupervisor.lock`: the supervisor's thread, or a caller's thread in this process.
@@ -65,7 +67,9 @@ MULTI_NODE_FOLLOWER_POLL_S = 0.08
 MAX_FOLLOWER_POLL_S = 1.0
 """The longest interval at which an active follower of a single-node log polls. It also caps the supervisor's sleep."""
 IDLE_FOLLOWER_POLL_S = 5.0
-"""The interval at which an idle follower polls the memories, local or remote. A write to a local one ends the wait."""
+"""The interval at which an idle follower polls the memories, local or remote. A write to a local memory wakes it
+sooner.
+"""
 LOG_CHANGE_POLL_S = 0.2
 """The interval at which a sleeping replica checks whether the log's local memories have been written to."""
 SINGLE_NODE_HEARTBEAT_INTERVAL_S = 0.2
@@ -196,7 +200,8 @@ class ReplicaProtocol(Protocol):
             Diverged: a method is not deterministic. The message names it if possible.
             CodeUnavailable: this process cannot run the upgraded class.
         """
-        if isinstance(self.machine, Pool):  # the other members still need this replica, so only evict the one at fault
+        # In a pool, the other pooled actors still need this replica, so only the actor at fault is moved out.
+        if isinstance(self.machine, Pool):
             return self.machine.markers.mark_suspect(
                 self.machine.last_changed, "its replicas differ, so a method is not deterministic"
             )
@@ -296,9 +301,8 @@ class Incarnation:
         self._local_log = self._single_node_log or ShmFan(local_segments, log, id, 0)
         self._on_leader_change, self._closed = on_leader_change, False
         self._changes_at_last_wait = 0  # the log's change counter at the end of the last `wait_for_work`
-        self._changes_when_caught_up: int | None = (
-            0  # the log's change counter when this replica was last fully caught up
-        )
+        # The log's change counter when this replica was last fully caught up.
+        self._changes_when_caught_up: int | None = 0
         self.replica_id = replica_id
         socket: Any = LocalSocket(log_dir.membership.socket_path(id), n)
         self.socket = socket
@@ -368,8 +372,7 @@ class Incarnation:
         on_close(self.omega.stop)
 
     def fail(self, error: BaseException) -> None:
-        """Mark this incarnation as failed after an exception has escaped from its code, and wake the supervisor's
-        thread.
+        """Mark this incarnation as failed after an exception in its code, and wake the supervisor's thread.
 
         Raises:
             KeyboardInterrupt, SystemExit: ``error`` is one of these. It is re-raised because it is meant for the
@@ -480,8 +483,9 @@ class Incarnation:
         return self.replica.state.sessions.read(read.method, read.arguments)
 
     def forked(self) -> None:
-        """Close the socket and the process-id lock in a forked child. If they stayed open, they would hide the parent's
-        death from its clients and from other replicas.
+        """Close the socket and the process-id lock in a forked child.
+
+        If they stayed open, they would hide the parent's death from its clients and from other replicas.
         """
         if not self._closed:
             self.socket.close()

@@ -1,5 +1,7 @@
 """Executes calls on the replica in the caller's own process and thread, which avoids a round trip to the leader.
 
+A *pool* is one log and one set of processes that many small actors share.
+
 Threads and locks: any thread may call in. It takes the replica's lock (`ReplicaSupervisor.lock`) to run the replica,
 and releases that lock before it waits for a remote memory or for the storage thread. A *memory* is one copy of the log.
 """
@@ -84,8 +86,9 @@ class LocalCalls:
             or the command is not in the log.
         """
         supervisor = self._supervisor
-        # A stored actor or a pool always uses the leader. Only the leader knows which batches are stored, and only a
-        # pool's leader may run a call that has not passed a dry run.
+        # A stored actor or a pool always uses the leader. Only the leader knows which batches are stored. In a pool, a
+        # call may crash the process that many actors share, so only the leader may run one that has not passed a dry
+        # run.
         if supervisor.outdated or supervisor.spec.storage is not None or supervisor.spec.is_pool:
             return None
         with supervisor.lock:

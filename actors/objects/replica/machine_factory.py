@@ -1,4 +1,7 @@
-"""Builds the state machine that a replica runs from the actor's spec."""
+"""Builds the state machine that a replica runs from the actor's spec.
+
+A *pool* is one log and one set of processes that many small actors share. Its state machine holds all of them.
+"""
 
 from __future__ import annotations
 
@@ -40,7 +43,7 @@ def build_machine(
         spec: the spec of the actor or pool.
         modules: where this process imports the actor's class from.
         signalled: returns whether a signal, such as Ctrl-C, can interrupt the current thread.
-        notes: where a pool records which member is running, for the watchdog.
+        notes: where a pool records which pooled actor is running, so that a crash or hang can be blamed on it.
     Raises:
         CodeUnavailable: this process cannot run the actor's version of its class or of rayrdma.
         UsageError: a user's process tries to join a pool.
@@ -58,9 +61,8 @@ def build_machine(
         return pool
     load = make_class_loader(modules, spec.code)
     machine = (AtomicMachine if spec.atomic else ActorMachine)(None, signalled, load, NO_STATE)
-    machine.arguments_checked = (
-        True  # the initial state has been pickled before, and checking that again is slow if it is large
-    )
+    # The initial state is known to be picklable, and checking that again is slow if the state is large.
+    machine.arguments_checked = True
     try:
         if modules is USER_PROCESS_MODULES and spec.present != spec.code:
             load(ENCODE(spec.present))

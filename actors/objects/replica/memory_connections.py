@@ -60,7 +60,8 @@ def connect_memories(
     """
 
     def reach(memory: int) -> Connection:
-        # The lock file was deleted, so another process may have claimed the same id.
+        # If the lock file that reserves this replica's process id was deleted, another process may have claimed that
+        # id, so do not connect.
         if not os.fstat(replica_id.lock).st_nlink:
             raise EnvironmentProblem(f"{log_dir.path} was removed, so this replica has lost its process id")
         if log_dir.segments.local([memory]):

@@ -2,6 +2,9 @@
 
 The status classes are immutable snapshots. The functions that build them run without the replica's lock, which a slow
 method may hold, so they copy each collection before they iterate over it. A *memory* is one copy of the actor's log.
+
+A *pool* is one log and one set of processes that many small actors share. Those actors are its *members*. A
+*stand-alone* actor has its own log and processes.
 """
 
 from __future__ import annotations
@@ -205,8 +208,9 @@ class Status(msgspec.Struct, frozen=True):
 
     @property
     def size(self) -> int:
-        """The size of the actor's state in bytes: the lowest estimate of any replica, as estimates grow until
-        remeasured.
+        """The size of the actor's state in bytes.
+
+        A replica's estimate only grows between measurements, so the lowest estimate is used.
         """
         return min((replica.size for replica in self.replicas.values() if replica and replica.limit), default=0)
 
@@ -341,7 +345,7 @@ def describe_running_method(thread: Thread) -> str:
     frames = sys._current_frames()
     for ident in sorted(frames, key=lambda ident: ident != thread.ident):
         stack = list(walk_stack(frames[ident]))
-        # This thread is installing a snapshot, so it is only catching up.
+        # A thread that is installing a snapshot is only catching up, so do not report it as a slow method.
         if any(frame.f_code is ReplicaState.install.__code__ for frame, _ in stack):
             continue
         for (frame, line), (caller, _) in pairwise(stack):

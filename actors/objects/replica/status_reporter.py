@@ -2,6 +2,8 @@
 
 The reporter runs on the thread that requests the status. It waits only briefly for `ReplicaSupervisor.lock`, to measure
 the state, and reads everything else without that lock.
+
+A *pool* is one log and one set of processes that many small actors share. Those actors are its *members*.
 """
 
 from __future__ import annotations
@@ -50,7 +52,7 @@ class StatusReporter:
         """Return the replica's status.
 
         Args:
-            members: for a pool, which members to describe: one actor id, `ALL`, or an empty string for none.
+            members: for a pool, which members to describe: one actor id, `ALL_MEMBERS`, or empty for none.
         """
         supervisor = self._supervisor
         incarnation = supervisor.incarnation
@@ -64,12 +66,15 @@ class StatusReporter:
                 self._measure(state.sessions, machine, members)
             finally:
                 supervisor.lock.release()
-        elif state.applied == applied > 0:  # otherwise the lock is busy because the replica is catching up
+        # If slots were applied meanwhile, or none ever was, the replica is only catching up. Otherwise a slow method
+        # holds the lock.
+        elif state.applied == applied > 0:
             slow_method = describe_running_method(supervisor.thread)
         # A replica that starts from a snapshot knows no memories until it has installed that snapshot.
         base, memories = state.sessions.memories.base, state.sessions.memories.memories
-        # This replica may not have seen the latest snapshot yet. But a slot is overwritten only once a snapshot covers
-        # it (invariant L7), so that snapshot is at most one ring behind the applied slot.
+        # Compute the last slot that a snapshot covers. This replica may not have seen the latest snapshot yet. But the
+        # log is a ring buffer whose slots are overwritten only once a snapshot covers them (invariant L7), so that
+        # snapshot is at most one ring length behind the applied slot.
         covered = max(base, state.snapshots.covered(memories), applied - state.shape.ring) if memories else applied
         return ReplicaStatus(
             incarnation.replica_id.process,

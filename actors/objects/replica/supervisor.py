@@ -244,10 +244,10 @@ class ReplicaSupervisor:
                     if incarnation.wait_for_work(min(idle_s, sleep_s))
                     else min(2 * sleep_s, MAX_FOLLOWER_POLL_S)
                 )
-                # The replica was idle, so its next polls are scheduled far in the future.
+                # The replica has just become active. Its polls were scheduled at the long idle interval, so poll now.
                 if was_idle and not incarnation.omega.idle:
                     incarnation.process.poll_now()
-                # Poll only local memories after every sleep; a remote poll costs a message.
+                # Poll after every sleep only if all memories are local, because a remote poll costs a message.
                 if self.log_dir.segments.single_node:
                     self._serve_burst(incarnation)
                     incarnation.process.poll_now()
@@ -287,11 +287,10 @@ class ReplicaSupervisor:
         return self.log_dir.removed or self.log_dir.vacated
 
     def _serve_burst(self, incarnation: Incarnation) -> None:
-        """If this replica is the leader, serve requests for as long as they arrive back to back, skipping all other
-        work.
+        """If this replica is the leader, serve back-to-back requests and skip all other work.
 
-        The burst ends after `MAX_SERVE_BURST_S`, or when the log's ring is nearly full and the leader must poll for
-        snapshots.
+        The burst ends after `MAX_SERVE_BURST_S`, or when the log's ring buffer is nearly full and the leader must poll
+        for snapshots.
         """
         replica, deadline = incarnation.replica, time.monotonic() + MAX_SERVE_BURST_S
         while (leader := replica.leader) is not None and not leader.needs_snapshot:

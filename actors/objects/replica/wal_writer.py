@@ -1,5 +1,7 @@
 """The write-ahead log of a stored actor: it stores the batches that the leader applies before clients see any result.
 
+A *batch* is the group of commands in one slot of the log. The *journal* is the sequence of batches in storage.
+
 The path of a response:
 1. The log decides a batch, and the leader applies it. `WalWriter` queues the batch, and its `send` receives the
    response.
@@ -64,7 +66,7 @@ WAL_JOB = "storing calls"
 
 
 class HeldResponse(NamedTuple):
-    """A message to the client ``to`` that is held back until every batch whose effects it may reveal is stored."""
+    """A message that is held back until every batch that it may reveal is stored. ``to`` identifies the client."""
 
     to: int
     message: Record
@@ -87,7 +89,7 @@ class UnstoredBatch(NamedTuple):
 
 
 class WalWriter(threading.Thread):
-    """The storage thread of a replica. It sits between the replica and its socket, and delays responses until stored.
+    """The storage thread of a replica. It holds the replica's responses back until their batches are stored.
 
     Args:
         storage: where and how the actor is stored.
@@ -123,10 +125,10 @@ class WalWriter(threading.Thread):
         self._held: list[HeldResponse] = []
         self._closed = self._has_waiter = False
         self._stored_slot = 0
-        self._urgent_slot = (
-            0  # the last slot that must be stored before it is acknowledged, regardless of flush_seconds
-        )
-        # The last slot that this process has survived applying; only such slots may be stored (invariant K9).
+        # The last slot that must be stored before it is acknowledged, regardless of flush_seconds.
+        self._urgent_slot = 0
+        # The last slot that this process has applied without crashing. Only such slots may be stored (invariant K9),
+        # because a stored call that kills its process would also kill every restore.
         self._applied_slot = 0
         self._journal_lock = threading.Lock()  # held by the thread that uses the journal; protects the attributes below
         self._last_write_was_fast = False
@@ -150,9 +152,8 @@ class WalWriter(threading.Thread):
     def _enqueue_batch(self, slot: int, batch: Batch, encoded: bytes) -> None:
         """Queue a batch that has just been applied."""
         now, took_s = time.monotonic(), 0
-        if (
-            now >= self._previous_batch_at + 1
-        ):  # if the previous batch was under a second ago, this one took 0 whole seconds
+        # A batch is stored with its duration in whole seconds, which is 0 if the previous batch was under a second ago.
+        if now >= self._previous_batch_at + 1:
             took_s = int(min(now - self._previous_batch_at, (self._replica.state.now() - batch.time) / 1e9))
         self._previous_batch_at = now
         data = self._outcomes.stored_batch(encoded, took_s)
@@ -161,7 +162,8 @@ class WalWriter(threading.Thread):
             self._applied_slot = slot
             if self._flush_s and any(map(_is_urgent, batch.requests)):
                 self._urgent_slot = slot
-            # A gap in the slots means that the replica has installed a snapshot.
+            # A gap in the slots means that the replica has installed a snapshot. The queue must be contiguous, so drop
+            # it.
             if self._batches and self._batches[-1].slot != slot - 1:
                 self._batches.clear()
                 self._queued_bytes = 0
@@ -189,9 +191,7 @@ class WalWriter(threading.Thread):
         self._outbox.send(to, instance, depth, message)
 
     def _try_store_inline(self) -> bool:
-        """Store the queued batches on the calling thread if that is likely to be fast. Return whether all are stored
-        now.
-        """
+        """Store the queued batches on the calling thread if that should be fast. Return True if all are stored."""
         if (
             not self._last_write_was_fast
             or self._closed
@@ -274,7 +274,8 @@ class WalWriter(threading.Thread):
             with self._lock:
                 interval_s = min(HEARTBEAT_INTERVAL_S, self._flush_s / 2 or HEARTBEAT_INTERVAL_S)
                 self._work_available.wait_for(lambda: self._held or self._has_waiter or self._closed, interval_s)
-            # Let the log clock account for the wait: clients cannot renew their leases while responses are held back.
+            # Tell the log clock that a write begins. Clients cannot renew their leases while responses are held back,
+            # so a long write must not make those leases expire.
             clock.begin_storing()
             with self._journal_lock:
                 if not self._closed:  # once closed, the actor may have been stopped and its files deleted
@@ -291,7 +292,8 @@ class WalWriter(threading.Thread):
             due = bool(held) or self._has_waiter or self._is_overdue(self._flush_s / 2)
             self._has_waiter = False
         leader = self._replica.leader
-        # A new leader does not know the end of the log yet, so it must not write.
+        # A new leader does not know the end of the log until it has finished its prepare phase, so it must not write
+        # yet.
         if leader is not None and not leader.prepared.done:
             leader = None
         try:
@@ -328,7 +330,7 @@ class WalWriter(threading.Thread):
         known = max(self._stored_slot, self._journal.stored)
         self._journal, self._term = JournalWriter(self._epoch, uuid.uuid4().hex), leader
         run_storage_steps(self._files, self._journal.recover(max(leader.tail, self._applied_slot), known))
-        # The storage lacks slots that this replica has only in a snapshot.
+        # If the storage lacks slots for which this replica has no batches, only a snapshot can fill the gap.
         if leader.tail > self._journal.stored and not self._batches:
             self._store_snapshot_over_gap()
 
@@ -391,7 +393,8 @@ def _is_urgent(request: Request) -> bool:
     That holds for requests whose results have effects outside the actor (invariant K8): message deliveries, moves out
     of a pool, and fencing tokens.
     """
-    # The last part completes a long command but does not name its method, so assume that it is urgent.
+    # A long command is split into parts. The last part completes it but does not name its method, so assume that it is
+    # urgent.
     if isinstance(request, CommandPart):
         return request.index == request.parts - 1
     return isinstance(request, Command) and request.method.startswith((OUTBOX_PREFIX, START_MOVE, FENCED_ACQUIRE))

@@ -1,5 +1,7 @@
 """Finds the pooled actor that crashes or hangs a process of its pool, so that it can be moved out (invariant N1).
 
+A *pool* is one log and one set of processes that many small actors share. Those actors are its *members*.
+
 1. Before a process runs a member's code, it writes a *marker* to shared memory. It clears the marker afterwards.
 2. The `PoolWatchdog` of another process kills the process if one marker stays set for too long.
 3. The marker of a dead process becomes a *strike* against the member. A kill by the watchdog counts as two strikes. Any
@@ -112,9 +114,8 @@ class SharedMarkers(ExecutionMarkers):
     def __init__(self, directory: Path) -> None:
         super().__init__()
         self._directory, self._marker_count, self._nested_count = directory, 0, 0
-        self._calls_with_one_strike: dict[
-            CallKey, Path
-        ] = {}  # the strike file of each call that has exactly one strike
+        # The strike file of each call that has exactly one strike.
+        self._calls_with_one_strike: dict[CallKey, Path] = {}
         self._running_call: CallKey | None = None  # the running call; tracked only while some call has one strike
         with open(directory / f"note-{os.getpid()}", "a+b") as file:
             # Allocate now, because touching a sparse page on a full /dev/shm raises SIGBUS.
@@ -202,7 +203,7 @@ class PoolWatchdog(threading.Thread):
         # By pid: the last marker seen, the seconds charged to it so far, and the last result of `_run_queue_waits_ns`.
         self._running_calls: dict[int, tuple[CallMarker, float, dict[str, int]]] = {}
         self._forwarded: set[Path] = set()
-        # The sum of all markers' counters, and the time of the last activity.
+        # The sum of all markers' counters changes with every call, which shows whether the pool is idle.
         self._counter_sum, self._last_activity_at = 0, time.monotonic()
         self.start()
 
@@ -235,7 +236,7 @@ class PoolWatchdog(threading.Thread):
             ):
                 continue
             last, seconds, previous_waits = seen.get(pid, (None, 0.0, {}))
-            # A new call; most finish before the next check, so skip reading /proc.
+            # This call has started since the last check. Most finish before the next one, so do not read /proc yet.
             if last is None or last.number != marker.number:
                 self._running_calls[pid] = marker, 0.0, {}
                 continue
@@ -331,7 +332,7 @@ def _read_strikes(directory: Path) -> Iterator[tuple[Path, Strike]]:
     """Yield the path and the content of each unexpired strike, and delete the expired ones."""
     for path in (directory / name for name in os.listdir(directory) if name.startswith("strike-")):
         with contextlib.suppress(FileNotFoundError):
-            # A strike from the future also expires, because the clock was set back.
+            # A strike dated in the future means that the clock was set back. Expire it too, or it would last too long.
             if not -1 < time.time() - path.stat().st_mtime <= STRIKE_LIFETIME_S:
                 path.unlink()
             else:

@@ -3,6 +3,8 @@
 ``replication/state_machine/outbox.py`` defines the outbox, and ``delivery_attempt.py`` beside it the delivery protocol.
 This module does the I/O. A *route* is a pair of a sender and a receiver; each route's messages are delivered in order.
 
+A *pool* is one log and one set of processes that many small actors share. A *stand-alone* actor has its own.
+
 Every replica has one dispatcher thread, which polls the outboxes and queues the routes that are due. Short-lived worker
 threads deliver the messages. One lock guards taking a route from the queue, so that a route has at most one worker at a
 time. Other shared state relies on single dict operations being atomic.
@@ -90,9 +92,9 @@ Route = tuple[str, Receiver]
 """A sender (a pooled actor's id, or an empty string for a stand-alone actor) and a receiver of its messages."""
 
 SendCommand = Callable[..., Any]
-"""A function that sends a `OutboxCommand` to one actor and returns the result.
+"""A function that sends an `OutboxCommand` to one actor and returns the result.
 
-It also takes the target method's name.
+Its optional second argument is the name of the actor's method that the command calls.
 """
 
 _decode_messages = msgspec.msgpack.Decoder(list[Message] | None).decode
@@ -298,8 +300,9 @@ class OutboxDispatcher(threading.Thread):
                 background_failures.report(sender or self._spec.origin, job, error)
 
     def _attempt(self, route: Route, spec: ActorSpec, send: SendCommand | Exception) -> None:
-        """Run the delivery protocol (`attempt_commands`) until the route is empty, its time slice is over, or a
-        delivery fails.
+        """Run the delivery protocol (`attempt_commands`) for one route.
+
+        It ends when the route is empty, its time slice is over, or a delivery fails.
 
         Args:
             spec: the sender's spec.
@@ -307,8 +310,8 @@ class OutboxDispatcher(threading.Thread):
         """
         sender, receiver = route
         limits: dict[str, int] = {}
-        # Include the storage name: a backup restored under another name has the same actor id but is a different
-        # sender.
+        # The sender's name includes its storage name, because a backup that is restored under another name has the same
+        # actor id but is a different sender.
         name = f"{spec.origin} {spec.storage.name if spec.storage else ''}"
         steps = attempt_commands(name, receiver, 1 + secrets.randbits(62), limits, spec.storage is not None)
         slice_end, fixed_cost = time.monotonic() + ROUTE_TIME_SLICE_S, math.inf
@@ -371,7 +374,8 @@ class OutboxDispatcher(threading.Thread):
                 raise EnvironmentProblem(str(missing)) from None
             if ref is None:
                 return ActorStopped()
-            # A primitive's state class lacks the methods that users call on the primitive.
+            # A primitive, such as a `Queue`, is a client class whose methods differ from those of the actor behind it.
+            # Only a handle can translate them, and a name cannot.
             if not receiver.origin and ref.spec.is_primitive:
                 return UsageError(f"a {ref.spec.kind} cannot receive messages by name; pass the sender its handle")
             probed = _probe(ref)
@@ -464,10 +468,11 @@ def _deliver_to_actor(send: SendCommand, receiver: Receiver, command: Receive) -
         raise Undelivered(str(moved)) from moved
     except (UsageError, *MISSING_CODE_ERRORS) as refusal:
         if others or (isinstance(refusal, StateTooLarge) and receiver != ITSELF):
-            # Retry later: the next attempt starts with a single message, and a full receiver may have space by then.
+            # Retry later. After a batch, the next attempt starts with a single message, which isolates the refused one.
+            # A receiver that is full may have space by then.
             raise Undelivered(str(refusal)) from refusal
-        # Record the refusal under the message's number at the receiver, so that no other dispatcher can still execute
-        # it.
+        # The refusal is final. Deliver it in the message's place and under the message's number, so that no other
+        # dispatcher can still execute the message.
         replacement = Message(
             REFUSE, pack((pack_exception(refusal),)), first.then, number=first.number, in_doubt=first.in_doubt
         )

@@ -1,5 +1,8 @@
 """The pool controller: removes a pool's expired members, moves members out, and stops the pool once it is empty.
 
+A *pool* is one log and one set of processes that many small actors share. Those actors are its *members*. A
+*stand-alone* actor has its own log and processes.
+
 A member becomes a stand-alone actor in these steps (rule N2 in ``pool_machine.py``):
 1. The leader commits `START_MOVE` in place of one of the member's calls. From then on, its callers poll the pool for
    its new location.
@@ -103,11 +106,8 @@ class PoolController(threading.Thread):
         is_active: Callable[[], bool],
     ) -> None:
         super().__init__(name="pool controller", daemon=True)
-        self._directory, self._pool, self._stop_pool = (
-            directory,
-            pool_of(ActorRef(name, spec, directory_name)),
-            stop_pool,
-        )
+        self._directory, self._stop_pool = directory, stop_pool
+        self._pool = pool_of(ActorRef(name, spec, directory_name))
         self._is_active, self._close_at = is_active, time.monotonic() + NEW_POOL_LINGER_S
         # By actor id: the time of the next attempt to move it, and the backoff after that.
         self._move_retries: dict[str, tuple[float, float]] = {}
@@ -173,7 +173,8 @@ class PoolController(threading.Thread):
         except Exception as error:  # after any error the member's record stays in the pool, and the move is retried
             background_failures.report(actor_id, MOVE_JOB, error)
             reason = str(error).strip().rpartition("\n")[2] or type(error).__name__
-            # If this report to the member's callers fails, the next attempt repeats it.
+            # Record the error in the pool, where the member's callers see it. If that fails, the next attempt repeats
+            # it.
             with contextlib.suppress(RayError, RayrdmaError):
                 self._pool.call(
                     REPORT_MOVE_ERROR, actor_id, f"it must leave its pool, but the move has failed so far: {reason}"
@@ -207,9 +208,8 @@ def move_out(directory: Directory, pool: PoolRef, actor_id: str, reason: str) ->
         reason: why the member is moved. It is ignored if the pool has already recorded a reason.
     """
     with contextlib.suppress(NotHere):
-        pool.call(
-            START_MOVE, actor_id, reason
-        )  # this returns only once the move is stored, regardless of flush_seconds
+        # This call returns only once the move is stored, regardless of flush_seconds.
+        pool.call(START_MOVE, actor_id, reason)
     if (export := pool.call(EXPORT_MEMBER, actor_id)) is None:
         return
     record, _ = read_export(export)
@@ -228,6 +228,7 @@ def move_out(directory: Directory, pool: PoolRef, actor_id: str, reason: str) ->
     if pool.call(FINISH_MOVE, actor_id, cloudpickle.dumps(ref)):
         logger.warning("%r has left its pool and is now a stand-alone actor: %s", record.name, record.leaves)
     elif not moved_before and ref.spec.birth == spec.birth:
-        # The member was stopped during the move, so stop the actor that this call has created. An actor from another
-        # mover must keep its storage: the pool may have forgotten it only because it was lost.
+        # The member was stopped during the move, so stop the actor that this call has created. If another call created
+        # it, do not stop it, which would delete its storage: the pool also forgets an actor that has moved out and was
+        # then lost, and that actor must remain restorable.
         ref.stop()

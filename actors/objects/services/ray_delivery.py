@@ -37,12 +37,12 @@ CANCEL_GRACE_S = 5.0
 DEATH_NOTICE_TIMEOUT_S, DEATH_POLL_INTERVAL_S = 2.0, 0.05
 """After a call has lost its connection: how long, and at what interval, to poll Ray for the Ray actor's death."""
 
-# cached, because Ray would treat each unpickled copy as a new function.
+# Cached, because Ray would treat each unpickled copy as a new function and export it again.
 _load_callee = lru_cache(maxsize=256)(cloudpickle.loads)
 
 
 class Undelivered(EnvironmentProblem):
-    """A delivery has failed, and the message has definitely not been completed by it and never will be."""
+    """A delivery attempt has failed, and that attempt has definitely not completed the message and never will."""
 
 
 def deliver_to_ray(message: Message, is_cancelled: Callable[[], bool]) -> Receipt:
@@ -114,7 +114,7 @@ def _with_retries(callee: Any, method: str) -> tuple[Any, bool]:
     """
     if method:
         target = getattr(callee, method)
-        # Ray does not distinguish an explicit 0 from the default.
+        # Ray does not distinguish an explicit ``max_task_retries=0`` from the default, so 0 does not count as a limit.
         return target, getattr(target, "_max_task_retries", 0) > 0
     options = getattr(callee, "_default_options", {})
     if options.get("max_retries") is not None:
