@@ -106,7 +106,9 @@ class ProcessLoop:
         keys: Mapping[int, bytes],
         pids: Mapping[int, int],
     ) -> None:
-        """Connect the local processes to all other processes and create their failure detectors. Call `dialled` first.
+        """Connect the local processes to all other processes and create their failure detectors.
+
+        Call `set_connections` first.
 
         Args:
             inboxes: the address at which each process receives protocol messages.

@@ -18,7 +18,7 @@ from tests.machines.hosts import machines, run, tell
 
 SETTLES, SECONDS = 20, 30
 PLAIN = b"ray::Texts"
-OURS = b"ray::Object", b"ray::Replica"
+OURS = b"ray::ActorManager", b"ray::LogMemoryHost", b"ray::ReplicaHost"
 KINDS = {
     "an object on one machine": {"machines": 1},
     "an object on three": {"machines": 3},

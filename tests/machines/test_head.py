@@ -49,11 +49,11 @@ os._exit(0)  # Ray would wait for its head
 AGAIN = """
 import ray
 import rayrdma
-from rayrdma.actors.objects.api.cluster_status import overview
+from rayrdma.actors.objects.api.cluster_status import collect_statuses
 from tests.machines.hosts import tell
 
 ray.init(log_to_driver=False, logging_level="error")
-tell([sorted((status.name, len(status.machines)) for status in overview(None) if status.kind != "pool")])
+tell([sorted((status.name, len(status.machines)) for status in collect_statuses(None) if status.kind != "pool")])
 tell([rayrdma.Counter("one", machines=1).add(0), rayrdma.get_actor("three").get()])
 """
 

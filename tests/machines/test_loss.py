@@ -88,7 +88,7 @@ FULL = """
 import os, shutil
 import ray
 from rayrdma import EnvironmentProblem
-from rayrdma.actors.ray_support.nodes import named
+from rayrdma.actors.ray_support.nodes import actor_names
 from tests.actors.leftovers import wait_for
 from tests.machines.callers import make
 from tests.machines.hosts import tell
@@ -100,7 +100,7 @@ try:
     make()
 except EnvironmentProblem as error:
     tell([str(error)])
-wait_for(lambda: not named() and os.listdir("/dev/shm") == ["full"], "nothing to be left")
+wait_for(lambda: not actor_names() and os.listdir("/dev/shm") == ["full"], "nothing to be left")
 """
 
 

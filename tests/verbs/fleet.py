@@ -241,7 +241,7 @@ class Fleet:
                 fork.begin("dial", agents, own[process])
             for fork in self.processes.values():
                 fork.result()
-            self._ask(self.processes, "meet", inboxes, pulses, keys, {})
+            self._ask(self.processes, "connect_peers", inboxes, pulses, keys, {})
             self._ask(self.processes, "beat")
         except BaseException:
             self.close()

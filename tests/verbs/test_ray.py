@@ -83,12 +83,12 @@ def some_without_device() -> Any:
             def make(actor: Any, _: Any) -> list[Participant]:
                 without = actor.options(runtime_env={"env_vars": {VARIABLE: "none"}})
                 return [
-                    Participant(made_by.remote(self._parties._wiring, members), members)
+                    Participant(made_by.remote(self._participants._wiring, members), members)
                     for made_by, members in ((actor, WITH_DEVICE), (without, WITHOUT))
                 ]
 
             super().__init__(wiring, nodes)
-            self._parties._create_actors = make  # type: ignore[method-assign]
+            self._participants._create_actors = make  # type: ignore[method-assign]
 
     return ray.remote(num_cpus=0, max_restarts=0, max_task_retries=0, max_concurrency=4)(Mixed)
 

@@ -62,14 +62,14 @@ from functools import partial
 
 import cloudpickle
 
-from rayrdma.actors.objects.code.bundle import code_of
+from rayrdma.actors.objects.code.bundle import bundle_class
 from rayrdma.actors.objects.primitives.collections import Entries
 from rayrdma.actors.objects.api.joined import Joined
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
-from rayrdma.actors.objects.spec.actor_spec import ObjectSpec
+from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.entries import MemorySet
 
@@ -80,8 +80,8 @@ folder.add_memory_set((here,), here)
 folder.segments.activate(MemorySet(0, memories))
 shape = folder.segments.shape
 reads = {"update": False, "pop": False, "clear": False, "size": True}
-code = code_of(Entries, reads)
-spec = ObjectSpec("Dict()", reads, cloudpickle.dumps(Entries()), 2, 3, shape, ("",), code=code, present=code)
+code = bundle_class(Entries, reads)
+spec = ActorSpec("Dict()", reads, cloudpickle.dumps(Entries()), 2, 3, shape, ("",), code=code, present=code)
 replicas = [LocalReplica(folder, spec, partial(folder.membership.claim_id, leads)) for leads in (True, False)]
 store, count = Joined("full", folder, spec, replicas[0]), 0
 try:

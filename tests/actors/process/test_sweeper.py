@@ -31,7 +31,7 @@ if error:
     assert not libc.prctl(38, word(1), word(0), word(0), word(0))  # no new privileges, which seccomp asks for
     assert not libc.prctl(22, word(2), struct.pack("HP", len(steps), ctypes.addressof(code)))
     assert (libc.syscall(434, os.getpid(), 0), ctypes.get_errno()) == (-1, int(error))
-runpy.run_path(program)["make_swept"](pathlib.Path(folder), os.getpid())
+runpy.run_path(program)["create_swept_directory"](pathlib.Path(folder), os.getpid())
 print(flush=True)
 sys.stdin.read()
 """

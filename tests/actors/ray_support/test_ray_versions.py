@@ -34,7 +34,7 @@ from rayrdma.actors.ray_support import cluster, ray_private
 for name, value in list(vars(ray_private).items()):
     if name.isupper():
         setattr(ray_private, name, "ray.gone.name" if isinstance(value, str) else ["ray.gone"])
-cluster.RETRIES["RAY_a_setting_that_is_gone"] = "1"
+cluster.FAST_RETRY_ENVIRONMENT["RAY_a_setting_that_is_gone"] = "1"
 with cluster.ray_session():
     counter = rayrdma.replicated(replicas=1)(type("Answer", (), {"get": lambda _: 42})).remote()
     print(counter.get())
