@@ -32,11 +32,13 @@ EVENT = WaitCall("get", b"", b"")
 def handle_of(double: LogDouble, birth: str) -> Any:
     """Return a handle with connections of its own, as one on another node has."""
     spec = SimpleNamespace(
-        reads=READS, only_reads=READS.get, skips_log=READS.get, pack=pack_checked_arguments, storage=None
+        reads=READS, is_read_only=READS.get, skips_log=READS.get, pack=pack_checked_arguments, storage=None
     )
     spec.origin = birth
     callers = SessionPool("journal", double, birth=birth)
-    return Handle(SimpleNamespace(name="journal", address="", awaited=0, spec=spec, callers=callers))
+    return Handle(
+        SimpleNamespace(name="journal", method_suffix="", async_calls_in_flight=0, spec=spec, callers=callers)
+    )
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from rayrdma.actors.objects.hosting.manager_actor import ActorManager
 def manager_of(actor_id: str, removed: bool = False) -> Any:
     manager: Any = object.__new__(ActorManager)
     manager._spec, manager._stopped = SimpleNamespace(origin=actor_id, machines=("a", "b", "c")), threading.Event()
-    manager._folder = SimpleNamespace(removed=removed)
+    manager._log_directory = SimpleNamespace(removed=removed)
     return manager
 
 
@@ -46,8 +46,13 @@ def test_a_stop_during_a_placement_check_is_not_taken_for_lost_memories(monkeypa
     monkeypatch.setattr(manager_actor, "_is_orphaned", lambda: False)
     manager, steps = manager_of("stopped"), []
     manager._spec.memories, manager._spec.storage = 3, "a storage"
-    manager._folder.mark_majority_lost, manager._release = lambda: steps.append("mark"), lambda: steps.append("release")
+    manager._log_directory.mark_majority_lost = lambda: steps.append("mark")
+    manager._release_lost_actor = lambda: steps.append("release")
     manager._repair_placement(
-        SimpleNamespace(find_emptied=manager._stopped.set, left=lambda: 0, lose=lambda: steps.append("lose"))
+        SimpleNamespace(
+            find_emptied=manager._stopped.set,
+            live_memory_count=lambda: 0,
+            mark_majority_lost=lambda: steps.append("lose"),
+        )
     )
     assert steps == []

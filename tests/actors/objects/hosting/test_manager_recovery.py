@@ -34,7 +34,7 @@ def failures(shop: Any) -> dict[str, str]:
 
 def directory_of(shop: Any) -> Path:
     info = shop._info
-    return (info.pool.ref if hasattr(info, "pool") else info).folder().path
+    return (info.pool.ref if hasattr(info, "pool") else info).log_directory().path
 
 
 def remove_shared_memory(shop: Any) -> None:

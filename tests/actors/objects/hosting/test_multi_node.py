@@ -14,8 +14,8 @@ import os, signal
 import ray, rayrdma
 from ray.cluster_utils import Cluster
 from ray.core.generated.autoscaler_pb2 import DRAIN_NODE_REASON_PREEMPTION as PREEMPTION
-from rayrdma.actors.ray_support.nodes import addresses, named
-from rayrdma.actors.ray_support.cluster import _small
+from rayrdma.actors.ray_support.nodes import actor_names, addresses
+from rayrdma.actors.ray_support.cluster import _minimal_ray
 from rayrdma.actors.ray_support.fork_server import ForkServer
 from tests.actors.leftovers import wait_for
 
@@ -24,7 +24,7 @@ folder = os.environ["RAY_TMPDIR"] + "/ray"
 os.mkdir(folder)
 server = ForkServer(folder)
 server.start()
-small = _small()
+small = _minimal_ray()
 small.__enter__()
 cluster = Cluster()
 names = ("first", "second", "third")
@@ -114,7 +114,7 @@ def use_while_drained():
     told = [tally.add(), ray.get(tally.add.remote())]
     ray._raylet.GcsClient(cluster_address).drain_node(here, PREEMPTION, "a test", 0)
     directory = tally._info.callers._dialer.directory
-    while not (directory.vacated and sum(name.startswith("tally/memory") for name in named()) == 3):
+    while not (directory.vacated and sum(name.startswith("tally/memory") for name in actor_names()) == 3):
         told += [tally.add(), ray.get(tally.add.remote())]
     return [*told, tally.add(), ray.get(tally.add.remote())]
 

@@ -285,16 +285,16 @@ def test_an_idle_actor_is_restored_without_a_replay(cluster, monkeypatch):
 
 
 def test_calls_continue_while_a_snapshot_does_not_fit_on_the_disk(cluster, monkeypatch, caplog):
-    is_full, carry_out = True, storage_files.Folder.execute
+    is_full, execute = True, storage_files.Folder.execute
 
     def without_room(files, operation):
         if is_full and getattr(operation, "name", "").endswith(".snapshot") and hasattr(operation, "data"):
             raise storage_files.StorageProblem("No space left on device")
-        return carry_out(files, operation)
+        return execute(files, operation)
 
     monkeypatch.setattr(checkpoints, "RETRY_AFTER_S", 0)
     with cluster.run():
-        monkeypatch.setattr(storage_files.Folder, "carry_out", without_room)
+        monkeypatch.setattr(storage_files.Folder, "execute", without_room)
         monkeypatch.setattr(checkpoints, "IDLE_AFTER_S", 0)
         cluster.call("scale", 3)
         failures = wait_for(lambda: background_failures.failures(cluster.spec.origin), "the failure")
@@ -330,7 +330,7 @@ def test_a_state_that_was_spoiled_unnoticed_has_a_way_back(cluster, monkeypatch,
     """Calls are only sampled for this, so one may get through."""
     with cluster.run():
         cluster.call("scale", 3)
-        monkeypatch.setattr("rayrdma.replication.state_machine.actor_machine.ObjectMachine.try_call", lambda *_: 1)
+        monkeypatch.setattr("rayrdma.replication.state_machine.actor_machine.ActorMachine.try_call", lambda *_: 1)
         cluster.call("spoil", "unloadable")
         cluster.replica.checkpoint()
         assert "Volatile.rows[1]" in background_failures.failures(cluster.spec.origin)[checkpoints.SNAPSHOT_JOB]

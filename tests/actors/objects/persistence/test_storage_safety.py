@@ -28,12 +28,12 @@ def fail_next(monkeypatch: pytest.MonkeyPatch, kind: type, times: int) -> None:
     """Make the next operations of a kind fail in every folder."""
     execute, failures = Folder.execute, iter(range(times))
 
-    def carry_out(folder: Folder, operation: Operation) -> Any:
+    def execute_or_fail(folder: Folder, operation: Operation) -> Any:
         if isinstance(operation, kind) and next(failures, None) is not None:
             raise StorageProblem("the storage does not work")
         return execute(folder, operation)
 
-    monkeypatch.setattr(Folder, "carry_out", carry_out)
+    monkeypatch.setattr(Folder, "execute", execute_or_fail)
 
 
 @pytest.mark.live

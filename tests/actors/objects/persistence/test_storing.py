@@ -172,7 +172,7 @@ def test_who_asks_in_the_leaders_process_hears_only_what_is_stored(tmp_path: Pat
                     replica.propose()
                 return super().get()
 
-        monkeypatch.setattr(replica, "ask", partial(replica.submit, more=True))
+        monkeypatch.setattr(replica, "submit", partial(replica.submit, more=True))
         monkeypatch.setattr("rayrdma.actors.objects.replica.local_calls.SimpleQueue", DecidedLater)
         assert result(local.calls.try_execute(Command(session, 1, 1, "sell", pack((3,))))) == 3
         local.leave()

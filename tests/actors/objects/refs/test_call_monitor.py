@@ -1,4 +1,4 @@
-"""The thread that looks after calls through Ray."""
+"""The thread that resends overdue calls through Ray."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ class Answered:
     def __init__(self) -> None:
         self.looked = threading.Event()
 
-    def look_after(self) -> bool:
+    def resend_overdue(self) -> bool:
         self.looked.set()
         return False
 
@@ -24,7 +24,7 @@ class Answered:
 class Failing:
     actor_id, awaits_argument, fails = "failing", False, True
 
-    def look_after(self) -> bool:
+    def resend_overdue(self) -> bool:
         if self.fails:
             raise OSError("no descriptor")
         return False

@@ -84,12 +84,12 @@ def test_the_watchdog_outlives_an_unexpected_error(tmp_path: Path) -> None:
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")  # SystemExit ends the thread
 def test_the_pool_controller_outlives_an_unexpected_error(monkeypatch: pytest.MonkeyPatch) -> None:
-    ask = Mock(side_effect=KeyError("chores"))
-    pool = SimpleNamespace(ask=ask, info=SimpleNamespace(spec=SimpleNamespace(origin="pool")))
-    monkeypatch.setattr(pool_controller, "pool_of", lambda info: pool)
-    keeper = pool_controller.PoolController(Mock(), "pool", Mock(), "", Mock(), Mock())
-    wait_for(lambda: ask.call_count > 1, "a second attempt")
+    call = Mock(side_effect=KeyError("chores"))
+    pool = SimpleNamespace(call=call, ref=SimpleNamespace(spec=SimpleNamespace(origin="pool")))
+    monkeypatch.setattr(pool_controller, "pool_of", lambda ref: pool)
+    controller = pool_controller.PoolController(Mock(), "pool", Mock(), "", Mock(), Mock())
+    wait_for(lambda: call.call_count > 1, "a second attempt")
     assert background_failures.failures("pool") == {"pool maintenance": "KeyError: 'chores'"}
-    ask.side_effect = SystemExit
-    keeper.join()
+    call.side_effect = SystemExit
+    controller.join()
     background_failures.forget("pool")

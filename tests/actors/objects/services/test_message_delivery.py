@@ -51,7 +51,7 @@ def test_a_name_is_waited_for_and_a_handle_means_one_object(relay, capfd):
     first.stop()
     second = Single.options(name="later").remote()
     relay.tell(first, "note", "for the first one")
-    assert (heard(relay, 3)[2], second.heard()) == ("ObjectStopped", [])
+    assert (heard(relay, 3)[2], second.heard()) == ("ActorStopped", [])
     second.stop()
 
 

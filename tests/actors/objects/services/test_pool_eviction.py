@@ -135,7 +135,7 @@ def test_a_process_that_takes_note_after_note_is_not_killed(tmp_path):
     program = (
         "import pathlib, sys; from rayrdma.actors.objects.replica.watchdog import SharedMarkers\n"
         "notes = SharedMarkers(pathlib.Path(sys.argv[1]))\n"
-        "for _ in range(500_000): notes.note('0' * 16, 'add', 1e9); notes.clear()"
+        "for _ in range(500_000): notes.start_call('0' * 16, 'add', 1e9); notes.end_call()"
     )
     (folder := tmp_path / "log").mkdir()
     watchdog = PoolWatchdog(folder)
