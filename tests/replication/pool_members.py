@@ -59,12 +59,12 @@ class Led:
     def __init__(self, **options):
         self.sessions, self.log, self.time, self.most, self.number = replica(**options), [], SECOND, ROOMY, 0
         self.pool = self.sessions.machine
-        self.sessions.present = lambda: Moment(self.time, 0, self.sessions.outages)
+        self.sessions.current_moment = lambda: Moment(self.time, 0, self.sessions.outages)
         self.session = self.decide(Open("caller"))[0].session
 
     def decide(self, *requests):
         slot = len(self.log) + 1
-        self.log.append(Batch(self.time, 0, self.sessions.proposal(slot, self.time, requests, self.most, 0), 0))
+        self.log.append(Batch(self.time, 0, self.sessions.prepare_proposal(slot, self.time, requests, self.most, 0), 0))
         return self.sessions.apply(slot, self.log[-1])
 
     def command(self, method, *args):

@@ -84,12 +84,12 @@ class Actor:
                 files = self._folder()
                 try:
                     stored = run_storage_steps(
-                        files, self._epochs.read_newest(sorted(files.carry_out(Epochs()), reverse=True))
+                        files, self._epochs.read_latest_state(sorted(files.execute(Epochs()), reverse=True))
                     )
                 except EnvironmentProblem as error:
                     raise AssertionError(f"D1: the actor cannot be opened: {error}") from None
                 self._check(stored)
-                assert self._folder(BACKUPS).carry_out(Get("backup")) in self._backups, "D1: a backup is lost"
+                assert self._folder(BACKUPS).execute(Get("backup")) in self._backups, "D1: a backup is lost"
         finally:
             self._globals["os"] = self.disk
 
@@ -125,17 +125,20 @@ class Actor:
 
     def _lead(self, decided: int) -> tuple[Any, Any]:
         if self._leader is None:
-            self._leader = files, journal = self._folder(), self._epochs.Journal(self._epoch, f"n{next(self._numbers)}")
-            run_storage_steps(files, journal.begin(decided))
+            self._leader = files, journal = (
+                self._folder(),
+                self._epochs.JournalWriter(self._epoch, f"n{next(self._numbers)}"),
+            )
+            run_storage_steps(files, journal.recover(decided))
         return self._leader
 
     def _start_epoch(self, files: Any, nonce: str) -> tuple[int, list[bytes]]:
-        epoch, stored = run_storage_steps(files, self._epochs.claim(nonce))
+        epoch, stored = run_storage_steps(files, self._epochs.claim_epoch(nonce))
         log = self._check(stored)
         try:
-            run_storage_steps(files, self._epochs.keep(epoch, len(log), b" ".join(log)))
+            run_storage_steps(files, self._epochs.write_snapshot(epoch, len(log), b" ".join(log)))
         except StorageProblem:
-            run_storage_steps(files, self._epochs.give_up(epoch, nonce))
+            run_storage_steps(files, self._epochs.withdraw_claim(epoch, nonce))
             raise
         return epoch, log
 
@@ -151,14 +154,14 @@ class Actor:
         self.fail_over()
         self._retry(start)
         self._acknowledged = len(self._log)  # readers may see all of it
-        self._attempt(lambda: run_storage_steps(self._folder(), self._epochs.forget(self._epoch - 1)))
+        self._attempt(lambda: run_storage_steps(self._folder(), self._epochs.delete_epochs_before(self._epoch - 1)))
 
     def abandoned_restore(self) -> None:
         """Another cluster starts a restore that fails at the end, if not earlier. The owner continues."""
         files, started = self._folder(), []
         self._may_be_fenced = False
         if self._attempt(lambda: started.append(self._start_epoch(files, "other")[0])):
-            self._retry(lambda: run_storage_steps(files, self._epochs.give_up(started[0], "other")))
+            self._retry(lambda: run_storage_steps(files, self._epochs.withdraw_claim(started[0], "other")))
         try:
             self._retry(lambda: run_storage_steps(files, self._lead(len(self._log))[1].check_ownership()), leader=True)
         except self._epochs.Moved:
@@ -176,7 +179,9 @@ class Actor:
             files, journal = self._lead(next(terms))
             if journal.stored < len(self._log):
                 state, missing = b" ".join(self._log), self._log[journal.stored :]
-                run_storage_steps(files, journal.jump(len(self._log), state) if jump else journal.store(missing))
+                run_storage_steps(
+                    files, journal.store_snapshot_instead(len(self._log), state) if jump else journal.store(missing)
+                )
 
         self._decide()
         self._retry(store, leader=True)
@@ -188,12 +193,12 @@ class Actor:
     def heartbeat(self) -> None:
         def sign() -> None:
             files, journal = self._lead(len(self._log))
-            run_storage_steps(files, journal.sign("host", 1, 0.0))
+            run_storage_steps(files, journal.write_heartbeat("host", 1, 0.0))
 
         self._retry(sign, leader=True)
 
     def snapshot(self) -> None:
-        steps = self._epochs.keep(self._epoch, len(self._log), b" ".join(self._log))
+        steps = self._epochs.write_snapshot(self._epoch, len(self._log), b" ".join(self._log))
         self._attempt(lambda: run_storage_steps(self._folder(), steps))
 
     def interrupted_snapshot(self) -> None:
@@ -213,18 +218,18 @@ class Actor:
     def collect(self) -> None:
         self._time += 2
         self._retry(lambda: self._lead(len(self._log)), leader=True)
-        steps = self._lead(len(self._log))[1].tidy(self._time, self._keep)
+        steps = self._lead(len(self._log))[1].collect_garbage(self._time, self._keep)
         self._attempt(lambda: run_storage_steps(self._folder(), steps))
 
     def stop(self) -> None:
         self._stopping = True
-        self._retry(lambda: run_storage_steps(self._folder(), self._epochs.end(self._epoch)))
+        self._retry(lambda: run_storage_steps(self._folder(), self._epochs.end_journal(self._epoch)))
         self._stopping, self._log, self._acknowledged = False, [], 0
 
     def back_up(self) -> None:
         content = b" ".join(self._log)
         self._backups.append([content])
-        self._retry(lambda: self._folder(BACKUPS).carry_out(Put("backup", content)))
+        self._retry(lambda: self._folder(BACKUPS).execute(Put("backup", content)))
         self._backups = [[content]]
 
 

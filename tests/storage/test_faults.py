@@ -72,9 +72,9 @@ import os, pathlib, sys
 from rayrdma.storage.operations import Append
 from rayrdma.storage.files import Folder
 folder, (reader, writer) = Folder(pathlib.Path(sys.argv[1])), os.pipe()
-folder.carry_out(Append({STREAM!r}, b"before"))
+folder.execute(Append({STREAM!r}, b"before"))
 if os.fork():
-    folder.carry_out(Append({STREAM!r}, b"after"))
+    folder.execute(Append({STREAM!r}, b"after"))
     os.write(writer, b"x")
     os.wait()
 else:

@@ -36,13 +36,13 @@ def test_both_do_what_the_model_of_a_storage_does(
         if isinstance(operation, Delete):
             deleted.add(operation.name)
         if not (isinstance(operation, Append) and operation.name in deleted):  # where it would go is not said
-            model.carry_out(operation)
+            model.execute(operation)
             files.execute(operation)
     for name in [*SNAPSHOTS, *STREAMS]:
-        assert files.execute(Get(name)) == model.carry_out(Get(name))
+        assert files.execute(Get(name)) == model.execute(Get(name))
     for epoch in (1, 2, 12):
-        assert sorted(files.execute(List(epoch))) == sorted(model.carry_out(List(epoch)))
-    assert set(files.execute(Epochs())) >= model.carry_out(Epochs())
+        assert sorted(files.execute(List(epoch))) == sorted(model.execute(List(epoch)))
+    assert set(files.execute(Epochs())) >= model.execute(Epochs())
 
 
 # Data that equals the start of its own length field is read correctly even if it is cut off, so none is drawn.

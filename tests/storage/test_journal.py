@@ -31,7 +31,7 @@ class Storage:
         self.files: dict[str, list[bytes | None]] = {}
         self.deleted: set[str] = set()  # who has a stream open writes into nothing
 
-    def carry_out(self, operation: Operation) -> Any:
+    def execute(self, operation: Operation) -> Any:
         match operation:
             case Epochs():
                 return {int(name[:8]) for name in self.files}
@@ -42,7 +42,7 @@ class Storage:
                     return None
                 return pieces[: max((place for place, piece in enumerate(pieces, 1) if piece is not None), default=0)]
             case Read(names, tail):
-                files = [self.carry_out(Get(name)) for name in names]
+                files = [self.execute(Get(name)) for name in names]
                 return [pieces and pieces[-1 if tail else 0 :] for pieces in files]
             case Put(name, data):
                 self.files[name] = [data]
@@ -84,19 +84,19 @@ class World:
         """A leader. Its predecessors may go on for a while, but decide nothing any more."""
         decided = len(cluster.log)
         term = cluster.term = object()
-        journal = self.module.Journal(cluster.number, f"{self.rng.getrandbits(64):x}")
-        yield from journal.begin(decided)
+        journal = self.module.JournalWriter(cluster.number, f"{self.rng.getrandbits(64):x}")
+        yield from journal.recover(decided)
         if decided > journal.stored and self.rng.random() < 0.2:
-            yield from journal.jump(decided, cluster.state(decided))
+            yield from journal.store_snapshot_instead(decided, cluster.state(decided))
         while True:
             if cluster.term is term and self.rng.random() < 0.6:
                 cluster.log.append(f"{cluster.number}/{len(cluster.log) + 1}")
                 decided = len(cluster.log)
             if self.rng.random() < 0.2:
                 self.time += 1
-                self.tasks.append((journal.tidy(self.time, self.keep), None))
+                self.tasks.append((journal.collect_garbage(self.time, self.keep), None))
             elif self.rng.random() < 0.2:
-                yield from journal.sign("here", 1, 0.0)
+                yield from journal.write_heartbeat("here", 1, 0.0)
             elif decided > journal.stored:
                 last = self.rng.randint(journal.stored + 1, decided)
                 yield from journal.store([each.encode() for each in cluster.log[journal.stored : last]])
@@ -108,13 +108,13 @@ class World:
         """A replica that keeps snapshots."""
         while True:
             if slot := self.rng.randint(cluster.base, len(cluster.log)):
-                yield from self.module.keep(cluster.number, slot, cluster.state(slot))
+                yield from self.module.write_snapshot(cluster.number, slot, cluster.state(slot))
             for _ in range(self.rng.randint(1, 20)):
                 yield Epochs()
 
     def restore(self) -> Task:
         """Another cluster begins with what is stored."""
-        number, stored = yield from self.module.claim(f"{self.rng.getrandbits(64):x}")
+        number, stored = yield from self.module.claim_epoch(f"{self.rng.getrandbits(64):x}")
         state: list[str] = []
         if stored is not None:
             state = [*filter(None, stored.state.decode().split("\n")), *map(bytes.decode, stored.batches)]
@@ -125,7 +125,7 @@ class World:
             assert state == parent.log[: len(state)], "D2: this is no prefix of the epoch before"
         cluster = Cluster(number, state)
         self.clusters.append(cluster)
-        yield from self.module.keep(number, len(state), cluster.state(len(state)))
+        yield from self.module.write_snapshot(number, len(state), cluster.state(len(state)))
         cluster.begun = True
         self.tasks += (self.lead(cluster), None), (self.follow(cluster), None)
 
@@ -136,14 +136,14 @@ class World:
         """
         if any(task.__name__ == "restore" for task, _ in self.tasks):
             return
-        present = self.module.without_past([*self.storage.files])
+        present = self.module.without_superseded([*self.storage.files])
         names = sorted(name for name in present if all(self.storage.files[name]) and "claim" not in name)
         if self.damaged or len(names) < 2:
             return
         name = self.rng.choice(names)
         self.damaged = name
         pieces = self.storage.files[name]
-        sign = drive(self.storage, self.module.read_sign(int(name[:8])))
+        sign = drive(self.storage, self.module.read_heartbeat(int(name[:8])))
         if name.endswith(".snapshot"):
             pieces[0] = None
         elif name.endswith(".batches") and sign is not None and self._last_in(pieces) <= sign.stored:
@@ -170,17 +170,17 @@ class World:
                 operation = task.send(answer)
             except (StopIteration, self.module.Moved):
                 continue
-            except self.module.Incomplete:
+            except self.module.JournalIncomplete:
                 if not self.damaged:
                     raise AssertionError("D1: something is missing, though nothing was damaged") from None
                 continue
             if self.rng.random() < kills:  # killed; what it had begun may have been done, or half of it
                 if isinstance(operation, Append) and self.rng.random() < 0.5:
-                    self.storage.carry_out(msgspec.structs.replace(operation, data=None))
+                    self.storage.execute(msgspec.structs.replace(operation, data=None))
                 elif self.rng.random() < 0.5:
-                    self.storage.carry_out(operation)
+                    self.storage.execute(operation)
                 continue
-            self.tasks.append((task, self.storage.carry_out(operation)))
+            self.tasks.append((task, self.storage.execute(operation)))
         for before in self.clusters:
             for after in self.clusters:
                 if after.number > before.number:
@@ -199,7 +199,7 @@ def drive(storage: Storage, task: Task) -> Any:
     answer = None
     while True:
         try:
-            answer = storage.carry_out(task.send(answer))
+            answer = storage.execute(task.send(answer))
         except StopIteration as end:
             return end.value
 
@@ -207,63 +207,63 @@ def drive(storage: Storage, task: Task) -> Any:
 def late_addition(module: Any) -> None:
     """A deposed leader tells of a slot that its successor has not stored yet, and then all die."""
     storage = Storage()
-    drive(storage, module.keep(1, 0, b""))
-    old, new = module.Journal(1, "old"), module.Journal(1, "new")
-    drive(storage, old.begin(0))
+    drive(storage, module.write_snapshot(1, 0, b""))
+    old, new = module.JournalWriter(1, "old"), module.JournalWriter(1, "new")
+    drive(storage, old.recover(0))
     drive(storage, old.store([b"1"]))
-    drive(storage, new.begin(4))
+    drive(storage, new.recover(4))
     for slot in (2, 3):
         drive(storage, new.store([str(slot).encode()]))
-        drive(storage, module.keep(1, slot, b"all"))
+        drive(storage, module.write_snapshot(1, slot, b"all"))
     drive(storage, old.store([b"2", b"3", b"4"]))
-    drive(storage, new.tidy())
-    _, stored = drive(storage, module.claim("next"))
+    drive(storage, new.collect_garbage())
+    _, stored = drive(storage, module.claim_epoch("next"))
     assert stored.slot + len(stored.batches) == 4, "D1: slot 4 was told"
 
 
 def late_garbage_collection(module: Any) -> None:
     """A deposed leader starts its journal after its successor has, and collects garbage."""
     storage = Storage()
-    drive(storage, module.keep(1, 0, b""))
-    old, new = module.Journal(1, "old"), module.Journal(1, "new")
-    drive(storage, new.begin(1))
+    drive(storage, module.write_snapshot(1, 0, b""))
+    old, new = module.JournalWriter(1, "old"), module.JournalWriter(1, "new")
+    drive(storage, new.recover(1))
     drive(storage, new.store([b"1"]))
     drive(storage, new.store([b"2"]))
-    drive(storage, old.begin(1))
+    drive(storage, old.recover(1))
     for slot in (2, 3):
-        drive(storage, module.keep(1, slot, b"all"))
-    drive(storage, old.tidy())
+        drive(storage, module.write_snapshot(1, slot, b"all"))
+    drive(storage, old.collect_garbage())
     drive(storage, new.store([b"3", b"4"]))
-    _, stored = drive(storage, module.claim("next"))
+    _, stored = drive(storage, module.claim_epoch("next"))
     assert stored.slot + len(stored.batches) == 4, "D1: slot 4 was acknowledged"
 
 
 def damaged_snapshot(module: Any) -> None:
     """The newest snapshot is damaged, after what it covers was deleted."""
-    storage, journal = Storage(), module.Journal(1, "a")
-    drive(storage, module.keep(1, 0, b""))
-    drive(storage, journal.begin(0))
+    storage, journal = Storage(), module.JournalWriter(1, "a")
+    drive(storage, module.write_snapshot(1, 0, b""))
+    drive(storage, journal.recover(0))
     for slot in (1, 2, 3):
         drive(storage, journal.store([b"a batch"]))
-        drive(storage, module.keep(1, slot, b"all"))
-        drive(storage, journal.tidy())
+        drive(storage, module.write_snapshot(1, slot, b"all"))
+        drive(storage, journal.collect_garbage())
     storage.files[module.snapshot_name(1, 3)] = [None]
     try:
-        _, stored = drive(storage, module.claim("next"))
-    except module.Incomplete:
+        _, stored = drive(storage, module.claim_epoch("next"))
+    except module.JournalIncomplete:
         raise AssertionError("D1: one damaged file is enough to lose what was acknowledged") from None
     assert stored.slot + len(stored.batches) == 3
 
 
 def damaged_only_copy(module: Any) -> None:
     """A leader has stored a snapshot instead of batches, and that snapshot is damaged."""
-    storage, journal = Storage(), module.Journal(1, "a")
-    drive(storage, module.keep(1, 0, b""))
-    drive(storage, journal.begin(3))
-    drive(storage, journal.jump(3, b"all"))
+    storage, journal = Storage(), module.JournalWriter(1, "a")
+    drive(storage, module.write_snapshot(1, 0, b""))
+    drive(storage, journal.recover(3))
+    drive(storage, journal.store_snapshot_instead(3, b"all"))
     storage.files[module.snapshot_name(1, 3)] = [None]
-    with suppress(module.Incomplete):
-        drive(storage, module.claim("next"))
+    with suppress(module.JournalIncomplete):
+        drive(storage, module.claim_epoch("next"))
         raise AssertionError("D1: slots 1 to 3 were rolled back silently")
 
 
@@ -323,7 +323,7 @@ def test_what_was_stopped_does_not_come_back() -> None:
     stopping = epochs.end_journal(1)
     answer = None
     while not isinstance(operation := stopping.send(answer), Delete):  # it is killed before it has deleted anything
-        answer = storage.carry_out(operation)
+        answer = storage.execute(operation)
     assert drive(storage, epochs.claim_epoch("b")) == (3, None)
     with pytest.raises(Moved):
         drive(storage, journal.write_heartbeat("here", 1, 0.0))

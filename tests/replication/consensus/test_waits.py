@@ -64,7 +64,7 @@ def test_all_who_wait_get_what_they_want_in_their_order_but_for_who_has_gone(lea
     waiters[1].client.close()
     assert waiters[0].wait(0) is None, "who asks again keeps his place"
     leader.open()
-    leader.replica.ask(leader.command(), leader.answer)
+    leader.replica.submit(leader.command(), leader.on_response)
     leader.step()
     assert [unpack(waiters[each].answer()) for each in (0, 2, 3)] == [2, 3, 4]
     assert leader.count == 4
@@ -98,6 +98,6 @@ def test_nothing_is_done_for_who_has_just_been_killed(leader: Any) -> None:
         leader.step()
         other.kill()
         leader.open()
-        leader.replica.ask(leader.command(), leader.answer)
+        leader.replica.submit(leader.command(), leader.on_response)
         leader.step()
         assert leader.count == 1

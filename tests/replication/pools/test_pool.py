@@ -132,7 +132,7 @@ def test_a_step_changes_and_sends_all_or_nothing(led, by):
         pay(11)
     assert (money(led.sessions, a, b), led.pool.outboxes) == ([10, 1], {})
     pay(4)
-    assert (money(led.sessions, a, b), led.pool.outboxes[a].waiting) == ([6, 5], 1)
+    assert (money(led.sessions, a, b), led.pool.outboxes[a].pending_count) == ([6, 5], 1)
     assert money(led.follower(), a, b) == [6, 5]
 
 
@@ -189,7 +189,7 @@ def test_a_state_that_can_not_be_loaded_is_refused_and_no_step_is_left_half_done
     a, b = led.make(Account(5)), led.make(Account(5))
     with pytest.raises(UsageError, match=r"^Account\.keep_error was not executed, because Account\.things\[0\] can"):
         led.call(a, "keep_error")
-    led.sessions.proposal = lambda slot, time, requests, most, more: requests  # as if no twin had shown it
+    led.sessions.prepare_proposal = lambda slot, time, requests, most, more: requests  # as if the dry run had missed it
     led.call(a, "keep_error")
     led.sessions.snapshot()
     with pytest.raises(ValueError, match="too little"):
@@ -208,7 +208,7 @@ def test_twins_have_the_calls_before_their_step_and_go_with_their_members(led):
 
 def test_a_step_that_reaches_a_suspect_is_refused(led):
     a, b = led.make(Account(1)), led.make(Account(), name="b")
-    led.pool.notes.accuse(b, "put has not ended")
+    led.pool.markers.mark_suspect(b, "put has not ended")
     RAN.clear()
     with pytest.raises(UsageError, match=r"^'b' is not in the pool of this transaction"):
         led.call(a, "pay", b, 1)
@@ -239,7 +239,7 @@ def test_a_name_has_one_member_and_a_class_goes_with_its_last_one(led):
 
 def test_a_suspect_is_moved_in_place_of_its_call_which_nobody_runs(led):
     a, b = led.make(Account()), led.make(Account())
-    led.pool.notes.accuse(a, "put has ended its process")
+    led.pool.markers.mark_suspect(a, "put has ended its process")
     RAN.clear()
     answers = led.decide(*(led.command(f"put@{origin}", 1) for origin in (a, b, a)))
     tickets = [ticket(unpack, answer) for answer in answers[::2]]
@@ -255,7 +255,7 @@ def test_what_ends_the_leader_is_not_in_the_log():
         pass
 
     class Deadly(ExecutionMarkers):
-        def note(self, origin, method, seconds, arguments=b""):
+        def start_call(self, origin, method, seconds, arguments=b""):
             if method == "clear":
                 raise Killed
 
@@ -304,7 +304,7 @@ def test_what_can_not_be_pickled_stays_with_its_member(led):
     a, b = led.make(Account()), led.make(Account(7))
     with pytest.raises(UsageError, match=r"^Account\.lock was not executed, because Account\.things\[0\] cannot be"):
         led.call(a, "lock")
-    led.sessions.proposal = lambda slot, time, requests, most, more: requests  # as if no twin had shown it
+    led.sessions.prepare_proposal = lambda slot, time, requests, most, more: requests  # as if the dry run had missed it
     led.call(a, "lock")
     led.call(a, "put", 3)
     late = replica()
@@ -401,7 +401,7 @@ def test_an_upgrade_is_one_members_and_changes_nothing_if_it_raises(led):
         led.call(b, UPGRADE, pooled(Cents))
     late = replica()
     late.restore(led.follower().snapshot())
-    assert (led.call(a, "get"), late.machine.wake(a).value.cents, money(late, b)) == (25, 25, [0])
+    assert (led.call(a, "get"), late.machine.load_member(a).value.cents, money(late, b)) == (25, 25, [0])
     with pytest.raises(RuntimeError, match="get is no longer read-only after an upgrade"):
         led.read(a, "get")
 
@@ -412,7 +412,7 @@ def test_idle_members_are_only_records_and_wake_as_they_were(led):
     led.time += UNLOAD_AFTER_IDLE_NS + 1
     for _ in range(3 * COMMANDS_PER_MAINTENANCE):
         led.call(busy, "put", 1)
-    assert ([*led.pool.awake], led.call(idle, "put", 1)) == ([busy], 4)
+    assert ([*led.pool.loaded], led.call(idle, "put", 1)) == ([busy], 4)
 
 
 def test_who_waits_is_looked_at_only_when_its_member_has_changed(led):

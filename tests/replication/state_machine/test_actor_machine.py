@@ -464,7 +464,7 @@ def test_a_part_of_an_array_is_sent_without_the_rest() -> None:
 SCRIPT = """
 import functools, pickle, sys
 from rayrdma.replication.consensus.interface import Moment
-from rayrdma.replication.state_machine.actor_machine import ObjectMachine
+from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.serde.calls import pack
 class Tally:
     def __init__(self): self.seen = []
@@ -474,7 +474,7 @@ class Tally:
     def add(self, what): self.seen.append(what); return what
 class Vote:
     def __init__(self, name): self.name = name
-machine = ObjectMachine(Tally())
+machine = ActorMachine(Tally())
 answer = machine.call("add", pack((Vote("yes"),)), Moment(0, 0))
 sys.stdout.buffer.write(pickle.dumps((answer, machine.snapshot(), machine.digest())))
 """
@@ -524,7 +524,7 @@ def test_a_method_that_differs_between_processes_is_named() -> None:
     script = (
         "import pickle, sys; from tests.replication.state_machine.test_actor_machine import *\n"
         "from rayrdma.replication.state_machine.divergence import retrace; "
-        "print(*retrace(ObjectMachine(Account()), *pickle.loads(sys.stdin.buffer.read())))"
+        "print(*retrace(ActorMachine(Account()), *pickle.loads(sys.stdin.buffer.read())))"
     )
     traces = [
         subprocess.run(

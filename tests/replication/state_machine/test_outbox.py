@@ -23,7 +23,7 @@ class Object:
 
     def __init__(self, world, name):
         self.world, self.module, self.name, self.origin = world, world.module, name, str(next(world.numbers))
-        self.mail, self.time = self.module.Mail(), world.rng.randrange(10**6)
+        self.mail, self.time = self.module.Outbox(), world.rng.randrange(10**6)
         self.sent, self.done, self.heard, self.cancelled = [], [], [], []
         self.store()
 
@@ -33,7 +33,7 @@ class Object:
     def restore(self):
         """The cluster is lost, with what was not stored yet."""
         snapshot, sent, done, heard, cancelled = self.stored
-        self.mail = self.module.Mail(snapshot)
+        self.mail = self.module.Outbox(snapshot)
         del self.sent[sent:], self.done[done:], self.heard[heard:], self.cancelled[cancelled:]
 
     def cancel(self):
@@ -79,7 +79,7 @@ class World:
 
     def begin(self, sender, receiver):
         limits = self.rng.choice([None, {}, {"x": 2}])
-        steps = self.module.carry(self.origin(sender), receiver, 1 + next(self.numbers), limits)
+        steps = self.module.attempt_commands(self.origin(sender), receiver, 1 + next(self.numbers), limits)
         self.couriers.append((steps, sender, receiver, next(steps)))
 
     def step(self, dies=False, refused=False):
@@ -129,7 +129,7 @@ class World:
                 self.begin(one, next(iter(one.mail.due)))
                 while self.couriers:
                     self.step()
-            assert not one.mail.waiting
+            assert not one.mail.pending_count
         self.check()
 
     def check(self):
@@ -183,7 +183,7 @@ class CalmWorld(World):
 
     def drain(self, sender, stored):
         while sender.mail.due:
-            steps = self.module.carry(sender.origin, receiver := self.module.Receiver("a"), 1, {}, stored)
+            steps = self.module.attempt_commands(sender.origin, receiver := self.module.Receiver("a"), 1, {}, stored)
             self.couriers.append((steps, sender, receiver, next(steps)))
             while self.couriers:
                 self.step()
