@@ -1,6 +1,6 @@
 """Claims, withdraws and deletes epochs. An epoch is a period in which one cluster owns a stored actor.
 
-Each function is a generator that yields storage operations and receives their results. The rules K1 to K7 are defined
+Each function is a generator that yields storage operations and receives their results. The rules K1 to K9 are defined
 in `rayrdma.storage.journal`.
 """
 
@@ -94,7 +94,8 @@ def delete_epochs_before(epoch: int, since: float = math.inf) -> Steps[None]:
         if each < epoch and ended_at <= since:
             for name in (yield List(each)):
                 yield Delete(name)
-        elif since < math.inf and (claimed := (yield from read_claim(each))) is not None:
+        elif since < math.inf and (claimed := (yield from read_claim(each))) is not None and claimed != NO_CLAIM:
+            # An epoch ends with the next claim. A damaged claim has no time, so that of a later one stands in for it.
             ended_at = claimed.time
 
 

@@ -39,6 +39,8 @@ from rayrdma.storage.operations import Epochs, Get, List
 
 RETAINED_EPOCHS = 1
 """The number of earlier epochs that stay in storage after a restore, besides those within the retention time."""
+UNLIMITED_RETENTION_S = 1e9
+"""A retention time of about 30 years, under which nothing is deleted."""
 
 logger = logging.getLogger(__name__)
 
@@ -139,10 +141,14 @@ def _with_stored_retention(storage: Storage) -> Storage:
     # Storage may work again later. Fail now, rather than continue without ``keep`` and delete the history.
     except StorageProblem:
         raise
-    # The description is damaged, so a retry would not find ``keep`` either. Restore the actor anyway, with the default
-    # retention, although that may delete its history.
+    # The description is damaged, so a retry would not find ``keep`` either. Restore anyway, and delete nothing.
     except EnvironmentProblem:
-        return storage
+        logger.warning(
+            "the stored keep= of %r is unreadable, so this cluster deletes none of its history; "
+            "pass keep= when you next restore it",
+            storage.name,
+        )
+        return replace(storage, keep=UNLIMITED_RETENTION_S)
     if description is not None and description.settings is not None and (kept := description.settings.keep) is not None:
         return replace(storage, settings=msgspec.structs.replace(storage.settings, keep=kept), keep=kept)
     return storage
