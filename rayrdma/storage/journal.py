@@ -27,6 +27,10 @@ Rules:
     K7  No writer assumes that another writer's data is durable merely because it is visible. Directory entries are
         synced. Batches that K6 does not prove durable are written again, because a second sync does not retry the
         writes of a failed one.
+    K8  Whatever leaves the actor waits for K1 and K3. ``flush_seconds`` relaxes that for results and reads, but never
+        for messages, moves out of a pool or fencing tokens.
+    K9  A batch is stored only after a replica has survived applying it. Otherwise a method that kills its process
+        would kill every restore.
 
 This module defines the journal's records and errors. `journal_writer` implements a leader's writes, `journal_reader`
 reads them back, and `epochs` claims and deletes epochs. Their functions are generators of `operations`, so the same
