@@ -3,7 +3,7 @@
 An experiment starts on Ray in these steps:
 
 1. `Coordinator.start` serializes the scenario into a `Wiring`, which every actor receives.
-2. The coordinator actor creates the process and memory actors (`Parties`), each on its assigned node.
+2. The coordinator actor creates the process and memory actors (`Participants`), each on its assigned node.
 3. Each memory opens its transport: shared memory, an RDMA device, or Ray channels.
 4. Each process connects to the memories and to the other processes, and starts its heartbeats.
 5. `run_round` runs one protocol instance on every process, while the `FaultInjector` injects the planned faults.

@@ -45,12 +45,12 @@ class CoordinatorHost:
 
     def __init__(self, wiring: Wiring, nodes: Sequence[str]) -> None:
         parent = SHARED_MEMORY if SHARED_MEMORY.is_dir() else Path(tempfile.gettempdir())
-        folder = tempfile.mkdtemp(prefix="rayrdma-", dir=parent)
-        self._reaper, self._claim = Reaper(folder), claim(Path(folder), os.getpid())
+        directory = tempfile.mkdtemp(prefix="rayrdma-", dir=parent)
+        self._reaper, self._claim = Reaper(directory), claim(Path(directory), os.getpid())
         self._scenario = wiring.scenario
         self._network = Network(self._scenario.faults)
         self._restarts = [fault for fault in self._scenario.faults if isinstance(fault, Restart)]
-        self._participants = Participants(replace(wiring, folder=folder), nodes)
+        self._participants = Participants(replace(wiring, folder=directory), nodes)
         self._node_monitor = NodeMonitor(nodes)
         self._injector: FaultInjector | None = None
         self._started_at = 0.0

@@ -89,7 +89,7 @@ class MemoryHost(ParticipantHost):
         """
         opened: dict[int, dict[str, Any]] = {}
         self._secrets = dict(secrets)
-        folder = self._wiring.folder
+        directory = self._wiring.folder
         if transport != "shm":
             endpoint = f"tcp://{ray.util.get_node_ip_address()}:*"
             report = partial(background_failures.update, "")  # an experiment has no status, so failures are only logged
@@ -97,20 +97,20 @@ class MemoryHost(ParticipantHost):
         for number in self._numbers:
             parts = self._wiring.parts_of(number).items()
             if transport == "shm":
-                opened[number] = {"segments": tuple(self._map(folder, part, regions) for part, regions in parts)}
+                opened[number] = {"segments": tuple(self._map(directory, part, regions) for part, regions in parts)}
                 continue
             opened[number] = {"server": server.address}
             if transport == "verbs":
                 opened[number]["agents"] = tuple(self._register(part, regions) for part, regions in parts)
             # With verbs, these segments serve only to reject operations from processes that may not reach the memory.
             # The run's directory exists only on the coordinator's host, so other hosts use the default.
-            with tempfile.TemporaryDirectory(dir=folder if os.path.isdir(folder) else None) as own:
+            with tempfile.TemporaryDirectory(dir=directory if os.path.isdir(directory) else None) as own:
                 for part, regions in parts:
                     self._map(own, part, regions)
         return opened
 
-    def _map(self, folder: str, part: int, regions: list[Region]) -> str:
-        path = f"{folder}/{part}"
+    def _map(self, directory: str, part: int, regions: list[Region]) -> str:
+        path = f"{directory}/{part}"
         self._segments[part] = Segment.create(path, self._n, regions)
         return path
 

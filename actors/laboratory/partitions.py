@@ -36,9 +36,7 @@ class LiveNetwork(Network):
         return 0.0 if self._began is None else time.monotonic() - self._began
 
     def arrival_time(self, one: str, other: str) -> float:
-        """Return the monotonic time at which traffic sent now from ``one`` reaches ``other``, or 0 if it is not
-        delayed.
-        """
+        """Return when traffic sent now from ``one`` reaches ``other``, in monotonic time; 0 if it is not delayed."""
         late = 0.0 if self._began is None else self.extra_latency(one, other, self.elapsed_s)
         return time.monotonic() + late if late else 0.0
 

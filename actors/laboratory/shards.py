@@ -37,8 +37,8 @@ MAX_MISSED_SHARD_PROBES = 10
 class ShardHost(Shard):
     """A shard that runs in its own actor, and adds that actor's CPU time and peak RAM use to its summaries."""
 
-    def hear(self, phase: int, *said: Votes) -> tuple[Votes, Summary]:
-        votes, summary = super().hear(phase, *said)
+    def hear(self, phase: int, *broadcasts: Votes) -> tuple[Votes, Summary]:
+        votes, summary = super().hear(phase, *broadcasts)
         return votes, replace(summary, seconds=time.process_time(), peak_bytes=peak_bytes())
 
 

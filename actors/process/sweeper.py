@@ -31,13 +31,13 @@ PIDFD_OPEN = 434
 """The number of the ``pidfd_open`` system call. Conda's Python has no `os.pidfd_open`."""
 
 
-def create_swept_directory(folder: Path, until: int) -> None:
+def create_swept_directory(directory: Path, until: int) -> None:
     """Create a private directory that is removed when the process with the PID ``until`` exits."""
-    folder.mkdir(mode=0o700)
-    lock = claim(folder, until)
+    directory.mkdir(mode=0o700)
+    lock = claim(directory, until)
     try:
         subprocess.run(  # returns at once; the sweeper keeps running in the background and holds the lock
-            [sys.executable, "-S", "-I", __file__, str(folder), str(until)],
+            [sys.executable, "-S", "-I", __file__, str(directory), str(until)],
             stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
             pass_fds=[lock], start_new_session=True, check=True,
         )  # fmt: skip
@@ -45,42 +45,42 @@ def create_swept_directory(folder: Path, until: int) -> None:
         os.close(lock)
 
 
-def claim(folder: Path, owner: int) -> int:
+def claim(directory: Path, owner: int) -> int:
     """Record the PID ``owner`` as the owner of a new directory, and remove abandoned sibling directories.
 
     Returns:
         A file descriptor that holds a lock on the directory. While any process has it open, the directory does not
         count as abandoned.
     """
-    for other in folder.parent.glob("rayrdma-*"):
+    for other in directory.parent.glob("rayrdma-*"):
         # Skip a directory that is in use, has no owner, or is being removed by another process.
         with contextlib.suppress(OSError, ValueError):
             _remove_if_abandoned(other)
-    lock = os.open(folder, os.O_RDONLY)
+    lock = os.open(directory, os.O_RDONLY)
     fcntl.flock(lock, fcntl.LOCK_SH)
-    (folder / OWNER).write_text(f"{owner} {_start_time(owner)}")
+    (directory / OWNER).write_text(f"{owner} {_start_time(owner)}")
     return lock
 
 
-def _remove_if_abandoned(folder: Path) -> None:
+def _remove_if_abandoned(directory: Path) -> None:
     """Remove a directory of this user if its owner is dead and no process holds a lock on it.
 
     A directory can be in use even though its sweeper was killed. Its owner is then still alive, or its users hold a
     ``*.lock`` file in it.
     """
-    if folder.lstat().st_uid != os.geteuid() or _owner_lives(folder):
+    if directory.lstat().st_uid != os.geteuid() or _owner_lives(directory):
         return
     with contextlib.ExitStack() as held:
-        for path in folder, *folder.glob("*.lock"):
+        for path in directory, *directory.glob("*.lock"):
             lock = os.open(path, os.O_RDONLY | os.O_NOFOLLOW)
             held.callback(os.close, lock)
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        shutil.rmtree(folder)
+        shutil.rmtree(directory)
 
 
-def _owner_lives(folder: Path) -> bool:
+def _owner_lives(directory: Path) -> bool:
     """Return whether the directory's owner is alive and visible from this container."""
-    owner, _, started = (folder / OWNER).read_text().partition(" ")
+    owner, _, started = (directory / OWNER).read_text().partition(" ")
     return _start_time(int(owner)) == started != ""
 
 
@@ -93,17 +93,17 @@ def _start_time(pid: int) -> str:
     return "" if state in b"ZX" else fields[18].decode()
 
 
-def _sweep(folder: Path, owner: int) -> None:
+def _sweep(directory: Path, owner: int) -> None:
     """Wait for the owner to exit, then remove the directory. Return early if another process removes it."""
     started, ended = _start_time(owner), select.poll()
     # Linux before 5.3 lacks pidfd_open, and a container may forbid it. The loop then notices the owner's exit up to a
     # second late.
     if (descriptor := ctypes.CDLL(None).syscall(PIDFD_OPEN, owner, 0)) >= 0:
         ended.register(descriptor, select.POLLIN)
-    while started and _start_time(owner) == started and folder.exists():
+    while started and _start_time(owner) == started and directory.exists():
         ended.poll(1000)
-    while folder.exists():  # retry, because a process that still uses the directory may add a file
-        shutil.rmtree(folder, ignore_errors=True)
+    while directory.exists():  # retry, because a process that still uses the directory may add a file
+        shutil.rmtree(directory, ignore_errors=True)
 
 
 if __name__ == "__main__":

@@ -71,8 +71,9 @@ def _folder(module: ModuleType) -> str:
 
 @lru_cache(maxsize=16)
 def load(data: bytes) -> Any:
-    """Unpickle the result of `dump` in another process. Recent results are cached, so equal bytes give the same
-    classes.
+    """Unpickle the result of `dump` in another process.
+
+    Recent results are cached, so equal bytes give the same classes.
     """
     return cloudpickle.loads(data)
 

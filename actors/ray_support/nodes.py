@@ -68,10 +68,10 @@ def _nodes_not_draining() -> list[Node]:
     return [node for node in nodes if node["NodeID"] not in leaving]
 
 
-def is_node_reachable(node: Node, patience: float = 1.5) -> bool:
+def is_node_reachable(node: Node, timeout: float = 1.5) -> bool:
     """Return whether a node's Ray port accepts a connection in time. The default timeout tolerates one lost packet."""
     try:
-        socket.create_connection((node["NodeManagerAddress"], node["NodeManagerPort"]), patience).close()
+        socket.create_connection((node["NodeManagerAddress"], node["NodeManagerPort"]), timeout).close()
     except OSError:
         return False
     return True

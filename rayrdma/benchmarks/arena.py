@@ -72,7 +72,7 @@ class ShmFixture:
     raw memory mappings as the baseline.
     """
 
-    def __init__(self, folder: str, protocol: type[Protocol] = ProtectedMemoryPaxos, written: str = SLOTS) -> None:
+    def __init__(self, directory: str, protocol: type[Protocol] = ProtectedMemoryPaxos, written: str = SLOTS) -> None:
         from rayrdma.transports.shm import Segment, ShmConnection, ShmFan
 
         self._n = 3
@@ -84,16 +84,16 @@ class ShmFixture:
         self._sets = []
         for number in range(MEMORY_SETS):
             segments = [
-                Segment.create(f"{folder}/memory-{number}-{i}", self._n, self._regions) for i in range(MEMORIES)
+                Segment.create(f"{directory}/memory-{number}-{i}", self._n, self._regions) for i in range(MEMORIES)
             ]
             connections = [ShmConnection(segment, self._regions, 0, 0) for segment in segments]
             self._sets.append((segments, connections, ShmFan(segments, self._written, 0, 0)))
         plain = Region("plain", registers=1, of=Plain, permission=everyone(self._n))
-        other = Segment.create(f"{folder}/plain", self._n, [plain])
+        other = Segment.create(f"{directory}/plain", self._n, [plain])
         self.connection = ShmConnection(other, [plain], 0, 0)
         self.write = Direct(WRITE, Plain(PAYLOAD[:48]))
         self.read = Direct(READ)
-        self.bare = [_mapping(Path(f"{folder}/bare-{i}")) for i in range(MEMORIES)]
+        self.bare = [_mapping(Path(f"{directory}/bare-{i}")) for i in range(MEMORIES)]
 
     def processes(self, instance: int) -> list[LiveProcess]:
         """Reset every set of memories for ``instance``, and return one process per set, ready to propose."""
@@ -114,8 +114,8 @@ class ShmFixture:
 @contextlib.contextmanager
 def shm_fixture(*what: Any) -> Iterator[ShmFixture]:
     """Yield an `ShmFixture` in a temporary shared-memory directory. The arguments are passed on to `ShmFixture`."""
-    with temporary_shm_directory() as folder:
-        yield ShmFixture(folder, *what)
+    with temporary_shm_directory() as directory:
+        yield ShmFixture(directory, *what)
 
 
 @contextlib.contextmanager
@@ -124,10 +124,10 @@ def temporary_shm_directory() -> Iterator[str]:
     from rayrdma.actors.process.sweeper import claim
     from rayrdma.actors.ray_support.cluster import Reaper
 
-    folder = tempfile.mkdtemp(prefix="rayrdma-", dir=SHARED_MEMORY)
-    reaper, lock = Reaper(folder), claim(Path(folder), os.getpid())
+    directory = tempfile.mkdtemp(prefix="rayrdma-", dir=SHARED_MEMORY)
+    reaper, lock = Reaper(directory), claim(Path(directory), os.getpid())
     try:
-        yield folder
+        yield directory
     finally:
         reaper.close()
         os.close(lock)

@@ -28,8 +28,8 @@ BenchProgress = Callable[[str, int, int], None]
 PARTS = 7
 
 
-def run_bench(tell: BenchProgress = lambda what, done, parts: None) -> Bench:
-    """Run all benchmarks of the suite, and report progress through ``tell``.
+def run_bench(progress: BenchProgress = lambda what, done, parts: None) -> Bench:
+    """Run all benchmarks of the suite, and report progress through ``progress``.
 
     Raises:
         EnvironmentProblem: shared memory or Ray is unavailable.
@@ -38,21 +38,21 @@ def run_bench(tell: BenchProgress = lambda what, done, parts: None) -> Bench:
     from .carriers import carriers, direct_call, measure_failover
     from .log import log
 
-    tell("simulator", 0, PARTS)
+    progress("simulator", 0, PARTS)
     figures = simulator()
-    tell("explorer", 1, PARTS)
+    progress("explorer", 1, PARTS)
     figures += explorer()
-    tell("shared memory", 2, PARTS)
+    progress("shared memory", 2, PARTS)
     figures += shared_memory()
     decision = next(figure for figure in figures if figure.name == DECISION_ROW_NAME)
     figures += signed_decision()
-    tell("the log", 3, PARTS)
+    progress("the log", 3, PARTS)
     figures += log()
-    tell("channels, calls and messages", 4, PARTS)
+    progress("channels, calls and messages", 4, PARTS)
     figures += carriers(decision) + direct_call()
-    tell("failover", 5, PARTS)
+    progress("failover", 5, PARTS)
     figures.append(measure_failover())
-    tell("Byzantine protocols", 6, PARTS)
+    progress("Byzantine protocols", 6, PARTS)
     figures += fast_path() + backup()
     return Bench(figures, versions())
 

@@ -46,15 +46,15 @@ DURABLE_DIRECTORY = "/var/tmp"
 """The directory for durable data. /tmp is not used because it may be in RAM."""
 
 
-def compare(tell: Callable[[str, int, int], None]) -> Bench:
+def compare(progress: Callable[[str, int, int], None]) -> Bench:
     """Measure calls, start time, idle CPU use, wake-up latency and the effect of ``kill -9``.
 
-    ``tell`` is the progress callback. It receives the current part's name, the number of finished parts, and the total.
+    The ``progress`` callback receives the current part's name, the number of finished parts, and the total.
 
     Raises:
         EnvironmentProblem: shared memory or Ray is unavailable, or a replica died.
     """
-    tell("calls", 0, PARTS)
+    progress("calls", 0, PARTS)
     with (
         tempfile.TemporaryDirectory(dir=DURABLE_DIRECTORY) as folder,
         ray_session(),
@@ -65,15 +65,15 @@ def compare(tell: Callable[[str, int, int], None]) -> Bench:
     ):
         with raft(led_here=True) as syncobj:
             figures = time_calls([*actors, syncobj, lite, *others], runner)
-        tell("calls of joined actors", 1, PARTS)
+        progress("calls of joined actors", 1, PARTS)
         for leads in False, True:
             with joined_contender(leads) as joined:
                 figures += time_calls([actors[0], joined], runner, callers=(1,))[1::2]
-        tell("starts", 2, PARTS)
+        progress("starts", 2, PARTS)
         figures += starts()
-        tell("waits", 3, PARTS)
+        progress("waits", 3, PARTS)
         figures += waits()
-        tell("kill -9", 4, PARTS)
+        progress("kill -9", 4, PARTS)
         with raft(led_here=False) as syncobj:
             for each in *actors, syncobj, *others:
                 figures += measure_kill(each, runner)

@@ -36,11 +36,13 @@ ADD, GET = pack((1,)), ReadCall("get", pack(()))
 class SteppedReplica:
     """A production replica of a counter that the benchmark steps by hand, together with one client session."""
 
-    def __init__(self, folder: LogDirectory, id: int) -> None:
+    def __init__(self, log_directory: LogDirectory, id: int) -> None:
         first, code = cloudpickle.dumps(TimedCounter()), bundle_class(TimedCounter, {})
         spec = ActorSpec("counter", {}, first, REPLICAS, MEMORIES, SHAPE, (), code=code, present=code)
-        replica_id = folder.membership.claim_id(process=id)
-        self._incarnation = Incarnation(folder, spec, USER_PROCESS_MODULES, (), replica_id, lambda leader, led: None)
+        replica_id = log_directory.membership.claim_id(process=id)
+        self._incarnation = Incarnation(
+            log_directory, spec, USER_PROCESS_MODULES, (), replica_id, lambda leader, led: None
+        )
         self._process, self.replica = self._incarnation.process, self._incarnation.replica
         self.close = self._incarnation.close
         self.number = self.answered = self.answered_ns = 0
@@ -103,15 +105,15 @@ class SteppedReplica:
 @contextmanager
 def temporary_log_directory() -> Iterator[LogDirectory]:
     """Yield the shared-memory directory of a new single-node log, and remove it on exit."""
-    folder, every = LogDirectory(f"rayrdma-{secrets.token_hex(8)}"), tuple(range(MEMORIES))
-    folder.create(SHAPE, REPLICAS, owner_pid=os.getpid())
+    log_directory, every = LogDirectory(f"rayrdma-{secrets.token_hex(8)}"), tuple(range(MEMORIES))
+    log_directory.create(SHAPE, REPLICAS, owner_pid=os.getpid())
     try:
         here = MachineShare("", 0, every, (0, REPLICAS), "")
-        folder.add_memory_set((here,), here)
-        folder.segments.activate(MemorySet(0, every))
-        yield folder
+        log_directory.add_memory_set((here,), here)
+        log_directory.segments.activate(MemorySet(0, every))
+        yield log_directory
     finally:
-        folder.remove()
+        log_directory.remove()
 
 
 def log(bursts: int = BURSTS, batches: int = BATCHES) -> list[Figure]:
@@ -121,7 +123,11 @@ def log(bursts: int = BURSTS, batches: int = BATCHES) -> list[Figure]:
     """
     decisions, commands, reads = [], [], []
     clock = time.perf_counter_ns
-    with temporary_log_directory() as folder, shm_fixture() as single, closing(SteppedReplica(folder, 0)) as leader:
+    with (
+        temporary_log_directory() as log_directory,
+        shm_fixture() as single,
+        closing(SteppedReplica(log_directory, 0)) as leader,
+    ):
         leader.open()
         for instance in range(1, bursts + 1):
             alone = single.processes(instance)
@@ -156,10 +162,10 @@ def log(bursts: int = BURSTS, batches: int = BATCHES) -> list[Figure]:
 @contextmanager
 def leader_with_followers(commands: int) -> Iterator[tuple[SteppedReplica, Sequence[BaseProcess]]]:
     """Yield the leader of a new log and its two follower processes, which exit after applying ``commands`` commands."""
-    with temporary_log_directory() as folder, closing(SteppedReplica(folder, 0)) as leader:
+    with temporary_log_directory() as log_directory, closing(SteppedReplica(log_directory, 0)) as leader:
         leader.open()
-        with followers(_follow, folder.path.name, commands) as processes:
-            while len(folder.membership.registered()) < REPLICAS:
+        with followers(_follow, log_directory.path.name, commands) as processes:
+            while len(log_directory.membership.registered()) < REPLICAS:
                 all_exited(processes)
                 time.sleep(0.01)
             yield leader, processes

@@ -48,19 +48,19 @@ SHARED = Region("shared", 1, everyone(N))
 SECRETS = {"first": 0, "second": 1}
 
 
-def run_verbs_bench(tell: BenchProgress = lambda what, done, parts: None) -> Bench:
-    """Run all verbs benchmarks, and report progress through ``tell``.
+def run_verbs_bench(progress: BenchProgress = lambda what, done, parts: None) -> Bench:
+    """Run all verbs benchmarks, and report progress through ``progress``.
 
     Raises:
         EnvironmentProblem: this host has no usable RDMA device.
     """
-    tell("set-up", 0, PARTS)
+    progress("set-up", 0, PARTS)
     with _verbs_fixture() as arena:
-        tell("operations", 1, PARTS)
+        progress("operations", 1, PARTS)
         figures = operations(arena)
-        tell("decisions", 2, PARTS)
+        progress("decisions", 2, PARTS)
         figures += decisions(arena)
-        tell("permissions", 3, PARTS)
+        progress("permissions", 3, PARTS)
         figures += permission_changes(arena, figures[0])
     return Bench(figures, versions())
 

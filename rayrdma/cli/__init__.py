@@ -69,7 +69,7 @@ def main(arguments: list[str] | None = None) -> int:
         _check_arguments(sys.argv[1:] if arguments is None else arguments)
         code = app(arguments, prog_name="rayrdma", standalone_mode=False)
         sys.stdout.flush()
-        if code == INTERRUPTED:  # Typer caught a Ctrl-C that arrived outside a `working` block
+        if code == INTERRUPTED:  # Typer caught a Ctrl-C that arrived outside a `progress_reporter` block
             return _fail(INTERRUPTED, "interrupted")
         return code if isinstance(code, int) else 0
     except (Interrupted, KeyboardInterrupt) as error:

@@ -60,8 +60,8 @@ def progress_reporter(lines: bool, above: Callable[[], RenderableType] | None = 
                 task = bar.add_task("", total=None)
                 yield lambda what, done, steps: bar.update(task, description=what, completed=done, total=steps)
         elif lines:
-            with _progress_log(console) as tell:
-                yield tell
+            with _progress_log(console) as report:
+                yield report
         else:
             yield lambda what, done, steps: None
     except KeyboardInterrupt as error:
@@ -73,7 +73,7 @@ def _progress_log(console: Console) -> Iterator[ReportProgress]:
     """Yield a progress callback that prints a line for each new activity, and a progress line every ten seconds."""
     now, started_at, finished = ("working", 0, 1), time.monotonic(), threading.Event()
 
-    def tell(what: str, done: int, steps: int) -> None:
+    def report(what: str, done: int, steps: int) -> None:
         nonlocal now
         if what != now[0]:
             console.print(what, soft_wrap=True)
@@ -89,7 +89,7 @@ def _progress_log(console: Console) -> Iterator[ReportProgress]:
     reporter = threading.Thread(target=report_periodically, daemon=True)
     reporter.start()
     try:
-        yield tell
+        yield report
     finally:
         finished.set()
         reporter.join()
@@ -105,8 +105,8 @@ def warn_unused(engine: str, ray_options: Mapping[str, object], simulator_option
 
     Args:
         engine: the selected engine, ``ray`` or ``sim``.
-        of_ray: maps each option that only Ray uses to a value that is truthy if the option was passed.
-        of_simulator: maps each option that only the simulator uses to a value that is truthy if the option was passed.
+        ray_options: maps each option that only Ray uses to a value that is truthy if the option was passed.
+        simulator_options: maps each option that only the simulator uses to a value that is truthy if it was passed.
     """
     this, other, options = (
         ("Ray", "sim", simulator_options) if engine == "ray" else ("the simulator", "ray", ray_options)

@@ -98,8 +98,9 @@ def graph_from_edges(n: int, edges: Iterable[tuple[int, int]]) -> Graph:
 
 @dataclass(frozen=True)
 class ReachLimitedPolicy:
-    """A wrapper for a legal-change policy that rejects changes requested by, or granting access to, processes outside
-    ``reach``.
+    """A legal-change policy that restricts another policy to the processes in ``reach``.
+
+    It rejects a change that is requested by, or grants access to, any other process.
     """
 
     policy: LegalChange

@@ -95,8 +95,9 @@ def max_byzantine(n: int) -> int:
 
 
 def origin_budget_bytes(n: int) -> int:
-    """Return one origin's byte budget in an instance: `MAX_MESSAGES_PER_ORIGIN` values, plus an allowance for attached
-    history.
+    """Return one origin's byte budget in an instance.
+
+    The budget covers `MAX_MESSAGES_PER_ORIGIN` values, plus an allowance for attached history.
     """
     return MAX_MESSAGES_PER_ORIGIN * (MAX_PROPOSAL_BYTES + 128) + 2048 * n
 

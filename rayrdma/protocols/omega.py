@@ -47,8 +47,9 @@ LOOP_PAUSE_DELAYS = 1
 
 
 class State(Record, frozen=True):
-    """The state that a process publishes. It is one register in the process's own memory, so one read returns all of
-    it.
+    """The state that a process publishes.
+
+    It is one register in the process's own memory, so one read returns all of it.
 
     Attributes:
         heartbeat: the number of loop iterations in which the process was the leader. It never wraps around.
@@ -258,8 +259,9 @@ class OmegaOverLossyLinks(Omega):
         await self.call(other, accusations=1)
 
     def call(self, other: int, notifications: int = 0, accusations: int = 0) -> Completion[Outcome]:
-        """Increment this process's counters in the memory of ``other``. They have one writer, so a plain write is
-        enough.
+        """Increment this process's counters in the memory of ``other``.
+
+        The counters have one writer, so a plain write is enough.
         """
         before = self.made[other]
         made = self.made[other] = Calls(before.notifications + notifications, before.accusations + accusations)

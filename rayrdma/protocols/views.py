@@ -246,9 +246,7 @@ class ViewProtocol(Protocol):
         )
 
     def certifies(self, certificate: Certificate, phase: str) -> bool:
-        """Return whether a certificate holds valid votes for its ballot in ``phase`` from a quorum of distinct
-        processes.
-        """
+        """Return whether a quorum of distinct processes validly voted for a certificate's ballot in ``phase``."""
         votes = certificate.votes
         return (
             self.quorum <= len({vote.signer for vote in votes}) == len(votes) <= self.process.n

@@ -40,21 +40,21 @@ def _line(event: Event) -> tuple[float, str, str, str] | None:
     Return None for an event that is not shown.
     """
 
-    def told(before: str, memory: str = "", after: str = "") -> tuple[float, str, str, str]:
+    def row(before: str, memory: str = "", after: str = "") -> tuple[float, str, str, str]:
         return event.time, before, memory, after
 
     match event:
         case Issued():
-            return told(f"p{event.process} -> ", f"m{event.memory}", f": {_operation(event)}")
+            return row(f"p{event.process} -> ", f"m{event.memory}", f": {_operation(event)}")
         case TookEffect() if event.operation is CHANGE_PERMISSION:
-            return told("", f"m{event.memory}", f": {format_trace_value(event.argument)}")
+            return row("", f"m{event.memory}", f": {format_trace_value(event.argument)}")
         case TookEffect():
             did = "finds" if event.operation in READ_KINDS else "gets"
-            return told("", f"m{event.memory}", f": p{event.process} {did} {format_trace_value(event.response)}")
+            return row("", f"m{event.memory}", f": p{event.process} {did} {format_trace_value(event.response)}")
         case Delivered():
-            return told(f"p{event.process} hears from p{event.sender}: {format_trace_value(event.message)}")
+            return row(f"p{event.process} hears from p{event.sender}: {format_trace_value(event.message)}")
         case Decided() | LeaderChanged() | Crashed() | Restarted():
-            return told(describe_party_event(event))
+            return row(describe_party_event(event))
     return None
 
 

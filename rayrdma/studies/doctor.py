@@ -58,18 +58,18 @@ def _ray() -> Finding:
 def _shm() -> Finding:
     if not Path("/dev/shm").is_dir():
         return Finding("transport shm", False, "/dev/shm does not exist; use --transport ray-channel")
-    folder = tempfile.mkdtemp(prefix="rayrdma-", dir="/dev/shm")
+    directory = tempfile.mkdtemp(prefix="rayrdma-", dir="/dev/shm")
     try:
         from rayrdma.model.permissions import everyone
         from rayrdma.model.regions import Region
         from rayrdma.transports.shm import Segment
 
-        with Segment.create(f"{folder}/try", 1, [Region("try", 1, everyone(1))]):
+        with Segment.create(f"{directory}/try", 1, [Region("try", 1, everyone(1))]):
             pass
     except (RayrdmaError, OSError) as error:
         return Finding("transport shm", False, str(error))
     finally:
-        shutil.rmtree(folder, ignore_errors=True)
+        shutil.rmtree(directory, ignore_errors=True)
     return Finding("transport shm", True, "a segment was created, mapped and removed")
 
 

@@ -87,12 +87,12 @@ class MessageStream:
             raise
         return True
 
-    def drain(self, patience: float) -> bool:
-        """Send all queued pieces, waiting up to ``patience`` seconds for each. Return False on a timeout."""
+    def drain(self, timeout: float) -> bool:
+        """Send all queued pieces, waiting up to ``timeout`` seconds for each. Return False on a timeout."""
         writable = select.poll()
         writable.register(self.socket, select.POLLOUT)
         while not self.flush():
-            if not writable.poll(patience * 1000):
+            if not writable.poll(timeout * 1000):
                 return False
         return True
 
@@ -103,8 +103,9 @@ class MessageStream:
             self.socket.shutdown(socket.SHUT_RDWR)
 
     def receive(self) -> bytes | None:
-        """Receive one piece. Return the message if it is now complete, None if not, and empty bytes if the peer is
-        gone.
+        """Receive one piece of a message.
+
+        Return the message if it is now complete, None if not, and empty bytes if the peer is gone.
 
         Raises:
             OSError: no data is available (BlockingIOError), or the connection is broken.
@@ -211,8 +212,9 @@ class LocalSocket:
         self._events.register(caller, select.EPOLLIN)
 
     def send(self, to: int, instance: int, depth: int, message: Record) -> None:
-        """Send a response to the client ``to``. Queue it if the client is not reading, and drop it if the client is
-        gone.
+        """Send a response to the client ``to``.
+
+        Queue the response if the client is not reading, and drop it if the client is gone.
         """
         with self._sending:
             try:
@@ -236,9 +238,7 @@ class LocalSocket:
         return peer_credentials(self._callers[caller].socket)[0]
 
     def watch(self, memory: int) -> None:
-        """Make `wait` also return when the descriptor ``memory`` becomes readable, that is, when a remote memory
-        responds.
-        """
+        """Make `wait` also return when a remote memory responds, which makes the descriptor ``memory`` readable."""
         self._events.register(memory, select.EPOLLIN | select.EPOLLET)
 
     def ring(self) -> None:
@@ -323,8 +323,9 @@ class LocalSocketClient:
             return True
 
     def offer(self, message: Record) -> bool:
-        """Send a message without blocking. If this returns False, offer the same message again when the socket is
-        writable.
+        """Send a message without blocking.
+
+        If this returns False, offer the same message again when the socket is writable.
         """
         try:
             if not self._line.flush():
@@ -338,9 +339,7 @@ class LocalSocketClient:
         return True
 
     def receive(self, seconds: float) -> bytes | None:
-        """Return the next response, None if none arrives within ``seconds``, or empty bytes if the connection is
-        closed.
-        """
+        """Return the next response, None after waiting ``seconds``, or empty bytes if the connection is closed."""
         if not self._answer.poll(seconds * 1000):
             return None
         try:

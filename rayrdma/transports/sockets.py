@@ -36,8 +36,9 @@ def new_key() -> str:
 
 
 def listen(socket: Any, endpoint: str, key: str = "") -> str:
-    """Bind a socket to ``ipc://...`` or ``tcp://host:port``, and return its address. The port ``*`` means any free
-    port.
+    """Bind a socket to ``ipc://...`` or ``tcp://host:port``, and return its address.
+
+    The port ``*`` means any free port.
 
     Args:
         key: the private key; a new one is generated if it is empty. A restarted listener must reuse its key for its old

@@ -21,9 +21,7 @@ class _ViewAttack(Distorting):
     leads = False  # leadership rotates, so the first leader has no advantage
 
     def conflicting_proposal(self, proposal: Proposal | Offer, **changed: Any) -> Record:
-        """Return a validly signed copy of a leader's proposal with the value `CONFLICTING_VALUE` and the ``changed``
-        fields.
-        """
+        """Return a validly signed copy of a leader's proposal with `CONFLICTING_VALUE` and the ``changed`` fields."""
         ballot = Ballot(proposal.proposal.value.view, CONFLICTING_VALUE)
         return msgspec.structs.replace(proposal, proposal=self.process.sign(PROPOSE, ballot), **changed)
 

@@ -70,7 +70,7 @@ class BlockingReads:
     """The blocking reads that are pending at one replica.
 
     Args:
-        tell: sends a response, given the client, its request number and the result. A result of None reports a timeout.
+        respond: sends a response, given the client, its request number and the result. None reports a timeout.
         listens: returns whether a client is still connected. No command is submitted for a client that has left.
     """
 
@@ -78,11 +78,11 @@ class BlockingReads:
         self,
         process: Process,
         replica: Replica,
-        tell: Callable[[int, int, Any], None],
+        respond: Callable[[int, int, Any], None],
         listens: Callable[[int], bool],
     ) -> None:
         self._process, self._replica, self._state = process, replica, replica.state
-        self._respond, self._is_connected = tell, listens
+        self._respond, self._is_connected = respond, listens
         self._waiting: dict[WaitCall, dict[Any, Waiting]] = {}  # each call's waiters, in order of arrival
         self._first_waiter_arrived = process.signal()  # signalled when the first waiter arrives
         self._round = 0

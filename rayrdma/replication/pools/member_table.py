@@ -231,14 +231,14 @@ class MemberTable(MemberGroup):
             self.pack(member)
 
     def record_command(self, member: Member, time: int) -> None:
-        record, mail = member.record, member.outbox
+        record, outbox = member.record, member.outbox
         record.used, record.changes, self.last_changed = time, record.changes + 1, record.origin
         if self.touched is not None:
             self._touch(record.origin)
-        if mail.change_count:
-            self.outbox_changes += mail.change_count != self._seen_outbox_changes.get(record.origin)
-            self._seen_outbox_changes[record.origin] = mail.change_count
-            self._index_outbox(record.origin, mail)
+        if outbox.change_count:
+            self.outbox_changes += outbox.change_count != self._seen_outbox_changes.get(record.origin)
+            self._seen_outbox_changes[record.origin] = outbox.change_count
+            self._index_outbox(record.origin, outbox)
 
     def _touch(self, origin: str) -> None:
         if self.touched is not None:
@@ -246,9 +246,9 @@ class MemberTable(MemberGroup):
             if len(self.touched) > MAX_TRACKED_CHANGES:  # nothing is resetting the set, so stop it from growing
                 self.touched = None
 
-    def _index_outbox(self, origin: str, mail: Outbox) -> None:
-        if mail.pending_count or mail.failed:
-            self.outboxes[origin] = mail
+    def _index_outbox(self, origin: str, outbox: Outbox) -> None:
+        if outbox.pending_count or outbox.failed:
+            self.outboxes[origin] = outbox
         else:
             self.outboxes.pop(origin, None)
 
@@ -299,8 +299,8 @@ class MemberTable(MemberGroup):
         if record.watched and noted:
             self.markers.start_call(origin, "the loading of its state", LOAD_MEMBER_TIMEOUT_S)
         # When verifying deferred commands, start from the record's outbox, so that a failed replay changes nothing.
-        mail = None if record.outcomes else self.outboxes.get(origin)
-        member = Member(self, record, pooled, mail or Outbox(record.mail))
+        outbox = None if record.outcomes else self.outboxes.get(origin)
+        member = Member(self, record, pooled, outbox or Outbox(record.mail))
         if any(member.try_arguments(method, arguments) for method, arguments, _ in record.deferred):
             raise CodeUnavailable(f"the pool cannot load the arguments of earlier calls to {record.name!r}")
         transaction, self.transaction, deferred = self.transaction, {}, len(record.deferred)

@@ -107,9 +107,9 @@ class Member(ActorMachine):
         CodeUnavailable: this process cannot load the member's class or state.
     """
 
-    def __init__(self, group: MemberGroup, record: MemberRecord, pooled: PooledClass, mail: Outbox) -> None:
+    def __init__(self, group: MemberGroup, record: MemberRecord, pooled: PooledClass, outbox: Outbox) -> None:
         super().__init__(None, group.is_interruptible)
-        self.group, self.record, self.pooled, self.outbox, self.arguments_checked = group, record, pooled, mail, True
+        self.group, self.record, self.pooled, self.outbox, self.arguments_checked = group, record, pooled, outbox, True
         self.calls_since_pickle: list[PastCall] = pickle.loads(record.since) if record.since else []
         self.unsaved_bytes, self.running, self._is_replaying = 0, False, False
         self.undo_call()
@@ -186,10 +186,10 @@ class Member(ActorMachine):
 
     def save_without_pickling(self) -> None:
         """Save the outbox and the calls since the last pickle in the record. This runs no user code."""
-        record, mail = self.record, self.outbox.snapshot()
-        self.group.size += len(mail) - len(record.mail)
+        record, outbox = self.record, self.outbox.snapshot()
+        self.group.size += len(outbox) - len(record.mail)
         record.mail, record.since, self.unsaved_bytes = (
-            mail,
+            outbox,
             pickle.dumps(self.calls_since_pickle) if self.calls_since_pickle else b"",
             0,
         )

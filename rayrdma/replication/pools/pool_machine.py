@@ -272,10 +272,10 @@ class Pool(MemberTable):
             self.remove(origin)
         return origin in self.moved
 
-    def _report_move_error(self, moment: Moment, origin: str, trouble: str) -> None:
+    def _report_move_error(self, moment: Moment, origin: str, error: str) -> None:
         """Record the error that has kept a member from being moved out so far, for its callers to see."""
         if origin in self.records:
-            self.records[origin].trouble = trouble
+            self.records[origin].trouble = error
 
     def _remove_expired(self, moment: Moment, expired: list[str], ended: list[str]) -> int:
         """Remove expired members, unless they have been called since, and return how many were removed.

@@ -373,7 +373,7 @@ class ActorMachine:
         """
         name = type(self.value).__name__
         try:
-            version, data, mail = split_snapshot(data)
+            version, data, stored_outbox = split_snapshot(data)
             if version != self.version:
                 name = self._load_version(version).__name__
             if len(data) > HUGE_SNAPSHOT_BYTES:
@@ -387,7 +387,7 @@ class ActorMachine:
         if type(value).__name__ != name:
             raise UsageError(f"the snapshot holds a {type(value).__name__}, not a {name}; use a snapshot of this actor")
         self._set_state(value, version)
-        self.outbox = Outbox(mail)
+        self.outbox = Outbox(stored_outbox)
 
 
 def lease_seconds_held(value: Any, moment: Moment) -> float:

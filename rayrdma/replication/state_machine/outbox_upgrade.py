@@ -23,7 +23,7 @@ _CLASS_BY_VALUE = b"_make_skeleton_"
 
 
 def check_pending_messages(
-    mail: Outbox, value: Any, use_new: Callable[[], object], use_old: Callable[[], object]
+    outbox: Outbox, value: Any, use_new: Callable[[], object], use_old: Callable[[], object]
 ) -> None:
     """Check that every pending message, timer and callback still works after an upgrade.
 
@@ -38,7 +38,7 @@ def check_pending_messages(
         UsageError: a pending call would fail with the new version.
     """
     use_new()
-    for receiver, message in _distinct_pending_calls(mail):
+    for receiver, message in _distinct_pending_calls(outbox):
         if not (reason := _incompatibility(receiver, message, value)):
             continue
         use_old()
@@ -53,9 +53,9 @@ def check_pending_messages(
             )
 
 
-def _distinct_pending_calls(mail: Outbox) -> Iterator[tuple[Receiver, Message]]:
+def _distinct_pending_calls(outbox: Outbox) -> Iterator[tuple[Receiver, Message]]:
     """Return the distinct pending calls that the sender loads itself: those to itself, Ray tasks and Ray actors."""
-    calls = ((receiver, replace(message, number=0, then=None)) for receiver, message in mail.pending_calls())
+    calls = ((receiver, replace(message, number=0, then=None)) for receiver, message in outbox.pending_calls())
     return iter(dict.fromkeys(call for call in calls if call[0] == ITSELF or call[0].plain))
 
 

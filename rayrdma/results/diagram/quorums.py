@@ -199,9 +199,7 @@ class Trace:
         return alike
 
     def _replies(self, asked: Sequence[Message], position: int) -> list[Message]:
-        """Return the likely replies to the messages in ``asked``: the largest group of matching messages received
-        since.
-        """
+        """Return the likely replies to ``asked``: the largest group of matching messages received after them."""
         kinds: dict[str, list[Message]] = defaultdict(list)
         own = {message.delivered for message in asked}  # a broadcast also reaches its sender, which is not a reply
         for delivered, message in self._received[asked[0].sender].items():
@@ -257,9 +255,7 @@ class Trace:
 
     @cached_property
     def _steps(self) -> dict[int, dict[int, int]]:
-        """For each process, a map from the trace position of each operation or send to the position where its step
-        began.
-        """
+        """For each process, a map from each operation or send to the start of its step, both as trace positions."""
         began: dict[int, int] = defaultdict(lambda: -1)
         found: dict[int, dict[int, int]] = defaultdict(dict)
         for position, event in enumerate(self.events):

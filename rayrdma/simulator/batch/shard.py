@@ -120,9 +120,9 @@ class Shard:
         values[self._memory_available] = np.concatenate(agreed)
         return values[self._spoken[self._own]]
 
-    def hear(self, phase: int, *said: Votes) -> tuple[Votes, Summary]:
+    def hear(self, phase: int, *broadcasts: Votes) -> tuple[Votes, Summary]:
         """Deliver all messages to the live processes. Return their next votes and a summary."""
-        messages = np.concatenate(said)
+        messages = np.concatenate(broadcasts)
         violations = self._find_violations(phase, messages)
         taken, represented, counts = self._receive(phase, messages)
         if (counts.sum(axis=1) != represented).any():

@@ -102,9 +102,7 @@ def graph_bounds() -> tuple[GraphBound, ...]:
 
 
 def _represented(protocol: type[Protocol], topology: Topology) -> Iterator[GraphBound]:
-    """Yield the cases at and past the bound for a protocol that needs the survivors and their neighbours to be a
-    majority.
-    """
+    """Yield the cases at and past the bound that the survivors and their neighbours must be a majority."""
     tolerance = hbo_tolerance(topology)
     f = tolerance.value
     yield _bound(protocol, topology, AT, f, attack(topology, topology.n - f), DECIDED)

@@ -166,7 +166,7 @@ def _ray() -> AbstractContextManager[bool]:
     return ray_session()
 
 
-def _measure_live(found: Measurements, rounds: int, thorough: bool, tell: Progress) -> None:
+def _measure_live(found: Measurements, rounds: int, thorough: bool, progress: Progress) -> None:
     systems = [system.protocol for system in SYSTEMS]
     # Fast & Robust, the subject of the talk, is the only Byzantine protocol timed on Ray. The others are only
     # simulated.
@@ -174,9 +174,9 @@ def _measure_live(found: Measurements, rounds: int, thorough: bool, tell: Progre
         [name for name in CLAIMED_DELAYS if name not in systems and not PROTOCOLS[name].byzantine] if thorough else []
     )
     timed = [*systems, FastAndRobust.name, *others]
-    tell(LIVE, 0, len(timed))
+    progress(LIVE, 0, len(timed))
     for done, protocol in enumerate(timed, 1):
         latency, kill = measure_live(protocol, rounds, kill=protocol in systems)
         found.latencies.append(latency)
         found.kills += [kill] if kill is not None else []
-        tell(LIVE, done, len(timed))
+        progress(LIVE, done, len(timed))

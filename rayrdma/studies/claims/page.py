@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 
 from rayrdma.clusters.nic import NicCache
-from rayrdma.results.html import Cell as Told
+from rayrdma.results.html import Cell as GridCell
 from rayrdma.results.html import collapsible, escape_text, figure, grid, page, reproduction_section, verdict_paragraph
 from rayrdma.results.quantities import format_count, round_trips, seconds
 from rayrdma.results.result import BLOCKED, DECIDED, VIOLATED
@@ -56,11 +56,11 @@ def _head(table: Table) -> str:
 def _comparison(table: Table) -> str:
     """Render the talk's table. Each cell shows its claim, a pass or fail mark, and a summary of the measurement."""
 
-    def tell(cell: Cell) -> str:
+    def render_cell(cell: Cell) -> str:
         kind = _mark(cell.holds) if cell.status == MEASURED else "pending"
         return f'<span class="{kind}">{escape_text(cell.measured)}</span>'
 
-    shown = _compare(table, [row for row in table.rows if not row.beyond], tell)
+    shown = _compare(table, [row for row in table.rows if not row.beyond], render_cell)
     return (
         f'{shown}<p class="footnote">Shared memory and RDMA Full keep their tolerance while a minority of the '
         "memories has crashed (m&nbsp;≥&nbsp;2f&nbsp;+&nbsp;1), as the talk's footnote says. A round trip is two "
@@ -69,7 +69,7 @@ def _comparison(table: Table) -> str:
     )
 
 
-def _compare(table: Table, rows: Iterable[Row], tell: Callable[[Cell], str]) -> str:
+def _compare(table: Table, rows: Iterable[Row], render_cell: Callable[[Cell], str]) -> str:
     heads = "".join(
         f"<th>{escape_text(system.name)}<small>{escape_text(system.algorithm)}</small></th>" for system in table.columns
     )
@@ -78,7 +78,7 @@ def _compare(table: Table, rows: Iterable[Row], tell: Callable[[Cell], str]) -> 
         + "".join(
             f'<td data-system="{escape_text(system.name)}">'
             f'<span class="claim">{escape_text(cell.claim).replace("-", "&ndash;")}'
-            f"</span>{tell(cell)}</td>"
+            f"</span>{render_cell(cell)}</td>"
             for system, cell in zip(table.columns, row.cells, strict=True)
         )
         + "</tr>"
@@ -109,7 +109,7 @@ def _tolerance(table: Table) -> str:
 def _findings(table: Table) -> str:
     """Render a collapsible table of the findings behind each cell. It starts expanded if any claim failed."""
 
-    def tell(cell: Cell) -> str:
+    def render_cell(cell: Cell) -> str:
         return (
             '<ul class="findings">'
             + "".join(
@@ -121,7 +121,7 @@ def _findings(table: Table) -> str:
         )
 
     broken = any(cell.holds is False for row in table.rows for cell in row.cells)
-    compared = _compare(table, table.rows, tell)
+    compared = _compare(table, table.rows, render_cell)
     return collapsible("Findings for each cell, and rows beyond the talk", compared, open=broken)
 
 
@@ -130,7 +130,7 @@ def _bounds(table: Table) -> str:
         return ""
     heads = ["bound", ">n", ">m", ">processes crashed", ">memories crashed", ">Byzantine"]
     heads += [f">{DECIDED}", f">{BLOCKED}", f">{VIOLATED}", "what it shows"]
-    rows: list[list[Told] | str] = []
+    rows: list[list[GridCell] | str] = []
     for protocol in dict.fromkeys(bound.protocol for bound in table.bounds):
         rows.append(f"`{protocol}")
         rows.extend(_bound(bound) for bound in table.bounds if bound.protocol == protocol)
@@ -145,7 +145,7 @@ def _bounds(table: Table) -> str:
     )
 
 
-def _bound(bound: BoundMeasured) -> list[Told]:
+def _bound(bound: BoundMeasured) -> list[GridCell]:
     return [
         bound.side,
         str(bound.processes),
@@ -176,7 +176,7 @@ def _scales(table: Table) -> str:
         return ""
     heads = [">n", ">connections, all to all", ">connections, sparse", ">permissions, all to all"]
     heads += [">permissions, sparse", ">survivors", ">rounds", ">time per round", ">messages per phase", "result"]
-    rows: list[list[Told]] = [
+    rows: list[list[GridCell]] = [
         [
             f"{scale.processes:,}",
             *(
@@ -205,7 +205,7 @@ def _scales(table: Table) -> str:
 def _delays(table: Table) -> str:
     if not table.delays:
         return ""
-    rows: list[list[Told]] = [
+    rows: list[list[GridCell]] = [
         [
             measured.protocol,
             *_trips(measured.claimed, measured.common_case),
@@ -223,7 +223,7 @@ def _delays(table: Table) -> str:
     )
 
 
-def _trips(claimed: int, counted: int | None) -> list[Told]:
+def _trips(claimed: int, counted: int | None) -> list[GridCell]:
     if counted is None:
         return [str(claimed), ("none", False), ""]
     return [str(claimed), (str(counted), counted == claimed), round_trips(counted).split()[0]]
@@ -232,7 +232,7 @@ def _trips(claimed: int, counted: int | None) -> list[Told]:
 def _live(table: Table) -> str:
     if not table.latencies:
         return ""
-    latencies: list[list[Told]] = [
+    latencies: list[list[GridCell]] = [
         [
             latency.protocol,
             (" or ".join(sorted(latency.delays, key=int)), latency.holds),
@@ -242,7 +242,7 @@ def _live(table: Table) -> str:
         ]
         for latency in table.latencies
     ]
-    kills: list[list[Told]] = [
+    kills: list[list[GridCell]] = [
         [
             kill.protocol,
             kill.fault,

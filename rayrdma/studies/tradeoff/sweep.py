@@ -172,14 +172,14 @@ def check_sweep(processes: Sequence[int], degrees: Sequence[int], seed: int) -> 
 
 
 def _analyse_all(
-    processes: Sequence[int], degrees: Sequence[int], seed: int, nic: NicCache, tell: Progress
+    processes: Sequence[int], degrees: Sequence[int], seed: int, nic: NicCache, progress: Progress
 ) -> list[Point]:
     graphs = [(n, degree) for n in processes for degree in dict.fromkeys((0, *degrees, n - 1))]
     points: list[Point] = []
-    tell("analysing graphs", 0, len(graphs))
+    progress("analysing graphs", 0, len(graphs))
     for point in _each(lambda graph: analyse_graph(*graph, seed, nic), graphs):
         points.append(point)
-        tell(f"n = {point.processes:,}, {point.topology}", len(points), len(graphs))
+        progress(f"n = {point.processes:,}, {point.topology}", len(points), len(graphs))
     return points
 
 

@@ -58,8 +58,9 @@ def _compiled_for(module: Path) -> re.Match[str] | None:
 
 
 def _import_error(site_packages: Path) -> str:
-    """Import pyverbs in a subprocess. Return the last line of its error, such as a missing libibverbs, or "" on
-    success.
+    """Import pyverbs in a subprocess.
+
+    Return the last line of its error, such as a missing libibverbs, or "" on success.
     """
     program = "import sys; sys.path.insert(0, sys.argv[1]); import pyverbs.qp"
     imported = subprocess.run([sys.executable, "-P", "-c", program, site_packages], capture_output=True, text=True)

@@ -166,8 +166,7 @@ class _Steps:
                 first = last
 
     def by_simulator(self, scenario: Scenario, choices: Choices) -> str:
-        """Build the steps by rerunning the simulator. Return an empty string on success, or else the reason for
-        failure.
+        """Build the steps by rerunning the simulator. Return the reason for failure, or "" on success.
 
         A step is a simulator event that is drawn or that changes a row.
         """
@@ -224,15 +223,15 @@ class _Steps:
         sentences = [self._knowledge.apply_event(event) for event in self._whole[first:last]]
         return sentences if bisect_left(self._positions, first) < bisect_left(self._positions, last) else []
 
-    def _add(self, first: int, last: int, told: list[str]) -> None:
+    def _add(self, first: int, last: int, sentences: list[str]) -> None:
         start, end = bisect_left(self._positions, first), bisect_left(self._positions, last)
         place = None
         if start < end and start in self._layout.x:
             place = round(self._layout.x[start], 1), self._y[party_of(self._drawn[start])]
-        if len(told) > MAX_STEP_SENTENCES:
-            told = [*told[: MAX_STEP_SENTENCES - 1], f"and {len(told) - MAX_STEP_SENTENCES + 1} more"]
+        if len(sentences) > MAX_STEP_SENTENCES:
+            sentences = [*sentences[: MAX_STEP_SENTENCES - 1], f"and {len(sentences) - MAX_STEP_SENTENCES + 1} more"]
         changes = [(self._number(row), value) for row, value in self._knowledge.changes() if row[0] in self._y]
-        self.walk.steps.append(Step(end, place, told, changes))
+        self.walk.steps.append(Step(end, place, sentences, changes))
 
     def _number(self, row: Row) -> int:
         if row not in self._rows:
