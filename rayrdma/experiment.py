@@ -1,5 +1,8 @@
 """``Experiment(...).run() -> Result``: runs one protocol in one scenario, in the simulator or on Ray.
 
+A protocol runs on *processes*, which exchange messages and access *memories*: sets of remotely accessible registers. A
+run has one or more *rounds*, each of which executes the protocol once. A Byzantine process runs a *behaviour* instead.
+
 This module follows Ray's library conventions. If Ray is already initialized, a run uses it and never shuts it down. A
 run never prompts, and writes no files unless ``storage`` is set.
 """
@@ -185,12 +188,12 @@ class Experiment:
             needs=Needs(self.scaling.resources, self.scaling.labels),
         )
 
-    def _node_count(self, there: Placement) -> int | None:
+    def _node_count(self, actors: Placement) -> int | None:
         """Return the number of nodes that the placement strategy requires, or None to use all available nodes."""
         machines, placement = self.scaling.machines, self.scaling.placement
         if machines is not None and machines < 1:
             raise UsageError(f"a run needs at least one node, not {machines}")
-        counts = {"SPREAD": machines, "PACK": 1, "STRICT_SPREAD": max(len(there.processes), len(there.memories))}
+        counts = {"SPREAD": machines, "PACK": 1, "STRICT_SPREAD": max(len(actors.processes), len(actors.memories))}
         check_choice("placement", placement, tuple(counts))
         if machines not in (None, counts[placement]):
             raise UsageError(f"{placement} needs machines={counts[placement]} here, not {machines}; omit machines")
@@ -260,8 +263,9 @@ def _is_byzantine_log(scenario: Scenario) -> bool:
 def refuse_byzantine_log(scenario: Scenario, failure: str) -> None:
     """Raise UsageError if a failed run was a built-in log with Byzantine processes. ``failure`` describes the failure.
 
-    The logs tolerate only crashes. Whether they survive a behaviour depends on the process and the schedule, so a fixed
-    list of forbidden behaviours would also reject runs that work.
+    The replicated logs tolerate only crashes. Whether they survive a Byzantine behaviour depends on which process runs
+    it and on the schedule. The run is therefore rejected only after it fails: a fixed list of forbidden behaviours
+    would also reject runs that work.
     """
     if _is_byzantine_log(scenario):
         byzantine = ",".join(f"p{process}:{behaviour.name}" for process, behaviour in scenario.byzantine().items())
@@ -272,10 +276,11 @@ def refuse_byzantine_log(scenario: Scenario, failure: str) -> None:
 
 
 def _dry_run_byzantine_log(scenario: Scenario, engine: str) -> None:
-    """Refuse a log that fails with its Byzantine processes, before a run starts, reports progress or writes a file.
+    """Simulate a built-in log that has Byzantine processes, and raise UsageError if it fails.
 
-    The simulator is deterministic, so its dry run covers every round and predicts the run exactly. Ray's schedule
-    cannot be predicted, so one simulated round stands in for it.
+    The error then comes before the real run starts, reports progress or writes a file. The simulator is deterministic,
+    so its dry run covers every round and predicts the run exactly. Ray's schedule cannot be predicted, so one simulated
+    round stands in for it.
     """
     if not _is_byzantine_log(scenario) or all(each.name == "silent" for each in scenario.byzantine().values()):
         return

@@ -74,8 +74,8 @@ class PlainCounter(TimedCounter):
 def actor_contenders(folder: Path) -> Iterator[list[Contender]]:
     """Start a plain, a replicated and a durable counter actor, and yield a contender for each way to call them.
 
-    The plain actor comes first because it is the baseline. The durable actor stores its journal in ``folder``. All
-    actors are stopped on exit.
+    The plain actor comes first because it is the baseline. The durable actor is a replicated actor that also stores its
+    journal in the directory ``folder``. All actors are stopped on exit.
     """
     plain = ray.remote(num_cpus=0, max_restarts=-1, max_task_retries=-1)(PlainCounter).remote()
     replicated_counter = replicated()(TimedCounter).remote()
@@ -120,7 +120,7 @@ def actor_contenders(folder: Path) -> Iterator[list[Contender]]:
 
 @contextmanager
 def joined_contender(leads: bool) -> Iterator[Contender]:
-    """Start a replicated counter, join it from this process, and yield a contender that calls the local replica.
+    """Start a replicated counter, run one of its replicas in this process, and yield a contender that calls it.
 
     Args:
         leads: whether the replica in this process is the leader (True) or a follower (False).
@@ -143,10 +143,10 @@ def time_starts() -> tuple[list[int], list[int]]:
     return [one for one, _ in times], [other for _, other in times]
 
 
-def start_plain(kind: Any) -> int:
+def start_plain(actor_class: Any) -> int:
     """Start `REPLICA_COUNT` plain actors and return the nanoseconds until all of them have responded to a call."""
     start = time.perf_counter_ns()
-    actors = [kind.remote() for _ in range(REPLICA_COUNT)]
+    actors = [actor_class.remote() for _ in range(REPLICA_COUNT)]
     ray.get([actor.add.remote(1) for actor in actors])
     elapsed = time.perf_counter_ns() - start
     for actor in actors:
@@ -154,10 +154,10 @@ def start_plain(kind: Any) -> int:
     return elapsed
 
 
-def start_replicated(kind: Any) -> int:
+def start_replicated(actor_class: Any) -> int:
     """Start a replicated actor and return the nanoseconds until all of its replicas are up."""
     start = time.perf_counter_ns()
-    actor = kind.remote()
+    actor = actor_class.remote()
     while len(replicas := actor.status().replicas) < REPLICA_COUNT or not all(replicas.values()):
         time.sleep(0.001)
     elapsed = time.perf_counter_ns() - start

@@ -99,9 +99,10 @@ def time_stages(calls: int) -> dict[str, list[int]]:
     counter.stop()
     stages: dict[str, list[int]] = {stage: [] for stage in STAGES}
     for began, sent, *_, answered, ended in callers:
-        noted = leader_times[bisect(leader_times, sent) : bisect(leader_times, answered)]
-        if len(noted) == 4:  # any other count means that the leader was slow and the call was retried
-            timestamps = began, sent, *noted[1:], answered, ended
+        on_leader = leader_times[bisect(leader_times, sent) : bisect(leader_times, answered)]
+        # One attempt leaves four timestamps on the leader. Any other count means that the call was retried.
+        if len(on_leader) == 4:
+            timestamps = began, sent, *on_leader[1:], answered, ended
             for stage, (start, end) in zip(STAGES, pairwise(timestamps), strict=True):
                 stages[stage].append(end - start)
     return stages

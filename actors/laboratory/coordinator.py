@@ -7,6 +7,9 @@ An experiment starts on Ray in these steps:
 3. Each memory opens its transport: shared memory, an RDMA device, or Ray channels.
 4. Each process connects to the memories and to the other processes, and starts its heartbeats.
 5. `run_round` runs one protocol instance on every process, while the `FaultInjector` injects the planned faults.
+
+A *process* is a participant in the protocol, and a *memory* is a set of registers that processes access remotely. An
+*instance* is one execution of the protocol. A run consists of one or more *rounds*, each of which runs one instance.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 """The coordinator actor, which runs the rounds of an experiment on its process and memory actors.
 
+Each round runs one numbered *instance* (execution) of the protocol. A process has *settled* in a round once it has
+decided or has no work left.
+
 The driver owns the coordinator, and the coordinator owns the other actors. Ray kills an actor when its owner dies, so
 no actor outlives the driver. A reaper process removes the run's private directory when the coordinator exits, and
 shared-memory segments are unlinked as soon as every process has mapped them, so even ``kill -9`` leaves no files.
@@ -131,7 +134,8 @@ class CoordinatorHost:
         """Return the timeout for the next wait for actors, in seconds.
 
         The timeout is the time until ``deadline``. If the run has partitions, restarts or other nodes, it is capped at
-        the polling interval, because no call completes when those change.
+        the polling interval: a partition, a restart or a lost node completes no Ray call, so the caller must poll for
+        it.
         """
         remaining = max(0.0, deadline - time.monotonic())
         return (
@@ -189,8 +193,8 @@ class CoordinatorHost:
     def _reset_memories(self, instance: int) -> None:
         """Reset every live memory for a new instance. Treat a memory that does not respond in time as crashed.
 
-        A memory on an unreachable node is neither awaited nor marked as crashed. It takes part again once the reset
-        reaches it.
+        A memory on an unreachable node is neither awaited nor marked as crashed. It takes part again once its node is
+        back and has received the reset.
         """
         calls = {party.actor.reset.remote(instance): party for party in self._participants.memories if party.alive}
         deadline = time.monotonic() + self._scenario.timeout

@@ -1,6 +1,7 @@
-"""Run a protocol once among the members of a group, inside whichever actors they live in.
+"""Run a protocol once among the members of a group, which are the caller's own actors on one host.
 
-There is no coordinator. The members find each other through files in a shared directory.
+There is no coordinator. The members find each other through files in a shared directory. The protocol's *memories*, the
+registers that the members share, are shared-memory segments in that directory.
 """
 
 from __future__ import annotations
@@ -62,8 +63,8 @@ class GroupRun:
         if not self._publish("began", b""):
             return self._await_published_decision(deadline)
         loop = self._connect_loop(wiring, deadline)
-        # A member that has decided may have stopped sending, so adopt its published decision instead of running the
-        # protocol. A Byzantine protocol cannot trust that file.
+        # A member that has decided may have stopped sending, so if one has published its decision, adopt that instead
+        # of running the protocol. A Byzantine-tolerant protocol must run anyway, because the file could be false.
         if self._published("decided") and not self._protocol.byzantine:
             loop.close()
             decision = self._await_published_decision(deadline)
@@ -94,9 +95,9 @@ class GroupRun:
     def _timeout_error(self, waits: str) -> EnvironmentProblem:
         return EnvironmentProblem(f"{self._protocol.name} {self._name!r} has not decided in time: it waits for {waits}")
 
-    def _await_published_decision(self, until: float) -> Value:
+    def _await_published_decision(self, deadline: float) -> Value:
         while not (decided := self._published("decided")):
-            if time.monotonic() > until:
+            if time.monotonic() > deadline:
                 raise self._timeout_error("another process's decision, because this one restarted after taking part")
             time.sleep(FILE_POLL_INTERVAL_S)
         value: Value = pickle.loads(decided[0].read_bytes())
@@ -115,7 +116,7 @@ class GroupRun:
         except OSError:
             shutil.rmtree(new)
 
-    def _connect_loop(self, wiring: Wiring, until: float) -> ProcessLoop:
+    def _connect_loop(self, wiring: Wiring, deadline: float) -> ProcessLoop:
         """Return the event loop for this member, connected to the memories and to the other members.
 
         For a Byzantine protocol, first wait until every member has published its public key.
@@ -125,7 +126,7 @@ class GroupRun:
         loop.set_connections(self._rank, [connect_to_segments(self._rank, *each, wiring) for each in enumerate(files)])
         self._publish("key", loop.listens()["keys"][self._rank])
         while len(keys := self._published("key")) < self._n and self._protocol.byzantine:
-            if time.monotonic() > until:
+            if time.monotonic() > deadline:
                 raise self._timeout_error(f"{self._n - len(keys)} of {self._n} processes, which have not started")
             time.sleep(FILE_POLL_INTERVAL_S)
         everybody = range(self._n)
@@ -138,17 +139,17 @@ class GroupRun:
         loop.beat()
         return loop
 
-    def _publish(self, what: str, data: bytes) -> bool:
-        """Publish ``data`` atomically as the file "<rank>.<what>". Return False if that file already exists."""
-        new = self._folder / f"{self._rank}.{what}-{os.getpid()}"
+    def _publish(self, suffix: str, data: bytes) -> bool:
+        """Publish ``data`` atomically as the file "<rank>.<suffix>". Return False if that file already exists."""
+        new = self._folder / f"{self._rank}.{suffix}-{os.getpid()}"
         new.write_bytes(data)
         try:
-            os.link(new, self._folder / f"{self._rank}.{what}")
+            os.link(new, self._folder / f"{self._rank}.{suffix}")
         except FileExistsError:
             return False
         finally:
             new.unlink()
         return True
 
-    def _published(self, what: str) -> list[Path]:
-        return sorted(self._folder.glob(f"*.{what}"))
+    def _published(self, suffix: str) -> list[Path]:
+        return sorted(self._folder.glob(f"*.{suffix}"))

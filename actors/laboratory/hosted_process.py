@@ -1,4 +1,9 @@
-"""The state of one protocol process that persists across instances: its connections, keys and failure detector."""
+"""The connections, keys and failure detector that a protocol process keeps across instances (runs of the protocol).
+
+A *memory* is a set of registers that processes access remotely. It has up to two *parts*: one for the protocol's
+regions, and one, with a negative number, for heartbeats. On RDMA, each part has an *agent*, a server that sets up
+connections and changes permissions.
+"""
 
 from __future__ import annotations
 
@@ -107,8 +112,8 @@ class HostedProcess:
     """
 
     def __init__(self, id: int, wiring: Wiring, address: str, network: LiveNetwork) -> None:
-        def inbox(what: str) -> Inbox:
-            endpoint, n = wiring.inbox_endpoint(id, what, address), wiring.scenario.n
+        def inbox(purpose: str) -> Inbox:
+            endpoint, n = wiring.inbox_endpoint(id, purpose, address), wiring.scenario.n
             return PartitionedInbox(endpoint, n, self.key, network, id) if network else Inbox(endpoint, n, self.key)
 
         self.id = id
@@ -130,4 +135,4 @@ class HostedProcess:
     @property
     def refused(self) -> int:
         """The number of this process's protocol operations that the memories' RDMA devices have rejected so far."""
-        return sum(dialled.protocol.refused for dialled in self.connections)
+        return sum(connection.protocol.refused for connection in self.connections)

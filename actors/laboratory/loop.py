@@ -1,4 +1,8 @@
-"""The event loop that steps all protocol processes hosted in one OS process. It makes no Ray calls."""
+"""The event loop that steps all protocol processes hosted in one OS process. It makes no Ray calls.
+
+Each *round* runs one numbered *instance* (execution) of the protocol. A *memory* is a set of registers that processes
+access remotely. On RDMA, a memory's *agent* is the server that hands out the keys for accessing it.
+"""
 
 from __future__ import annotations
 
@@ -41,9 +45,9 @@ if TYPE_CHECKING:
 MAX_IDLE_SPINS = 2000  # idle iterations before the loop starts to sleep between steps
 IDLE_SLEEP_S = 0.001
 SOFTWARE_DEVICE_SLOWDOWN = 10
-"""The factor on the heartbeat period with a software RDMA device, which heartbeats would otherwise saturate."""
+"""The heartbeat period's multiplier with a software RDMA device, which heartbeats would otherwise saturate."""
 REMOTE_SLOWDOWN = 5
-"""The factor on the heartbeat period, and on the loop's idle sleep, if a memory is reached over TCP."""
+"""The multiplier for the heartbeat period and the loop's idle sleep if a memory is reached over TCP."""
 AGENT_KEYS_TIMEOUT_S = 0.1
 """The longest wait, before a round, for the memories' agents to send RDMA keys. Missing keys are requested later."""
 
@@ -81,11 +85,11 @@ class ProcessLoop:
 
     # Setup, before the first round
 
-    def set_connections(self, id: int, dialled: list[MemoryConnections]) -> None:
+    def set_connections(self, id: int, connections: list[MemoryConnections]) -> None:
         """Set the connections of process ``id`` to the memories, and subject them to any planned partitions."""
         if self._network:
-            dialled = [each.with_partitions(self._network, id, memory) for memory, each in enumerate(dialled)]
-        self._hosted[id].connections = dialled
+            connections = [each.with_partitions(self._network, id, memory) for memory, each in enumerate(connections)]
+        self._hosted[id].connections = connections
 
     def listens(self) -> dict[str, Any]:
         """Return each local process's public signing key, message address and heartbeat address, by process id."""
@@ -124,7 +128,7 @@ class ProcessLoop:
             hosted.outbox = Outbox(hosted.id, inboxes, hosted.key)
             hosted.identity = Identity(hosted.signer, verifier)
             through_device = hosted.ports is not None and hosted.ports.pulse is not None
-            remote = any(dialled.answers is not None for dialled in hosted.connections)
+            remote = any(connection.answers is not None for connection in hosted.connections)
             pace = (
                 SOFTWARE_DEVICE_SLOWDOWN
                 if through_device and has_software_device()
@@ -155,7 +159,7 @@ class ProcessLoop:
             hosted.omega.start()
 
     def _board(self, hosted: HostedProcess, pulses: Mapping[int, str]) -> Board:
-        connections = [dialled.pulse for dialled in hosted.connections if dialled.pulse is not None]
+        connections = [connection.pulse for connection in hosted.connections if connection.pulse is not None]
         if connections:
             return MemoryBoard(hosted.id, connections)
         assert hosted.heartbeat_inbox is not None
@@ -163,16 +167,18 @@ class ProcessLoop:
         return MessageBoard(hosted.id, self._scenario.n, hosted.heartbeat_inbox, hosted.heartbeat_outbox)
 
     def _fans(self, hosted: HostedProcess) -> dict[str, Any]:
-        """Return, by region name, the objects that write to all memories in one call.
+        """Return the process's *fans* by region name. A fan writes a register on all memories in one call.
 
-        That is possible only if all memories use shm or all use verbs, and the run has no graph and no partitions.
+        Fans need all memories to use shm or all to use verbs, and a run without a shared-memory graph or partitions.
         Otherwise the result is empty.
         """
         if self._scenario.graph is not None or not hosted.connections or self._network:
             return {}
-        if all(dialled.protocol.transport == "verbs" for dialled in hosted.connections):
-            return self._device_fans([cast("VerbsConnection", dialled.protocol) for dialled in hosted.connections])
-        segments = [dialled.segment for dialled in hosted.connections if dialled.segment is not None]
+        if all(connection.protocol.transport == "verbs" for connection in hosted.connections):
+            return self._device_fans(
+                [cast("VerbsConnection", connection.protocol) for connection in hosted.connections]
+            )
+        segments = [connection.segment for connection in hosted.connections if connection.segment is not None]
         if len(segments) < len(hosted.connections) or len(segments) > MAX_BATCH:
             return {}
         return {region.name: ShmFan(segments, region, hosted.id, 0) for region in self._regions if not region.covers}
@@ -189,7 +195,8 @@ class ProcessLoop:
 
         ``epoch_ns`` is the round's start time on the ``perf_counter_ns`` clock. Times in the trace are relative to it.
         """
-        with self._round_lock:  # after a pause, the call for a later round may already be waiting
+        # If this actor was paused, it may receive a later round's call while the earlier round is still running.
+        with self._round_lock:
             self._thread = threading.get_ident()
             return self._run(instance, timeout, epoch_ns)
 
@@ -251,7 +258,8 @@ class ProcessLoop:
                 for process in processes:
                     if process.id == restart.process and not process.stopped:
                         process.crash_and_restart(restart, self._scenario.inputs[process.id])
-            if may_sleep:  # arm the queues before the last poll, so that no completion is missed
+            # Arm the RDMA completion queues before the last poll, so that a completion after it wakes the loop.
+            if may_sleep:
                 for queue in queues.values():
                     queue.arm()
             progressed = False
@@ -290,7 +298,7 @@ class ProcessLoop:
 
         With the keys, a process can perform its permitted operations without contacting a memory's agent.
         """
-        connections = [dialled.protocol for id in ids for dialled in self._hosted[id].connections]
+        connections = [each.protocol for id in ids for each in self._hosted[id].connections]
         waiting = [connection for connection in connections if connection.transport == "verbs"]
         deadline = time.monotonic() + AGENT_KEYS_TIMEOUT_S
         while waiting := [one for one in waiting if one.lost is None and one.poll() is PENDING]:
@@ -305,7 +313,7 @@ class ProcessLoop:
 
     def _create_process(self, hosted: HostedProcess, instance: int, epoch_ns: int) -> LiveProcess:
         scenario = self._scenario
-        for part in (*(dialled.protocol for dialled in hosted.connections), *hosted.fans.values()):
+        for part in (*(connection.protocol for connection in hosted.connections), *hosted.fans.values()):
             part.start(instance)
         assert hosted.omega is not None
         assert hosted.outbox is not None
@@ -314,7 +322,7 @@ class ProcessLoop:
             hosted.id,
             scenario.n,
             {region.name: region for region in self._regions},
-            [dialled.protocol for dialled in hosted.connections],
+            [connection.protocol for connection in hosted.connections],
             f"{scenario.seed}/{instance}",
             instance=instance,
             epoch_ns=epoch_ns,
@@ -388,10 +396,10 @@ class ProcessLoop:
                 hosted.omega.stop()
                 if hosted.omega.is_alive():
                     hosted.omega.join(timeout=2)
-            for dialled in hosted.connections:
-                dialled.protocol.close()
-                if dialled.pulse is not None:
-                    dialled.pulse.close()
+            for connection in hosted.connections:
+                connection.protocol.close()
+                if connection.pulse is not None:
+                    connection.pulse.close()
             for part in (hosted.ports, hosted.outbox, hosted.heartbeat_outbox, hosted.inbox, hosted.heartbeat_inbox):
                 if part is not None:
                     part.close()

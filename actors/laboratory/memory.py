@@ -1,12 +1,13 @@
 """The Ray actor that hosts one or more memories of an experiment.
 
-With the shm transport, processes access the segments directly, and the actor only creates, resets and closes them. It
-takes no step when a process reads or writes, as the model requires. With Ray channels, only the actor maps the
-segments, and it executes the operations that processes send to it.
+A *memory* is a set of registers that the protocol's processes access remotely, stored in shared-memory *segments*. With
+the shm transport, processes access the segments directly, and the actor only creates, resets and closes them. It takes
+no step when a process reads or writes, as the model requires. With Ray channels, only the actor maps the segments, and
+it executes the operations that processes send to it.
 
-A memory has two parts. Part ``number`` holds the protocol's regions and is reset for every instance. Part ``-1 -
-number`` holds the heartbeats and is never reset. On a shared-memory graph there is no second part, because heartbeats
-are sent as messages.
+The memory with id k has two *parts*. Part k holds the protocol's regions and is reset for every *instance* (run of the
+protocol). Part -1 - k holds the heartbeats and is never reset. On a shared-memory graph there is no second part,
+because heartbeats are sent as messages.
 """
 
 from __future__ import annotations
@@ -92,7 +93,8 @@ class MemoryHost(ParticipantHost):
         directory = self._wiring.folder
         if transport != "shm":
             endpoint = f"tcp://{ray.util.get_node_ip_address()}:*"
-            report = partial(background_failures.update, "")  # an experiment has no status, so failures are only logged
+            # An experiment has no status page to report background failures to, so they are only logged.
+            report = partial(background_failures.update, "")
             server = TcpServer(endpoint, self._secrets.__getitem__, self._serve, report=report)
         for number in self._numbers:
             parts = self._wiring.parts_of(number).items()
@@ -128,7 +130,7 @@ class MemoryHost(ParticipantHost):
     def unlink(self) -> None:
         """Remove the files of the segments and channels, so that a crash cannot leave them behind.
 
-        Call this only after both ends have opened them.
+        Call this only after all processes have connected, because they open the files by name.
         """
         for segment in self._segments.values():
             segment.unlink()

@@ -1,8 +1,12 @@
 """Connect a process to a memory over RDMA verbs, shared memory, Ray channels, or TCP between nodes.
 
-Every process has two connections to every memory, so that protocol operations and heartbeats never wait for each other.
-On a shared-memory graph, a process has one connection to each memory that it may reach. For the other memories it gets
-only a connection that is free until used, and those memories reject its operations.
+A *memory* is a set of registers that processes access remotely. It has one *part* for the protocol and one for
+heartbeats. A process connects to each part separately, so that protocol operations and heartbeats never wait for each
+other.
+
+On a shared-memory graph, a process may reach only its own and its neighbours' memories, and has one connection to each.
+For the other memories it gets a connection that costs nothing until it is used, and those memories reject its
+operations.
 """
 
 from __future__ import annotations
@@ -46,7 +50,7 @@ def connect(node: str, process: int, address: MemoryAddress, wiring: Wiring, por
 
 
 def connect_to_segments(process: int, memory: int, paths: Iterable[str | Path], wiring: Wiring) -> MemoryConnections:
-    """Connect a process to a shared-memory memory. ``paths`` are the segment files of the memory's parts."""
+    """Connect a process to a memory that uses the shm transport. ``paths`` are the segment files of its parts."""
     segments = [Segment.attach(path) for path in paths]
     parts = wiring.parts_of(memory).values()
     connections = [ShmConnection(segment, part, process, 0) for segment, part in zip(segments, parts, strict=True)]

@@ -1,4 +1,7 @@
-"""Detect unreachable nodes quickly. Ray's own health check takes a minute to report one, and uses other ports."""
+"""Detect unreachable nodes quickly, by probing them.
+
+Ray's own health check takes a minute to report a lost node, and uses other ports than these probes.
+"""
 
 from __future__ import annotations
 

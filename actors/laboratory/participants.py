@@ -210,7 +210,7 @@ class Participants:
             ray.get(party.actor.crash.remote(number))
 
     def _mark_crashed(self, number: int) -> None:
-        """Record a memory's crash, and mark its segments as crashed because they stay usable after its actor dies."""
+        """Record a memory's crash. Also mark its shm segments, which would stay usable without the actor."""
         self.dead_memories.add(number)
         for segment in self._segments.get(number, ()):
             segment.crash(ALL_INSTANCES)
@@ -231,7 +231,7 @@ class Participants:
             ray.get(ray.remote(num_cpus=0)(_signal).options(scheduling_strategy=on_node).remote(party.pid, number))
 
     def mark_lost(self, party: Participant) -> None:
-        """Kill an unresponsive actor and mark its members as crashed, which turns an unknown state into a crash."""
+        """Kill an unresponsive actor and mark its members as crashed. The kill ensures that they cannot act later."""
         with self._lock:
             if self._closed:
                 return

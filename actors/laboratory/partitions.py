@@ -36,13 +36,16 @@ class LiveNetwork(Network):
         return 0.0 if self._began is None else time.monotonic() - self._began
 
     def arrival_time(self, one: str, other: str) -> float:
-        """Return when traffic sent now from ``one`` reaches ``other``, in monotonic time; 0 if it is not delayed."""
+        """Return the monotonic time at which traffic sent now from ``one`` reaches ``other``.
+
+        Return 0 if no partition delays that traffic.
+        """
         late = 0.0 if self._began is None else self.extra_latency(one, other, self.elapsed_s)
         return time.monotonic() + late if late else 0.0
 
 
 class PartitionedConnection:
-    """A connection to a memory that holds back operations and responses until a partition between the two ends."""
+    """A connection to a memory that holds back operations and responses while a partition cuts the memory off."""
 
     def __init__(self, connection: Connection, network: LiveNetwork, process: int, memory: int) -> None:
         self._connection, self._network = connection, network

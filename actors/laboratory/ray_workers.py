@@ -37,7 +37,9 @@ class RayWorkers:
         return future
 
     def result(self, begun: Future[Any]) -> Any:
-        """Return the result of a task that `begin` submitted. In it, the protocol is the caller's own class object.
+        """Return the result of a task that `begin` submitted.
+
+        References to the protocol class in the result resolve to the class that was passed to `begin`, not to a copy.
 
         Raises:
             RayrdmaError: the task raised this error.

@@ -1,8 +1,9 @@
 """Run the shards of a batch simulation as Ray actors, which exchange arrays through Ray's object store.
 
-The driver only forwards object references, and reads only votes and summaries. The graph is put into the object store
-once, and all shards on a node read that node's copy. If an actor dies, its simulated processes crash and their memories
-are lost: see `Shards`.
+A batch simulation runs a consensus protocol for very many processes on a graph, and each *shard* simulates a range of
+those processes. The driver only forwards object references, and reads only votes and summaries. The graph is put into
+the object store once, and all shards on a node read that node's copy. If an actor dies, its simulated processes crash
+and their memories are lost: see `Shards`.
 """
 
 from __future__ import annotations
@@ -102,7 +103,7 @@ class ShardActors(Shards):
         self._node_monitor.watch()
 
     def call(self, method: str, *arguments: Any) -> list[Any]:
-        # Put each large argument into the object store once, instead of once per shard.
+        # Every shard gets the same arguments, so put them into the object store once instead of once per shard.
         shared = [each if isinstance(each, int | ray.ObjectRef) else ray.put(each) for each in arguments]
         return [getattr(actor, method).remote(*shared) for actor in self.shards]
 

@@ -1,4 +1,8 @@
-"""The plain data that the coordinator and its actors exchange: the run's configuration, addresses and reports."""
+"""The plain data that the coordinator and its actors exchange: the run's configuration, addresses and reports.
+
+A *memory* is a set of registers that the protocol's processes access remotely. An *instance* is one execution of the
+protocol, and each *round* of a run executes one instance.
+"""
 
 from __future__ import annotations
 
@@ -66,9 +70,14 @@ class Wiring:
         graph = self.scenario.graph
         return graph is None or process in graph.closed(memory)
 
-    def inbox_endpoint(self, process: int, what: str, address: str) -> str:
-        """Return the endpoint for a process's inbox ``what`` ("messages" or "beats"). ``address`` is its host's IP."""
-        return f"tcp://{address}:*" if self.tcp else f"ipc://{self.folder}/{what}-{process}"
+    def inbox_endpoint(self, process: int, purpose: str, address: str) -> str:
+        """Return the ZeroMQ endpoint on which one of a process's two inboxes listens.
+
+        Args:
+            purpose: "messages" for the protocol's inbox, or "beats" for the heartbeat inbox.
+            address: the IP address of the process's host. It is unused unless messages use TCP.
+        """
+        return f"tcp://{address}:*" if self.tcp else f"ipc://{self.folder}/{purpose}-{process}"
 
 
 @dataclass(frozen=True)
@@ -81,7 +90,7 @@ class MemoryAddress:
         node: the id of that actor's Ray node.
         segments: the segment files of the memory's parts if the transport is shm, else None.
         server: the TCP address at which processes on other nodes reach the memory. Empty for shm.
-        agents: the addresses of the agents of the memory's parts if the transport is verbs, else None.
+        agents: the address of each part's RDMA control server if the transport is verbs, else None.
     """
 
     number: int

@@ -131,8 +131,8 @@ def _choices(observation: Observation) -> list[Chosen]:
 def _agent_responses(observation: Observation) -> Iterator[AgentResponse]:
     """Yield the promises and acceptances that proposers received.
 
-    A memory sends no messages. Its promise is the response to a read of its slots that follows the acknowledged
-    announcement of the ballot on that memory.
+    A memory sends no messages. Instead, a proposer *announces* a ballot by writing it to its own slot (register) on the
+    memory, and then reads all slots. If the write was acknowledged, the response to that read is the memory's promise.
     """
     slots = {(event.process, event.number): slot for _, event, slot in writes(observation, Issued)}
     reads = {

@@ -2,7 +2,8 @@
 
 Broadcasts and deliveries are taken from the notes in the trace. Certificates are taken from the *books*: a book is the
 register in which a process publishes the messages, attestations and certificates that it holds. A message's *origin* is
-the process that broadcast it.
+the process that broadcast it. An *attestation* is a process's signed statement that it saw no conflicting message, and
+a *certificate* is a message with f+1 attestations, where f is the number of Byzantine processes tolerated.
 
 The checks need no keys. A correct process's signature counts as genuine if that process wrote it to its own book. A
 Byzantine process's signature always counts as genuine, because such a process may sign anything.
@@ -84,7 +85,10 @@ def i4_one_certificate_a_number(observation: Observation) -> Violation | None:
 
 
 def _slots(observation: Observation) -> Iterator[tuple[int, int, Slot[Any]]]:
-    """Yield (holder, origin, slot) for each slot that a process wrote to its own book, skipping most repeats."""
+    """Yield (holder, origin, slot) for each slot that a process wrote to its own book, skipping most repeats.
+
+    A slot is a book's entry for one message, and the holder is the book's owner.
+    """
     # Processes rewrite the same Python objects many times. The trace keeps them alive, so their ids are unique.
     seen: set[int] = set()
     for event in observation.trace or ():

@@ -1,5 +1,9 @@
 """Checks of Cheap Quorum (P19, section 4.2), based on the memory operations in a trace.
 
+In Cheap Quorum the leader writes a signed value, and each process countersigns it and writes that *copy*. The copies of
+all n processes form a *unanimity proof*. A process that gives up revokes the leader's write permission and *aborts*
+with a value, which it passes to a backup protocol.
+
 The checks need no keys. A correct process's signature counts as genuine only if that process wrote it to memory itself,
 so a forgery that the protocol accepted is detected.
 """

@@ -56,7 +56,7 @@ def goals_of(protocol: type[Protocol]) -> list[str]:
     if any(region.legal_change is exclusive_write_to_caller for region in regions):
         goals.append(TOOK_OVER)
     fast_path_alone = issubclass(protocol, CheapQuorum) and not issubclass(protocol, FastAndRobust)
-    # Cheap Quorum alone panics without recording that it rejected a process.
+    # Without its backup, Cheap Quorum reacts to invalid data by aborting, and never records a rejection in the trace.
     if protocol.byzantine and not fast_path_alone:
         goals.append(PROCESS_REJECTED)
     return goals

@@ -2,8 +2,8 @@
 
 Each register must behave as a linearizable compare-and-swap register. Only events that processes observed are used, so
 the log of a live run is sufficient. An operation without a response, for example after a crash, has an unknown outcome,
-and a refused one has failed. A block read is atomic only per register, so it is recorded as one read per register, each
-by a separate client.
+and a refused one has failed. A *block* read, which reads a range or a whole region, is atomic only per register. It is
+therefore recorded as one read per register, each by a separate client.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ def memory_history(observation: Observation, memory: int, region: str) -> Histor
             parts = in_flight.pop((event.process, event.number), [])
             for client, place in parts:
                 if event.response is NAK and len(parts) > 1 and place is None:
-                    continue  # a refused range write may have written some registers
+                    continue  # A refused range write may have written some registers, so its outcome stays unknown.
                 if event.response is NAK:
                     history.fail(client)
                 elif place is not None:

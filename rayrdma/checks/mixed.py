@@ -1,7 +1,9 @@
 """Checks of the optimally resilient registers and consensus, based on messages and memory writes.
 
 R1 to R5 are defined in `rayrdma.protocols.mixed_register`, and C1 in `rayrdma.protocols.mixed_consensus`. Each process
-owns one emulated register. A `Copies` value holds one (version, content) pair for each of these registers.
+owns one emulated register. A `Copies` value holds one (version, content) pair for each of these registers. A *store*
+asks a process to write such copies to the memories that it can reach, and a *collect* asks it for the newest ones
+there. Of the n processes, at most f crash.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 """Checks of m&m Paxos (`rayrdma.protocols.mm_paxos`), based on messages and on the blocks in the memories.
 
 The memories are the acceptors, and a process replies on behalf of each memory that it can reach. A quorum is a majority
-of the memories. In the optimal variant, it is all the memories that some n - f processes can reach.
+of the memories. In the optimal variant, it is all the memories that some n - f processes can reach, where f is the
+number of crashes tolerated. A *block* is one process's register in a memory, with its promised and accepted ballots.
 """
 
 from __future__ import annotations

@@ -105,7 +105,7 @@ def l3_the_leader_writes_and_the_others_read(observation: Observation) -> Violat
 
 
 def l4_no_more_accusations(observation: Observation) -> Violation | None:
-    """Check L4: eventually the leader's accusation counter stops growing."""
+    """Check L4: eventually the leader's count of accusations (timeouts that others reported) stops growing."""
     known: dict[int, int] = {}
     for event in last_third(observation):
         if type(event) is Issued and event.operation is WRITE and type(event.argument) is State:

@@ -1,7 +1,7 @@
 """Checks of the properties that every consensus protocol must have (P19, section 3).
 
-Agreement and termination apply only to processes that are not Byzantine. Validity is weak: the decided value must have
-been proposed only if no process is Byzantine.
+Agreement and termination apply only to processes that are not Byzantine. Validity is weak: if no process is Byzantine,
+the decided value must have been proposed; otherwise any value is valid.
 
 Values are compared in encoded form, so 1, 1.0 and True are three different values, as they are on the wire.
 """
@@ -31,7 +31,7 @@ def agreement(observation: Observation) -> Violation | None:
 
 def validity(observation: Observation) -> Violation | None:
     """Check that each decided value was proposed by some process. Runs with Byzantine processes are exempt."""
-    # With clients, decisions hold their requests, which are checked through the responses that clients get.
+    # A log decides batches of client requests, not inputs. The linearizability check covers those.
     if observation.byzantine or observation.protocol.clients:
         return None
     proposed = {ENCODE(value) for value in observation.inputs}

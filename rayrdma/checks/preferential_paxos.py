@@ -124,7 +124,7 @@ class _KnownSignatures:
                 self._known |= {ENCODE(copy), ENCODE(copy.value)}
 
     def _is_genuine(self, signed: Signed[Any], doubt: bool) -> bool:
-        """Return whether a signature is genuine, or ``doubt`` if the trace does not settle the question."""
+        """Return whether a signature is genuine. If the trace does not settle that, return the argument ``doubt``."""
         return ENCODE(signed) in self._known or (signed.signer in self._observation.byzantine and doubt)
 
     def classes(self, preference: Preference) -> tuple[int, int]:

@@ -1,7 +1,8 @@
 """Checks of Protected Memory Paxos, based on the memory operations in a trace.
 
 M1 to M7 are defined in `rayrdma.protocols.protected_memory_paxos`. A proposal number is a ballot. A slot is (minimum
-proposal, accepted proposal, value), and a memory accepts ballot b by acknowledging the write of (b, b, value).
+proposal, accepted proposal, value), and a memory accepts ballot b by acknowledging the write of (b, b, value). Before
+that write, the proposer *announces* b by raising only the minimum proposal of its slot.
 """
 
 from __future__ import annotations

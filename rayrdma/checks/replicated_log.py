@@ -3,6 +3,9 @@
 Which slots are decided is derived only from the writes that took effect on the memories, not from what the processes
 believe. A *number* is a proposal number, or ballot. The log's entries are stored in a ring of registers. A log that is
 reconfigured moves from one *set* of memories to the next, and a *directory* process publishes the current set.
+
+Each process has a snapshot region with two *halves*, and alternates between them so that its newest snapshot stays
+intact. A snapshot is written in *chunks*, and is complete once its header is written.
 """
 
 from __future__ import annotations
@@ -169,7 +172,8 @@ class LogReplay:
         before = log.snapshots.pop((event.process, half), 0)
         if before > log.snapshot_slot:
             yield Violation("L7", f"p{event.process} wrote over its newest snapshot on m{event.memory}")
-        # A reader of the old snapshot could then mistake chunks of both for a single snapshot.
+        # The new snapshot must be newer than the one it replaces, or a reader could mistake chunks of both for one
+        # snapshot.
         if before >= event.argument[0].slot:
             yield Violation("L7", f"p{event.process} wrote an older state over a snapshot on m{event.memory}")
 

@@ -89,6 +89,11 @@ class _Pending:
 
     Attributes:
         bit: the bit that represents this operation in a configuration's ``used`` and ``settled`` sets.
+        what: the operation's name and argument.
+        known: whether the operation's response is known.
+        looks: whether the operation is read-only (rule 1).
+        overwrites: whether the operation's resulting state and response are independent of the previous state.
+        hides: whether the response is independent of the state, so that an overwrite can hide the effect (rule 2).
         order: the sort key, which puts earlier responses first.
     """
 
@@ -136,6 +141,7 @@ class _Frame:
     """The search state for one response.
 
     Attributes:
+        due: the operation that responds.
         place: the response's index among the events.
         line: the response's line in the history file.
         before: the configurations that were reached before the response.
@@ -237,7 +243,8 @@ class _Search:
         if frame.before.add(seen, state, used, settled):
             if settled & frame.due.bit:
                 done = frame.due.looks or bool(used & frame.due.bit)
-                # If the effect is unobservable, apply it now, so that a counterexample reports a reachable state.
+                # The operation is settled but not yet applied. If its effect is unobservable, apply it now, so that a
+                # counterexample reports a reachable state.
                 now = not done and seen is UNSEEN and self.unseen & frame.due.bit
                 after = self.specification.apply(state, *frame.due.what)[0] if now else state
                 self.explained(frame, seen, after, used, settled)
@@ -275,7 +282,7 @@ class _Search:
                 if pending is due or (due.looks and now_settled & due.bit):
                     self.explained(frame, now_seen, after, now_used, now_settled)
                 elif frame.before.add(now_seen, after, now_used, now_settled):
-                    # No read observed this write, so overwriting it next would equal overwriting the previous state.
+                    # If no read observed this overwrite, another overwrite right after it would reach nothing new.
                     now_vain = pending.overwrites and not answers
                     entry = (
                         self.count_unknown(now_used),
@@ -294,8 +301,8 @@ class _Search:
     ) -> Iterator[tuple[_Pending, State]]:
         """Yield each modifying operation that can be linearized next, with the resulting state.
 
-        If the state is UNSEEN, only overwrites are considered. If ``vain``, the state comes from an unobserved
-        overwrite, and further overwrites are skipped.
+        If the state is UNSEEN, only overwrites are considered. If ``vain`` is true, the state comes from an overwrite
+        that no operation observed, and further overwrites are skipped.
         """
         for group in (*([] if seen is UNSEEN else [self.changing]), *([] if vain else [self.overwriting])):
             for what, alike in group.items():

@@ -1,6 +1,7 @@
 """Checks of the view-based protocols PBFT and FaB, based on the votes in a trace.
 
-A view is a ballot. A value is chosen when a quorum votes for it in the last phase of a view.
+A *view* is a numbered period with one leader, like a ballot in Paxos, and has one or more voting *phases*. A value is
+*chosen* when a quorum votes for it in the last phase of a view.
 """
 
 from __future__ import annotations

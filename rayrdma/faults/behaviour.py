@@ -42,11 +42,11 @@ class CollusionPlan:
         self._halves: dict[tuple[int, str], frozenset[int]] = {}
 
     def draw(self, what: str) -> random.Random:
-        """Return a new random generator for the purpose ``what``. Every member gets the same sequence."""
+        """Return a new random generator, seeded by the label ``what``. All members get the same sequence."""
         return random.Random(f"{self._seed}/{what}")
 
     def half(self, n: int, what: str = "half") -> frozenset[int]:
-        """Return a random half (rounded down) of ``range(n)``. All members get the same half for a given ``what``."""
+        """Return a random half (rounded down) of ``range(n)``. All members get the same half for the label ``what``."""
         if (n, what) not in self._halves:
             self._halves[n, what] = frozenset(self.draw(f"{what}/{n}").sample(range(n), n // 2))
         return self._halves[n, what]
@@ -92,7 +92,7 @@ class Behaviour(ABC):
         facade.start(self.protocol(facade).propose(value))
 
     async def go_on(self, seen: Callable[[int, Record], object] = lambda sender, message: None) -> None:
-        """Receive messages forever, passing each to ``seen`` and to every facade that `hears` its sender."""
+        """Receive messages forever. Pass each to the callback ``seen``, and to every facade that `hears` its sender."""
         if not self.protocol.messages:
             await self.process.event()
         while True:

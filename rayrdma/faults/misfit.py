@@ -47,12 +47,17 @@ def _caused_by_behaviour(error: BaseException) -> bool:
     A behaviour also runs the user's protocol, in separate tasks, so only the frames of the task that raised are
     examined.
     """
-    if isinstance(error, ValueTooLarge):  # a tampered value is measured after the behaviour has returned it
+    # A tampered value's size is checked after the behaviour has returned it, so the traceback would not show the
+    # behaviour.
+    if isinstance(error, ValueTooLarge):
         return True
     if not isinstance(error, RayrdmaError):
-        package = FACADE_PACKAGE  # for example, a tampered message cannot be encoded
+        # An unexpected exception in any fault code counts, for example if a tampered message cannot be encoded.
+        package = FACADE_PACKAGE
     elif isinstance(error, ProtocolError | UsageError):
-        package = LIBRARY_PACKAGE  # a facade only passes on the protocol's own misuse of the process
+        # Only the behaviours' own frames count. A facade, the wrapper on which the protocol runs, merely passes on the
+        # protocol's invalid calls.
+        package = LIBRARY_PACKAGE
     else:
         return False
     caused = False

@@ -29,5 +29,8 @@ class Network:
         return not any(cut.slow is None and cut.late(now) and cut.parts(other, one) for cut in self.partitions)
 
     def leader(self, process: int, up: Sequence[int], now: float) -> int:
-        """Return the first process in ``up`` from which ``process`` can receive, or ``process`` if there is none."""
+        """Return the leader as ``process`` sees it: the first of the live processes ``up`` that it can receive from.
+
+        If there is none, the process is its own leader.
+        """
         return next((other for other in up if self.hears(f"p{process}", f"p{other}", now)), process)

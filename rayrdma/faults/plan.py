@@ -1,8 +1,9 @@
 """Faults as plain data: what fails, how and when. They have the same meaning in the simulator and on Ray.
 
-Times are measured from the start of the run, in delays in the simulator and in seconds on Ray. A *party* is a process
-or a memory. A fault may instead be triggered right after a party's k-th operation of some type. An operation that a
-process issued just before it was killed may still take effect.
+Times are measured from the start of the run, in message delays in the simulator and in seconds on Ray. A *party* is a
+process or a memory (a set of remotely accessible registers). Instead of at a time, a fault may be triggered right after
+a party's k-th operation of some type. An operation that a process issued just before it was killed may still take
+effect.
 
 A fault of a machine (a node) affects all parties on it. Lost completions and clock skew exist only in the simulator. A
 restart restarts the protocol's process, not the Ray actor that hosts it.
@@ -25,7 +26,12 @@ OPERATIONS = ("read", "write", "permission", "swap", "send", "operation")
 
 @dataclass(frozen=True)
 class After:
-    """A fault trigger: right after the failing party's ``count``-th operation of the type ``operation``."""
+    """A fault trigger that fires right after the failing party has performed a number of operations.
+
+    Args:
+        operation: the type of the operations to count, one of `OPERATIONS`.
+        count: the number of the operation after which the fault occurs, counted from 1.
+    """
 
     operation: str
     count: int

@@ -64,7 +64,7 @@ def resolve(reference: str) -> type[Protocol]:
 
 @cache
 def _with_parameters(protocol: type[Protocol], parameters: Sequence[str]) -> type[Protocol]:
-    """Return a subclass of ``protocol`` whose class attributes ``parameters`` overrides, each written as ``f=2``."""
+    """Return a subclass of ``protocol`` with overridden class attributes. Each parameter has the form ``f=2``."""
     known = {name: value for name, value in inspect.getmembers_static(protocol) if _is_parameter(name, value)}
     values = {}
     for parameter in parameters:

@@ -1,4 +1,4 @@
-"""The validated description of a run, which both engines accept."""
+"""The validated description of a run, which both engines (the simulator and Ray) accept."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ class Scenario:
 
     def __post_init__(self) -> None:
         if not self.inputs:
-            raise UsageError("a run needs at least one process")
+            raise UsageError("a run needs at least one process; give one input for each process")
         for value in self.inputs:
             _check_input(value)
         if self.memories < 0:

@@ -22,8 +22,8 @@ class Graph:
     Args:
         neighbours: for each process, its neighbours in ascending order, excluding the process itself.
         name: the graph's name in results and error messages.
-        resilience: the largest number of crashes f that cannot partition the system (P18's SM-cut), or None if it has
-            not been computed. Protocols that wait for n - f responses need it.
+        resilience: the largest number of crashes f for which any two sets of n - f processes can access a common memory
+            (P18: no SM-cut), or None if it has not been computed. Protocols that wait for n - f responses need it.
         names: display names of the processes; empty means p0, p1, and so on. Protocols do not use them.
     Raises:
         UsageError: the neighbour lists are unsorted, asymmetric or contain a self-loop.
@@ -58,7 +58,10 @@ class Graph:
         return tuple(sorted((process, *self.neighbours[process])))
 
     def represented(self, processes: Iterable[int]) -> frozenset[int]:
-        """Return N[C], the given processes together with their neighbours: everyone that they can represent."""
+        """Return the given processes together with their neighbours (N[C] in P18).
+
+        These are the processes that they *represent*: they can access their memories, and so vote on their behalf.
+        """
         return frozenset(other for process in processes for other in self.closed(process))
 
     def regions(self, memory: int, regions: Iterable[Region]) -> list[Region]:

@@ -37,10 +37,10 @@ READ_KINDS = frozenset((READ, READ_REGION, READ_RANGE))
 """The operation types that do not modify a memory."""
 
 LOCAL_STEP_KINDS = READ_KINDS | {WRITE, WRITE_RANGE}
-"""The operation types that a process may run on its own memory in a shared-memory graph as local steps, with no delay.
+"""The operation types that are *local steps* (no delay) if a process runs them on the memory that it owns.
 
-The other types go through the NIC even for the process's own memory, because NIC atomics and CPU atomics are generally
-not atomic with respect to each other (IBV_ATOMIC_HCA).
+A process owns a memory only in a shared-memory graph. The other types go through the NIC even for the process's own
+memory, because NIC atomics and CPU atomics are generally not atomic with respect to each other (IBV_ATOMIC_HCA).
 """
 
 OPERATION_DELAYS = 2

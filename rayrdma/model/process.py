@@ -3,6 +3,11 @@
 Both engines, the simulator and Ray, subclass `Process` to define how operations are issued, how messages are sent and
 how time passes. This module enforces the rules that they share: a process has at most one outstanding operation per
 memory and later ones wait in a FIFO queue, delays are counted by causal depth, and a process decides once.
+
+A *memory* is a set of registers that processes access remotely. Its registers are grouped into *regions*, each with one
+permission. A memory responds NAK to an operation that the permission forbids. A *delay* is the unit of time: a message
+takes 1 and a memory operation 2. An event's *causal depth* is the number of delays in the longest chain that led to it.
+*Omega* is the failure detector that eventually reports the same correct leader to all processes.
 """
 
 from __future__ import annotations
@@ -38,7 +43,7 @@ from .tasks import Completion, Event, First, Nursery, Signal, Task, Winner
 from .waits import Deposition, Leadership, Quorum, Receive, Sleep, WaitContext, Watch
 
 COUNTS_PER_INCARNATION = 1 << 40
-"""The range of counter values reserved for each incarnation of a process.
+"""The range of counter values reserved for each incarnation of a process, which lasts until its next restart.
 
 A process that restarts without its state counts from its incarnation number times this value, which is higher than any
 number that it used before.
@@ -60,7 +65,7 @@ class Process(WaitContext):
         sends: the message types that the protocol declares, which `send` enforces; None allows any type.
     """
 
-    # CPython looks up attributes and methods slowly on an object with more than 30 entries in its __dict__.
+    # Use slots, because CPython's lookups are slow on an object with more than 30 entries in its __dict__.
     __slots__ = (
         "__dict__", "_depositions", "_elections", "_inbox", "_leading", "_outstanding", "_posted", "_queued",
         "_receivers", "_seed", "decided", "decision", "decision_depth", "graph", "memories", "observed", "reach",
@@ -142,14 +147,20 @@ class Process(WaitContext):
 
     @abstractmethod
     def note(self, what: str, value: Any) -> None:
-        """Record a labelled value in the trace, for the checks. The protocol's state is not affected.
+        """Record ``value`` in the trace under the label ``what``, for the checks. The protocol is not affected.
 
-        A view-based protocol should note ``"lock"`` when it locks a value: the explorer forces view changes there.
+        A view-based protocol should use the label ``"lock"`` when it locks a value, because the schedule explorer
+        forces view changes at those points.
         """
 
     @abstractmethod
     def refuse(self, liar: int, why: str) -> None:
-        """Record in the trace that this process rejected data from process ``liar``, and why. Nothing else changes."""
+        """Record in the trace that this process rejected data as invalid. Nothing else changes.
+
+        Args:
+            liar: the id of the process that produced the data.
+            why: the reason for the rejection.
+        """
 
     @abstractmethod
     def _on_decide(self) -> None:
@@ -204,7 +215,10 @@ class Process(WaitContext):
         return [self._post(Operation(self, WRITE, memory, region, register, value, task)) for memory in memories]
 
     def write_each(self, region: str, register: int, value: Any, need: int) -> Completion[Outcome]:
-        """Write one value to all memories. The result is ACK if the first ``need`` responses are all ACK, else NAK."""
+        """Write one value to all memories, and wait for a quorum of ``need`` responses.
+
+        The result is ACK if all of those responses are ACK, and NAK otherwise.
+        """
         self._check_register(region, register)
         return Quorum(self, need, [self.write(memory, region, register, value) for memory in self.memories])
 
@@ -315,7 +329,10 @@ class Process(WaitContext):
     # Signatures
 
     def sign(self, role: str, value: T) -> Signed[T]:
-        """Sign ``value`` for one ``role`` in this protocol instance. Signing is a local step and takes no delay."""
+        """Sign ``value``, with no delay. The signature is valid only in this run of the protocol and for ``role``.
+
+        A role is a label for the signature's purpose, such as a voting phase.
+        """
         return self.signatures.sign(role, value)
 
     def valid(self, role: str, signed: Signed[Any]) -> bool:
@@ -392,9 +409,12 @@ class Process(WaitContext):
         return task
 
     def restart(self, writes: int | None) -> None:
-        """Discard the volatile state after a crash, and keep the first ``writes`` writes to stable storage.
+        """Discard the volatile state after a crash.
 
-        None keeps all writes. Operations that were already issued may still take effect; queued ones are dropped.
+        Operations that were already issued may still take effect; queued ones are dropped.
+
+        Args:
+            writes: how many of the process's first writes to stable storage survive. None keeps all.
         """
         self.restarts += 1
         self.stable = self.stable.first(writes)
@@ -491,9 +511,8 @@ class Process(WaitContext):
             dead = sum(not self.memory_answers(memory) for memory in memories)
             return f"needs {need} of {len(members)} memories, {len(members) - dead} alive"
         waits = dict.fromkeys(member.waiting_for() for member in missing)
-        lacking = [
-            wait for wait in waits if reports_unmet_quorum(wait)
-        ]  # an unreachable quorum is the most useful reason
+        # Prefer an unmet quorum, because it is the most useful explanation.
+        lacking = [wait for wait in waits if reports_unmet_quorum(wait)]
         return " or ".join(lacking or waits) or "nothing"
 
 

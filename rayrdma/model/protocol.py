@@ -30,7 +30,8 @@ class Failures(NamedTuple):
 class Protocol(ABC):
     """The code that one process runs in an agreement protocol. To add a protocol, subclass this class.
 
-    An engine (the simulator or Ray) creates one object per process and protocol instance, and awaits `propose` once.
+    An engine (the simulator or Ray) creates one object per process for each execution of the protocol, and awaits
+    `propose` once.
 
     Attributes:
         name: the protocol's name on the command line.
@@ -144,7 +145,8 @@ def tolerated_failures(protocol: type[Protocol], n: int, m: int) -> Failures:
         ProtocolError: the method failed, or did not return `Failures` with non-negative integers.
     """
     result: object = _call_class_hook(protocol, "tolerates", n, m)
-    minimum = min(0, n - 1)  # allow -1 if n is 0, so that `tolerates` need not handle that case
+    # If n is 0, a formula such as n - 1 gives -1. Allow that, so that `tolerates` need not handle this case.
+    minimum = min(0, n - 1)
     if not isinstance(result, Failures) or not all(isinstance(count, int) and count >= minimum for count in result):
         raise ProtocolError(
             f"{protocol.name}.tolerates() returned {result!r}; "

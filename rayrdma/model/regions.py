@@ -25,7 +25,8 @@ MALFORMED_DATA_ERRORS = (msgspec.DecodeError, UnicodeDecodeError, RecursionError
 STACK_HEADROOM_FRAMES = 100
 """How many stack levels must remain free when a value is decoded, so that it can be re-encoded or compared later."""
 _check_nesting = msgspec.msgpack.Decoder(msgspec.Raw).decode
-_NESTING_PREFIX = b"\x91" * STACK_HEADROOM_FRAMES  # MessagePack headers of that many nested one-element lists
+# MessagePack headers that wrap a value in STACK_HEADROOM_FRAMES one-element lists, to test for that headroom.
+_NESTING_PREFIX = b"\x91" * STACK_HEADROOM_FRAMES
 
 
 class Record(msgspec.Struct, frozen=True, tag=True, array_like=True, gc=False):
@@ -171,8 +172,8 @@ def decode_checked(decode: Callable[[bytes], T], data: bytes) -> T:
     """Return ``decode(data)``, after checking that the data is not nested too deeply.
 
     Raises:
-        UNREADABLE: the bytes are malformed, or they are nested so deeply that the decoded value could overflow the
-            stack when it is later encoded or compared from a slightly deeper call.
+        MALFORMED_DATA_ERRORS: the bytes are malformed, or they are nested so deeply that the decoded value could
+            overflow the stack when it is later encoded or compared from a slightly deeper call.
     """
     if len(data) > STACK_HEADROOM_FRAMES:
         _check_nesting(_NESTING_PREFIX + data)

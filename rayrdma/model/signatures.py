@@ -1,5 +1,8 @@
 """Ed25519 signatures over (instance, role, value), which a Byzantine process cannot forge (P19, section 3).
 
+The *instance* numbers one execution of a protocol, and the *role* is a label for the signature's purpose, such as a
+voting phase. Signing both prevents the reuse of a signature in another execution or for another purpose.
+
 Each process generates its own private key and never shares it. Verification results are cached.
 """
 

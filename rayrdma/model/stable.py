@@ -57,5 +57,5 @@ class Stable(MutableMapping[str, Any]):
         return len(self._content)
 
     def first(self, writes: int | None) -> Stable:
-        """Return a copy of the storage as it was after its first ``writes`` writes, or after all of them if None."""
+        """Return a copy of the storage with only its first writes. ``writes`` is their number, or None for all."""
         return Stable(self.written[:writes])

@@ -53,7 +53,10 @@ class Scheduler(ABC):
             ready.popleft().step()
 
     def _on_error(self, error: BaseException) -> None:  # noqa: B027
-        """Inspect an exception before it is reported as a protocol error. A Byzantine behaviour may raise another."""
+        """Inspect an exception before it is reported as a protocol error.
+
+        A Byzantine behaviour overrides this hook to raise a different error if the behaviour itself is at fault.
+        """
 
     @abstractmethod
     def describe_wait(self, need: int, members: Sequence[Completion[Any]]) -> str:
@@ -212,8 +215,10 @@ class Task(Completion[T]):
         if self.awaiting is not None:
             self.awaiting.leave(self)
             self._close()
-        elif inspect.getcoroutinestate(self.coroutine) == inspect.CORO_CREATED:  # interrupted before it could start
-            self._close()  # a coroutine that is running now is closed by `step` at its next wait
+        # The task was interrupted before its first step, so close it here.
+        elif inspect.getcoroutinestate(self.coroutine) == inspect.CORO_CREATED:
+            # By contrast, a coroutine that is running now cannot be closed. `step` closes it at its next wait.
+            self._close()
 
     def _close(self) -> None:
         try:

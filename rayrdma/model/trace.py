@@ -72,7 +72,7 @@ class Delivered(Event, frozen=True):
 
 
 class Refused(Event, frozen=True):
-    """A process rejected data from process ``liar`` as invalid, or detected that ``liar`` had equivocated."""
+    """A process rejected another process's data as invalid or equivocating. ``liar`` is that other process's id."""
 
     process: int
     liar: int
@@ -102,7 +102,7 @@ class Crashed(Event, frozen=True):
 
 
 class Restarted(Event, frozen=True):
-    """A process crashed and restarted, keeping the first ``writes`` writes to its stable storage."""
+    """A process crashed and restarted. ``writes`` is how many of its first writes to stable storage survived."""
 
     process: int
     writes: int

@@ -29,7 +29,7 @@ class Input(Record, Generic[I], frozen=True):
 
 
 class Received(Record, frozen=True):
-    """The event that a process receives the ``number``-th message of ``sender``."""
+    """The event that a process receives a message. ``number`` is its position among the sender's messages."""
 
     sender: int
     number: int
@@ -45,7 +45,7 @@ class Led(Record, frozen=True):
 
 
 class Elapsed(Record, frozen=True):
-    """The event that a process's timer number ``timer`` (counted from 0) expires.
+    """The event that a timer expires. ``timer`` is its index among the process's timers, counted from 0.
 
     Other processes accept this claim unverified, because only liveness depends on it.
     """

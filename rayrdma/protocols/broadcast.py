@@ -54,7 +54,7 @@ _ATTESTATION_BYTES = SIGNATURE_BYTES + 80  # upper bound on the size of an encod
 
 
 class Sent(Record, Generic[T], frozen=True):
-    """An origin's ``number``-th message, counted from 1."""
+    """A broadcast message. ``number`` is its position among its origin's messages, counted from 1."""
 
     number: int
     content: T
@@ -95,9 +95,9 @@ def max_byzantine(n: int) -> int:
 
 
 def origin_budget_bytes(n: int) -> int:
-    """Return one origin's byte budget in an instance.
+    """Return how many bytes one origin may broadcast in a protocol instance.
 
-    The budget covers `MAX_MESSAGES_PER_ORIGIN` values, plus an allowance for attached history.
+    The budget covers `MAX_MESSAGES_PER_ORIGIN` values, plus the event histories that Robust Backup attaches to them.
     """
     return MAX_MESSAGES_PER_ORIGIN * (MAX_PROPOSAL_BYTES + 128) + 2048 * n
 
@@ -292,14 +292,14 @@ class Broadcast(ABC):
         return True
 
     def blame(self, liar: int, why: str) -> None:
-        """Record in the trace that data from process ``liar`` was rejected, once per process and reason."""
+        """Record in the trace that data from a process (``liar``) was rejected, once per process and reason."""
         if (liar, why) not in self._blamed:
             self._blamed.add((liar, why))
             self.process.refuse(liar, why)
 
 
 class BroadcastWakeup(Completion[None]):
-    """The wake-up for the polling loop that completes when this process broadcasts a message itself."""
+    """A wait that wakes the polling loop when this process broadcasts a message itself."""
 
     __slots__ = ("broadcast",)
 

@@ -3,6 +3,10 @@
 Assumes: Byzantine processes, with n >= 2 f_P + 1; memories that only crash, with m >= 2 f_M + 1; signatures; a write
 permission that any process may revoke from the leader and none can restore. Timeouts determine only when to abort.
 
+The leader writes a signed value, and each process countersigns it and writes that *copy*. The copies of all n processes
+form a *unanimity proof*. A process that times out *panics*: it writes a flag, revokes the leader's write permission and
+*aborts* with a value, which a *backup* protocol can take as its input.
+
 Claims: in the common case, process 0 decides after one write (2 delays) and one signature, and the others decide later.
 All decisions agree. If any process decided, every process that aborts does so with the decided value, and also with a
 proof of it if a follower decided. This is not consensus, because all processes may abort.

@@ -5,6 +5,9 @@ Assumes: Byzantine faults; n >= 5 f_P + 1 processes; reliable links; signatures;
 Claims: agreement and weak validity, in 2 delays (propose, accept: one round trip) in the common case. The tight bound
 for two delays over messages is n >= 5 f_P - 1. With memories and permissions it is n >= 2 f_P + 1.
 
+A *view* is a numbered period with one leader, and a *ballot* is a view with a value. A process that enters a view sends
+a *view change*. A proposal is *justified* if a quorum of view changes allows its value.
+
 Invariants:
     C1  a process accepts at most one value per view.
     C2  once n - f processes have accepted v in view w, every justified proposal of a later view carries v,

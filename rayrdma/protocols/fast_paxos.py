@@ -34,7 +34,10 @@ FAST_ROUND = 1
 
 
 def max_crashes(n: int, fast: int = 0) -> int:
-    """Return F, the most crashes that ``n`` processes tolerate if the fast round must survive ``fast`` (E) crashes."""
+    """Return F, the number of crashes that ``n`` processes tolerate.
+
+    ``fast`` is E, the number of crashes that the fast round must survive.
+    """
     return min((n - 1) // 2, n - 2 * fast - 1)
 
 
@@ -53,7 +56,10 @@ def fast_quorum(n: int, fast: int = 0) -> int:
 
 
 def may_be_chosen(votes: int, asked: int, n: int, fast: int = 0) -> bool:
-    """Return whether a value with ``votes`` votes among ``asked`` acceptors may have reached a fast quorum."""
+    """Return whether a value may have reached a fast quorum.
+
+    ``asked`` is the number of acceptors that responded, and ``votes`` is how many of them voted for the value.
+    """
     return votes >= asked - (n - fast_quorum(n, fast))
 
 

@@ -206,6 +206,6 @@ class MixedRegisters:
 
     def learn(self, *others: Copies) -> None:
         """Merge ``others`` into ``known``, keeping the most recent copy of each register, so none gets older (R1)."""
-        # Only a Byzantine process sends another length.
+        # Ignore tuples without exactly one copy per register. Only a Byzantine process sends those.
         valid = [copies for copies in others if len(copies) == len(self.known)]
         self.known = tuple(max(copies, key=COPY_VERSION) for copies in zip(self.known, *valid, strict=True))

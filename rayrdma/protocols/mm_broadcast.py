@@ -1,6 +1,6 @@
 """Non-equivocating broadcast on a sparse shared-memory graph, and the condition under which it is possible.
 
-This protocol is not in the talk. Process 0 signs a value and sends it to all processes. A receiver writes a copy to
+This protocol extends the papers. Process 0 signs a value and sends it to all processes. A receiver writes a copy to
 every memory that it can access, *then* reads those memories, and attests the value only if it finds no other value
 signed by process 0. A process delivers the value once it has n - f attestations, and forwards them to all others.
 
@@ -80,9 +80,10 @@ def copy_of(process: int) -> str:
 
 
 def byzantine_tolerance(n: int, crashes: int) -> int:
-    """Return how many Byzantine processes are tolerated on a graph that ``crashes`` crashes cannot partition.
+    """Return how many Byzantine processes are tolerated on a graph whose resilience is ``crashes``.
 
-    This is the largest f with n > 2f for which either n > 3f or 2f <= ``crashes``.
+    The resilience is the most crashes that cannot partition the system. The result is the largest f with n > 2f for
+    which either n > 3f or 2f <= ``crashes``.
     """
     return max((n - 1) // 3, min(crashes // 2, (n - 1) // 2))
 

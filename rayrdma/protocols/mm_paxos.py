@@ -1,4 +1,4 @@
-"""m&m Paxos: consensus in one round trip on a sparse shared-memory graph. It is not in the talk.
+"""m&m Paxos: consensus in one round trip on a sparse shared-memory graph. It extends the papers.
 
 This is Paxos (`paxos`) with memories as the acceptors (P18): acceptor q is the memory of process q. A process that
 receives a leader's request responds for every acceptor that it can access, including those whose owner has crashed.

@@ -34,9 +34,10 @@ class Proposed(Record, frozen=True):
 
 
 class WriteAndLook(Protocol):
-    """N1: write one's own slot while reading the others', and decide if they are empty; otherwise run Disk Paxos.
+    """N1: write the process's slot while reading the others', and decide if they are empty; otherwise run Disk Paxos.
 
-    Each process's slot is on a single memory, which is assumed not to fail, so that all operations run in parallel.
+    Each process's slot (register) is on a single memory, which is assumed not to fail, so that all operations run in
+    parallel.
     """
 
     name = "naive-write-and-look"

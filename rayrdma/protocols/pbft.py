@@ -5,6 +5,9 @@ Assumes: Byzantine faults; n >= 3 f_P + 1 processes; reliable links; signatures;
 Claims: agreement and weak validity, in 3 delays (propose, prepare, commit: one and a half round trips) in the common
 case. Every message is signed, and bound to its instance and view.
 
+A *view* is a numbered period with one leader, and a *ballot* is a view with a value. A process that enters a view sends
+a *view change*. A proposal is *justified* if a quorum of view changes allows its value.
+
 Invariants:
     B1  at most one value is prepared (has a quorum of PREPARE votes) per view: two quorums share f+1 processes.
     B2  once a value is decided in view w, every justified proposal of a later view carries it. Any quorum of view

@@ -1,5 +1,8 @@
 """Preferential Paxos (P19, section 4.3): Robust Backup(Paxos) that prefers inputs with stronger evidence.
 
+The *evidence* comes from an aborted run of Cheap Quorum. It is the leader's signature on the value or, better, a
+*unanimity proof*: that signed value, countersigned by all n processes.
+
 Assumes: the same as Robust Backup(Paxos), of which it is an instance: n >= 2 f_P + 1.
 
 Claims: weak Byzantine agreement, and the *priority decision lemma*: the decision is one of the f_P+1 inputs with the

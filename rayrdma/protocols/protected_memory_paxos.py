@@ -78,7 +78,7 @@ class ProtectedMemoryPaxos(Protocol):
 
     @classmethod
     def regions(cls, n: int) -> list[Region]:
-        """Return a region with one slot per process. Any process may become its only writer; process 0 starts as it."""
+        """Return a region with one slot per process. Any process may become its only writer; process 0 is the first."""
         return [
             Region(
                 SLOTS,

@@ -12,9 +12,9 @@ and
     I6  no correct process marks another correct process as faulty.
     I7  the invariants of A hold for the messages that were received.
 
-The Omega of the crash model only guarantees a leader that is running, which a Byzantine process is. So here the
-processes lead in rotation, for periods that double. Once the network is timely, some correct process leads for long
-enough. Processes that were found faulty are skipped.
+Omega, the leader election of the crash model, only guarantees a leader that is running, so it could elect a Byzantine
+process forever. Here the processes lead in rotation instead, for periods that double. Once the network is timely, some
+correct process leads for long enough. Processes that were found faulty are skipped.
 """
 
 from __future__ import annotations

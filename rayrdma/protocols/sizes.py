@@ -16,7 +16,7 @@ MAX_PROPOSAL_BYTES = 256
 
 
 def fits(value: Any, most: int = MAX_PROPOSAL_BYTES) -> bool:
-    """Return whether the encoding of ``value`` is at most ``most`` bytes long."""
+    """Return whether the encoding of ``value`` is within a size limit. ``most`` is that limit, in bytes."""
     return len(ENCODE(value)) <= most
 
 

@@ -74,7 +74,10 @@ class Peer:
         self._acceptable = acceptable
 
     def followable(self, transmission: Transmission[Any, Any]) -> bool:
-        """Return whether a transmission can be verified now: each message that its history cites has a verdict."""
+        """Return whether a transmission can be verified now.
+
+        Each message that its history claims to have received must already be verified, or come from a faulty sender.
+        """
         for event in transmission.history:
             if isinstance(event, Received) and 0 <= event.sender < len(self._peers):
                 sender = self._peers[event.sender]
@@ -132,7 +135,7 @@ class Peer:
 
 
 class Transmitter:
-    """The runner of a crash-tolerant message-passing protocol that reduces Byzantine faults to crashes.
+    """The runner of a crash-tolerant protocol. It verifies every message, to reduce Byzantine faults to crashes.
 
     Args:
         protocol: the protocol to run. It may use only messages, timers and Omega.

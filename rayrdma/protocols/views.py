@@ -16,7 +16,10 @@ from rayrdma.model.regions import ENCODE, Record, Value
 from rayrdma.model.signatures import Signed
 
 MAX_TIMEOUT_DOUBLINGS = 24
-"""How often the view timeout doubles. After that many timeouts (days in total), only messages change the view."""
+"""The maximum number of times that the view timeout doubles.
+
+After that many timeouts, which take days in total, only messages change the view.
+"""
 
 PROPOSE, VIEW_CHANGE = "PROPOSE", "VIEW-CHANGE"
 

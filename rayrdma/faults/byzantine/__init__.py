@@ -31,12 +31,15 @@ SEARCHED_BEHAVIOURS: tuple[type[Behaviour], ...] = (
 BEHAVIOURS: dict[str, type[Behaviour]] = {
     behaviour.name: behaviour for behaviour in (*SEARCHED_BEHAVIOURS, *UNSEARCHED_BEHAVIOURS)
 } | {Twins.name: Twins}
-"""All built-in behaviours by command-line name. Only the view-by-view search tries `Twins`."""
+"""All built-in behaviours by command-line name.
+
+`Twins` is not in `SEARCHED_BEHAVIOURS`, because only the explorer's view-by-view search tries it.
+"""
 
 RENAMED_BEHAVIOURS = {"mutate": "add-mutated", "equivocate": "equivocate-in-bits"}
-"""Maps names to the current names of the behaviours that they meant in some earlier versions.
+"""The names whose meaning has changed, each mapped to the current name of the behaviour that it used to mean.
 
-Replay files written by those versions need this mapping.
+Replay files written by those earlier versions need this mapping.
 """
 
 

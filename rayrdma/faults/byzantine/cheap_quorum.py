@@ -60,7 +60,10 @@ class CheapQuorumAttack(MemoryAttack):
         """Perform the attack. ``value`` is this process's input."""
 
     def put(self, region: str, register: int, *values: Any) -> None:
-        """Write one value to all memories, or two values to the two halves of the memories that the plan defines."""
+        """Write one value to all memories, or two values to one half of the memories each.
+
+        All colluding processes split the memories into the same halves.
+        """
         half = self.plan.half(len(self.process.memories), "memories")
         for memory in self.process.memories:
             self.process.write(memory, region, register, values[memory in half if len(values) > 1 else 0])
@@ -73,9 +76,9 @@ class CheapQuorumAttack(MemoryAttack):
         return Copy(self.process.sign(COPY, leaders))
 
     async def prove(self, looks: int) -> None:
-        """Poll up to ``looks`` times until every process has written a copy, then publish the copies as a proof.
+        """Poll until every process has written a copy, then publish the copies as a proof.
 
-        The copies need not be of the same value.
+        The copies need not be of the same value. ``looks`` is the maximum number of polls.
         """
         for _ in range(looks):
             await self.random_sleep()

@@ -1,6 +1,7 @@
 """An attack that shows why shared memory without permissions cannot tolerate a Byzantine process.
 
-A process that may write every block can rewrite what the others have accepted.
+In Disk Paxos each process records the value that it has accepted in its own *block* (register) on every disk. A process
+that may write every block can rewrite what the others have accepted.
 """
 
 from __future__ import annotations

@@ -262,9 +262,9 @@ UNSEARCHED_BEHAVIOURS: tuple[type[Behaviour], ...] = (Mutate, Flood, EquivocateI
 
 
 def _if_it_fits(lie: Any, region: Region, otherwise: Any) -> Any:
-    """Return ``lie`` if it fits in one of the region's registers, and ``otherwise`` if it is too large.
+    """Return the falsified value ``lie`` if it fits in one of the region's registers, or else the fallback.
 
-    The size limit binds Byzantine processes too.
+    The size limit binds Byzantine processes too, so an oversized write would raise an error instead of attacking.
     """
     return lie if len(ENCODE(lie)) <= region.register_bytes else otherwise
 

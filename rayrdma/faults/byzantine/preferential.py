@@ -3,7 +3,7 @@
 Each process announces its input in a set-up message. Evidence raises the input's priority: the leader's signature, or
 better a unanimity proof from Cheap Quorum. When Preferential Paxos runs alone, honest inputs have no evidence, but the
 leader (process 0) can create some by signing a value. In Fast & Robust, the attackers sometimes take part in Cheap
-Quorum, the fast path, and then panic to force the backup.
+Quorum, the fast path, and then *panic* (abort it) to force all processes into Preferential Paxos, the backup.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 """Attacks on the broadcast under Robust Backup, by writing books that no correct process would (P19, section 4.1).
 
 A process's *book* is the register in which it publishes its broadcast state. The book has one page per *origin*
-(sender), and a page has one slot per sequence number. A slot holds a copy of the message, the holder's attestation to
-it, or a certificate of f+1 attestations.
+(sender), and a page has one slot per sequence number. A slot holds a copy of the message, the book owner's
+*attestation* (a signed statement that it saw no conflicting message), or a *certificate* of f+1 attestations, where f
+is the number of Byzantine processes tolerated.
 
 The attacks are labelled E1 to E13. E1 to E7 and E13 are here, E8 to E11 are in `rayrdma.faults.byzantine.transmission`,
 and E12, staying silent, is `Silent`.
@@ -65,11 +66,11 @@ class EquivocatesOverTime(BookAttack):
     def alternatives(self, slot: Slot[Any]) -> list[Slot[Any]]:
         """Return the slots that could be published in place of ``slot``: both messages and their certificates."""
         found = [slot, self.conflicting_slot(slot)]
-        for said in filter(None, map(message_of, tuple(found))):
-            name = Attestation(said.signer, said.value.number, digest(said.value))
+        for message in filter(None, map(message_of, tuple(found))):
+            name = Attestation(message.signer, message.value.number, digest(message.value))
             others = tuple(self.attested.get(name.digest, {}).values())[: max_byzantine(self.process.n)]
             if len(others) == max_byzantine(self.process.n):
-                found.append(Slot(None, None, Certificate(said, (self.process.sign(ATTEST, name), *others))))
+                found.append(Slot(None, None, Certificate(message, (self.process.sign(ATTEST, name), *others))))
         return found
 
     async def attack(self) -> None:
@@ -100,17 +101,19 @@ class ShowsGarbage(BookAttack):
         own, rng = self.process.id, self.rng
         other = rng.randrange(self.process.n)
         pages: list[Page] = [
-            tuple(Slot(msgspec.structs.replace(said, signature=INVALID_SIGNATURE)) for said in self.said(book, own)),
-            tuple(Slot(msgspec.structs.replace(said, signer=other)) for said in self.said(book, own)),
-            tuple(Slot(self.process.sign(ATTEST, said.value)) for said in self.said(book, own)),
-            tuple(Slot(said) for said in self.said(book, other)),
+            tuple(
+                Slot(msgspec.structs.replace(message, signature=INVALID_SIGNATURE)) for message in self.said(book, own)
+            ),
+            tuple(Slot(msgspec.structs.replace(message, signer=other)) for message in self.said(book, own)),
+            tuple(Slot(self.process.sign(ATTEST, message.value)) for message in self.said(book, own)),
+            tuple(Slot(message) for message in self.said(book, other)),
             (Slot(None),) * 3,
         ]
         shapeless = (random_garbage(rng), (), book * 2, book[: rng.randrange(len(book))])
         return (rng.choice((book, *shapeless, *(self.with_page(book, own, found) for found in pages))),)
 
     def said(self, book: Book, origin: int) -> list[Signed[Sent[Any]]]:
-        return [said for said in map(message_of, book[origin]) if said is not None]
+        return [message for message in map(message_of, book[origin]) if message is not None]
 
     async def attack(self) -> None:
         for _ in range(8):
@@ -132,9 +135,9 @@ class SkipsNumber(BookAttack):
         own = self.process.id
         slots = list(book[own])
         for place in range(self.skipped - 1, len(slots)):
-            said = message_of(slots[place])
-            if said is not None:
-                slots[place] = Slot(self.process.sign(SENT, Sent(place + 2, said.value.content)))
+            message = message_of(slots[place])
+            if message is not None:
+                slots[place] = Slot(self.process.sign(SENT, Sent(place + 2, message.value.content)))
         if self.empty and len(slots) >= self.skipped:
             slots.insert(self.skipped - 1, Slot(None))
         return (self.with_page(book, own, slots),)
@@ -213,9 +216,9 @@ class LateSecondValue(BookAttack):
             await watch.changed()
 
     def switch_if_copied(self, second: Signed[Sent[Any]], books: Sequence[Any], only_attested: bool) -> None:
-        """Start publishing ``second`` if a correct process has copied the first message with that number.
+        """Start publishing the conflicting message ``second`` if a correct process has copied the original.
 
-        If ``only_attested``, that process must also have attested to the first message.
+        If ``only_attested`` is true, that process must also have attested to the original.
         """
         origin, number = second.signer, second.value.number
         for holder, book in enumerate(books):
@@ -241,13 +244,13 @@ class ForgesCertificate(BookAttack):
 
     def forged(self, origin: int, number: int, slot: Slot[Any]) -> Slot[Any]:
         """Return ``slot`` with an invalid certificate."""
-        said = message_of(slot)
-        if said is None:
-            said = Signed(origin, SENT, Sent(number, self.bogus()), INVALID_SIGNATURE)
+        message = message_of(slot)
+        if message is None:
+            message = Signed(origin, SENT, Sent(number, self.bogus()), INVALID_SIGNATURE)
         elif origin == self.process.id and self.rng.random() < 0.5:
-            said = self.conflicting_slot(slot).message
-        assert said is not None
-        own = self.process.sign(ATTEST, Attestation(origin, number, digest(said.value)))
+            message = self.conflicting_slot(slot).message
+        assert message is not None
+        own = self.process.sign(ATTEST, Attestation(origin, number, digest(message.value)))
         kept = [kept for kept in self.plan.kept if isinstance(kept, Signed) and isinstance(kept.value, Attestation)]
         need = max_byzantine(self.process.n) + 1
         attestations = self.rng.choice(
@@ -261,7 +264,7 @@ class ForgesCertificate(BookAttack):
             )
         )
         old = [kept for kept in self.plan.kept if isinstance(kept, Certificate)]
-        certificate = self.rng.choice(old) if old and self.rng.random() < 0.3 else Certificate(said, attestations)
+        certificate = self.rng.choice(old) if old and self.rng.random() < 0.3 else Certificate(message, attestations)
         return msgspec.structs.replace(slot, certificate=certificate)
 
     async def attack(self) -> None:
@@ -367,12 +370,12 @@ class SwellsCertificate(BookAttack):
             await watch.changed()
 
     def certificate(self, number: int, slot: Slot[Any], books: Sequence[Any]) -> Slot[Any] | None:
-        """Return a slot with a padded certificate, or None until there are f+1 attestations including its own."""
+        """Return a slot with a padded certificate, or None if the message has fewer than f+1 attestations so far."""
         own = self.process.id
-        said = message_of(slot)
-        if said is None:
+        message = message_of(slot)
+        if message is None:
             return None
-        claim = Attestation(own, number, digest(said.value))
+        claim = Attestation(own, number, digest(message.value))
         found = {own: self.process.sign(ATTEST, claim)}
         for book in books:
             shown = slot_at(page(book, own), number)
@@ -383,7 +386,7 @@ class SwellsCertificate(BookAttack):
         attestations = tuple(found.values())
         free_bytes = self.process.regions[book_of(own)].register_bytes - 2 * len(ENCODE(self.book[own])) - 1000
         times = max(1, free_bytes // len(ENCODE(attestations)))
-        return Slot(None, None, Certificate(said, attestations * times))
+        return Slot(None, None, Certificate(message, attestations * times))
 
 
 BOOK_ATTACKS: tuple[type[Behaviour], ...] = (

@@ -4,7 +4,8 @@ A process's *book* is the register in which it publishes its broadcast state. Th
 (sender), and a page has one slot per sequence number.
 
 The attacks themselves are in `rayrdma.faults.byzantine.robust_backup`, `transmission` and `preferential`. They also
-apply to Preferential Paxos, and to Fast & Robust, which they force into its backup by panicking.
+apply to Preferential Paxos, and to Fast & Robust, which they force from its fast path into its backup by *panicking*:
+writing the flag that makes all processes abort the fast path.
 """
 
 from __future__ import annotations
@@ -99,7 +100,8 @@ class BookAttack(MemoryAttack):
     def for_memory(self, memory: int, shown: Sequence[Any]) -> tuple[Any, ...]:
         """Select the value that one memory receives, as a 1-tuple, or return () if that memory is skipped.
 
-        A single value in ``shown`` goes to every memory. Two values go to the two halves that the plan defines.
+        If ``shown`` has one value, it goes to every memory. If it has two, each goes to one half of the memories. All
+        colluding processes use the same halves.
         """
         if len(shown) == 1:
             return (shown[0],)

@@ -43,7 +43,9 @@ class _Links(Certified):
 
 
 class TransmissionAttack(BookAttack):
-    """The base class for attacks that falsify an honest execution's messages, from a random one of the first three on.
+    """The base class for attacks that falsify an honest execution's messages.
+
+    The falsification starts at the first, second or third message, chosen at random.
 
     Attributes:
         transmitter: the honest execution's transmitter.
@@ -208,7 +210,7 @@ class _Insisting(Transmitter):
 class InsistsOnLeading(BookAttack):
     """A proposer that always considers itself the leader and keeps raising its ballot, but never succeeds.
 
-    Validation cannot reject its messages, because a process's claims about Omega's output cannot be verified.
+    Validation cannot reject its messages, because no other process can verify what its leader election (Omega) says.
     """
 
     name = "insists-on-leading"

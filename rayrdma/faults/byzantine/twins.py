@@ -12,8 +12,8 @@ from .generic import CONFLICTING_VALUE
 class _Twin(Facade):
     """One of the two executions.
 
-    Whenever it starts a timer, typically for a new view, a random draw decides whether it receives other processes'
-    messages until the next one.
+    Whenever the execution starts a timer, typically for a new view, a random draw decides whether it receives other
+    processes' messages until it starts the next timer.
     """
 
     def __init__(self, behaviour: Behaviour, number: int) -> None:

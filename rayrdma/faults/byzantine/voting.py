@@ -1,4 +1,8 @@
-"""Attacks on the view-based message-passing protocols PBFT and FaB (see `rayrdma.protocols.views`)."""
+"""Attacks on the view-based message-passing protocols PBFT and FaB (see `rayrdma.protocols.views`).
+
+A *view* is a numbered period with one leader, and a *ballot* is a view with a value. A process that enters a view sends
+a *view change* with its *lock*: evidence of an earlier vote, whose value the new leader may have to propose.
+"""
 
 from __future__ import annotations
 
@@ -21,13 +25,16 @@ class _ViewAttack(Distorting):
     leads = False  # leadership rotates, so the first leader has no advantage
 
     def conflicting_proposal(self, proposal: Proposal | Offer, **changed: Any) -> Record:
-        """Return a validly signed copy of a leader's proposal with `CONFLICTING_VALUE` and the ``changed`` fields."""
+        """Return a validly signed copy of a leader's proposal that has the value `CONFLICTING_VALUE`.
+
+        Keyword arguments replace other fields of the message.
+        """
         ballot = Ballot(proposal.proposal.value.view, CONFLICTING_VALUE)
         return msgspec.structs.replace(proposal, proposal=self.process.sign(PROPOSE, ballot), **changed)
 
 
 class TwoProposals(_ViewAttack):
-    """A leader that proposes different values to two halves of the processes, and echoes each one's votes back."""
+    """A leader that proposes different values to two halves of the processes, and echoes every vote to its sender."""
 
     name = "two-proposals"
 
