@@ -6,8 +6,8 @@ Every name in this module is added to the globals of a mutated module.
 from __future__ import annotations
 
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any
+from collections.abc import Awaitable, Callable, Iterable, Sequence
+from typing import TYPE_CHECKING, Any
 
 from rayrdma.model.memory import Memory
 from rayrdma.model.outcomes import ACK, NAK
@@ -22,6 +22,14 @@ from rayrdma.replication.consensus.entries import read_batch as read_batch
 from rayrdma.replication.consensus.sessions import AskAgain
 from rayrdma.replication.harness.replicated_log import ReplicatedLog
 
+if TYPE_CHECKING:  # these names must not reach the globals of mutated modules
+    from rayrdma.model.process import Process
+    from rayrdma.model.regions import Value
+    from rayrdma.protocols.protected_memory_paxos import ProtectedMemoryPaxos
+    from rayrdma.replication.consensus.entries import Batch, MemorySet
+    from rayrdma.replication.consensus.leader import Leader
+    from rayrdma.replication.consensus.log import Replica
+
 
 class Unfenced(Nursery):
     """A nursery that fails to stop its tasks when its block is left."""
@@ -30,15 +38,20 @@ class Unfenced(Nursery):
         pass
 
 
-async def attempt_or_shortcut(protocol: Any, value: Any, number: Any, when: Any) -> None:
+async def attempt_or_shortcut(
+    protocol: ProtectedMemoryPaxos,
+    value: Value,
+    number: Callable[[ProtectedMemoryPaxos], int],
+    when: Callable[[int], bool],
+) -> None:
     """Run one attempt of Protected Memory Paxos, letting process 0 skip preparation when it should not.
 
     If ``when(attempt count)`` is true, process 0 only writes its proposal (step h), with the proposal number
     ``number(protocol)``.
     """
     process = protocol.process
-    protocol.later = getattr(protocol, "later", 0) + 1
-    if process.id != FIRST_LEADER or not when(protocol.later):
+    attempts = vars(protocol)["later"] = vars(protocol).get("later", 0) + 1
+    if process.id != FIRST_LEADER or not when(attempts):
         await protocol.attempt(value)
         return
     accepted = number(protocol)
@@ -48,7 +61,7 @@ async def attempt_or_shortcut(protocol: Any, value: Any, number: Any, when: Any)
         decide_and_tell(process, value)
 
 
-def restart(protocol: Any) -> int:
+def restart(protocol: ProtectedMemoryPaxos) -> int:
     """Reset a proposer's state as if it had restarted, and return the lowest proposal number."""
     protocol.highest_seen, protocol.accepted_proposal, protocol.accepted_value = FIRST_PROPOSAL, 0, None
     return FIRST_PROPOSAL
@@ -108,7 +121,7 @@ def cut(found: Iterable[Entry], last: int) -> int:
     return next((slot for slot in sorted(numbers) if numbers[slot] > numbers.get(slot + 1, 0) and slot < last), last)
 
 
-def of_all_replicas(notes: Sequence[Any]) -> int:
+def of_all_replicas(notes: Sequence[object]) -> int:
     """Return the last slot that is covered by a snapshot of every replica."""
     replicas = range(0, len(notes) - NOTES_PER_PROCESS * ReplicatedLog.clients, NOTES_PER_PROCESS)
     return min(
@@ -120,7 +133,7 @@ def of_all_replicas(notes: Sequence[Any]) -> int:
     )
 
 
-async def impatient(process: Any, memory: int, write: Any) -> Any:
+async def impatient(process: Process, memory: int, write: Awaitable[Any]) -> Any:
     """Return a write's outcome, or NAK after a timeout.
 
     After a timeout, the next operation on that memory is issued although the write may still take effect.
@@ -129,18 +142,18 @@ async def impatient(process: Any, memory: int, write: Any) -> Any:
     async def outcome() -> Any:
         return await write
 
-    async def patience() -> Any:
+    async def time_out() -> Any:
         await process.sleep(30)
         process._outstanding[memory] = None
         return NAK
 
-    return await process.race(outcome(), patience())
+    return await process.race(outcome(), time_out())
 
 
 async def lose_memory(process: Any) -> None:
     """After a random delay, replace a random memory with an empty one that has the same id."""
     await process.sleep(process.rng.randrange(10, 200))
-    kernel = process._kernel
+    kernel = process._kernel  # untyped, because this package may not import the simulator
     kernel.memories[process.rng.randrange(len(kernel.memories))] = Memory(kernel.layout)
 
 
@@ -162,7 +175,7 @@ async def start_again(protocol: ReplicatedLog) -> None:
     await protocol.replica.run()
 
 
-def fail(tell: Any, retry_type: type[AskAgain], answer: Any) -> None:
+def fail(tell: Callable[[object], None], retry_type: type[AskAgain], answer: object) -> None:
     """Report a command whose outcome is unknown as failed, and pass any other response on to ``tell``.
 
     Args:
@@ -171,23 +184,23 @@ def fail(tell: Any, retry_type: type[AskAgain], answer: Any) -> None:
     tell("failed" if isinstance(answer, retry_type) and not answer.early else answer)
 
 
-def configures(batch: Any) -> bool:
+def configures(batch: Batch) -> bool:
     """Return whether a batch contains a request to move the log to other memories."""
     return any(isinstance(request, Configure) for request in batch.requests)
 
 
-def those_before(memories: Any) -> list[int]:
+def those_before(memories: MemorySet) -> list[int]:
     """Return the ids of the memories in the set that precedes this one."""
     return [memory - len(memories.memories) for memory in memories.memories]
 
 
-async def move_late(leader: Any) -> None:
+async def move_late(leader: Leader) -> None:
     """Keep leading on the old set of memories for a random time before switching to the new set."""
     await leader.process.sleep(leader.process.rng.randrange(5, 60))
-    leader._moved()
+    leader._on_moved()
 
 
-async def take_old_set(replica: Any) -> None:
+async def take_old_set(replica: Replica) -> None:
     """Wait for a majority of the log's previous set of memories to respond."""
     process, memories = replica.process, those_before(replica.state.sessions.memories)
     with process.nursery() as nursery:
@@ -196,12 +209,12 @@ async def take_old_set(replica: Any) -> None:
         await nursery.first(majority(len(memories)))
 
 
-async def ask(process: Any, memory: int) -> None:
+async def ask(process: Process, memory: int) -> None:
     """Wait for a memory to respond to a read."""
     await process.read(memory, LOG, process.id)
 
 
-async def let_go_soon(process: Any, memories: Any) -> None:
+async def let_go_soon(process: Process, memories: Iterable[int]) -> None:
     """Release memories after a random delay, whether or not they are still needed."""
     await process.sleep(process.rng.randrange(5, 60))
     for memory in memories:

@@ -109,7 +109,7 @@ def test_it_is_a_regular_register(m: int) -> None:
 
 ALL_READS = "reads = [process.read(memory, region, register) for memory in process.memories]"
 QUORUM = "self.quorum = majority(len(process.memories))"
-READ = "answers = await process.first(self.quorum, reads)\n        return _only(answers)"
+READ = "answers = await process.first(self.quorum, reads)\n        return _unique_value(answers)"
 WRITE = "process.write_each(region, register, value, need=self.quorum)"
 MUTANTS = {
     "half of the memories are a quorum": ((QUORUM, "self.quorum = len(process.memories) // 2"),),

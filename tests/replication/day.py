@@ -11,7 +11,8 @@ from contextlib import closing
 from pathlib import Path
 
 from rayrdma.actors.objects.node.log_directory import LogDirectory
-from rayrdma.benchmarks.log import REPLICAS, SteppedReplica, temporary_log_directory
+from rayrdma.benchmarks.followers import REPLICAS
+from rayrdma.benchmarks.log import SteppedReplica, temporary_log_directory
 from rayrdma.simulator.explore.workers import local_process_pool
 
 WARM = 0.2
