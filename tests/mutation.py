@@ -2,7 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import re
+import sys
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from types import FrameType
+from typing import Any
+
+import pytest
 
 from rayrdma.checks.observation import Violation
 from rayrdma.model.protocol import Protocol
@@ -18,6 +25,44 @@ def known(name: str) -> Mutant:
 def mistakes_in(*protocols: type[Protocol]) -> list[Mutant]:
     """Their mutants that do harm."""
     return [mutant for mutant in MUTANTS if mutant.protocol in protocols and not mutant.harmless]
+
+
+def reject_missing_names(violations: Iterable[Violation]) -> None:
+    """Fail the test if the simulator has reported a NameError or an AttributeError as a violation.
+
+    Such a mutant uses a name that the source no longer has, so catching it says nothing about the checks.
+    """
+    for violation in violations:
+        if re.search(r"\b(NameError|AttributeError)\b", violation.what):
+            pytest.fail(f"the mutant uses a name that does not exist: {violation}")
+
+
+@contextmanager
+def rejecting_missing_names() -> Iterator[None]:
+    """Fail the test if a mutated module raises a NameError or an AttributeError in this block, even a handled one.
+
+    Code that runs users' methods turns every exception into a result, which a test would take for the mutant's bug.
+    """
+    errors: list[BaseException] = []
+
+    def trace(frame: FrameType, event: str, argument: Any) -> Any:
+        if not frame.f_code.co_filename.endswith("]"):  # `mutate` appends "[name]" to the file name
+            return None
+        frame.f_trace_lines = False
+        if event == "exception":
+            _, error, traceback = argument
+            if isinstance(error, NameError | AttributeError) and traceback.tb_next is None:  # raised in this frame
+                errors.append(error)
+        return trace
+
+    previous = sys.gettrace()
+    sys.settrace(trace)
+    try:
+        yield
+    finally:
+        sys.settrace(previous)
+    if errors:
+        pytest.fail(f"the mutant uses a name that does not exist: {errors[0]!r}")
 
 
 class SeededMutant(Mutant):

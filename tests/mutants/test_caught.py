@@ -5,7 +5,7 @@ Seeds are fixed here: a mistake shows in some schedules, not in all.
 
 from __future__ import annotations
 
-from itertools import count
+from itertools import chain, count
 
 import pytest
 
@@ -18,7 +18,7 @@ from rayrdma.simulator.explore.draw import Shape
 from rayrdma.simulator.explore.hunt import hunt
 from rayrdma.studies.mutation_score.score import AllBut
 from tests.fuzz import run
-from tests.mutation import known
+from tests.mutation import known, reject_missing_names
 from tests.schedules import schedules
 
 FROM = {
@@ -101,7 +101,9 @@ def test_a_mistake_is_caught_and_can_be_run_again(mutant: Mutant) -> None:
     except NotGivingWay:  # no check need tell of that
         return
     print(f"caught in schedule {tally.schedules}")
+    reject_missing_names(chain(*tally.untold.values()))
     for finding in filter(None, tally.findings.values()):
+        reject_missing_names(finding.wrong)
         again = finding.case.follow(finding.choices)
         assert again.wrong == finding.wrong
         assert len(again.numbers) == finding.events

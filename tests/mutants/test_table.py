@@ -17,7 +17,9 @@ from rayrdma.mutants.diff import read_patches
 from rayrdma.mutants.mutant import Mutant, StaleMutant, mutate
 from rayrdma.protocols import disk_paxos
 from rayrdma.simulator.explore.case import PROTOCOL_ERROR_CHECK
+from rayrdma.simulator.explore.hunt import hunt
 from rayrdma.studies.mutation_score.score import HARMLESS, MISSED, REFUTED, Score, Verdict
+from tests.mutation import reject_missing_names, rejecting_missing_names
 
 
 def names_of_checks() -> set[str]:
@@ -69,6 +71,18 @@ def test_a_diff_that_does_not_apply_exactly_once_fails_loudly(tmp_path: Path, li
     (patch,) = read_patches(file)
     with pytest.raises(StaleMutant, match=rf"stale: .* but occurs {times} times in rayrdma\.protocols\.disk_paxos"):
         mutate(disk_paxos, patch.name, patch.edits, {})
+
+
+@pytest.mark.parametrize("missing", ["renamed", "int.renamed"])
+def test_a_mutant_that_uses_a_missing_name_does_not_count_as_caught(missing: str) -> None:
+    edit = "        return ballot\n", f"        return {missing}\n"
+    broken = Mutant(disk_paxos.DiskPaxos, f"uses {missing}", (PROTOCOL_ERROR_CHECK,), (edit,)).build()
+    with pytest.raises(pytest.fail.Exception, match="'renamed'"), rejecting_missing_names():
+        tally = hunt(broken, range(20), "swarm")
+    (finding,) = tally.findings.values()
+    assert finding is not None
+    with pytest.raises(pytest.fail.Exception, match="'renamed'"):
+        reject_missing_names(finding.wrong)
 
 
 def test_a_line_that_is_none_of_a_diff_is_refused(tmp_path: Path) -> None:

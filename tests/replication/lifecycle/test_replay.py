@@ -18,6 +18,7 @@ from rayrdma.replication.serde.calls import pack
 from rayrdma.replication.state_machine import outcomes
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
 from rayrdma.replication.state_machine.outbox_records import OUTBOX_PREFIX, Message, Receive
+from tests.mutation import rejecting_missing_names
 
 LIBRARY = SimpleNamespace(function=None)
 
@@ -95,7 +96,7 @@ def test_exactly_the_replays_that_differ_are_reported():
 
 @pytest.mark.parametrize("bug", read_patches(Path(__file__).with_name("replay.diff")), ids=lambda each: each.name)
 def test_a_mutant_is_caught(bug):
-    with pytest.raises(AssertionError, match=bug.told_by):
+    with rejecting_missing_names(), pytest.raises(AssertionError, match=bug.told_by):
         check(SimpleNamespace(**mutate(replay, bug.name, bug.edits, {}, [outcomes])))
 
 

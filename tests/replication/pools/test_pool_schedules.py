@@ -20,6 +20,7 @@ from rayrdma.replication.pools import sessions as pool_sessions
 from rayrdma.replication.pools.pool_machine import CREATE_MEMBER, STOP_MEMBER, TRANSACTION
 from rayrdma.replication.serde.calls import error_in, pack, unpack
 from rayrdma.replication.state_machine.context import call_within_pool
+from tests.mutation import rejecting_missing_names
 from tests.replication.pool_members import ROOMY, making
 from tests.schedules import schedules
 
@@ -61,7 +62,7 @@ class World:
 
     def propose(self, requests):
         slot = len(self.log) + 1
-        return Batch(slot, 0, self.leader.sessions.proposal(slot, slot, requests, ROOMY, 0))
+        return Batch(slot, 0, self.leader.sessions.prepare_proposal(slot, slot, requests, ROOMY, 0))
 
     def decide(self, requests):
         if self.rng.random() < 0.15:  # the leader has rehearsed them, and another one takes over
@@ -118,7 +119,7 @@ class World:
         first, self.number = self.number + 1, self.number + len(calls)
         commands = [Command(self.session, n, first, call[0], pack(call[1])) for n, call in enumerate(calls, first)]
         answers, batch = self.decide(commands), self.log[-1]
-        suspects = {*self.leader.pool.notes.suspects}
+        suspects = {*self.leader.pool.markers.suspects}
         if self.rng.random() < 0.2:
             for first, again in zip(answers, self.decide(commands), strict=True):
                 deferred = b"was executed" in again
@@ -144,7 +145,7 @@ class World:
             self.calls()
             one, event = rng.choice(self.replicas), rng.randrange(12)
             if event == 0 and self.model:
-                one.pool.notes.accuse(rng.choice([*self.model]), "it is suspect")
+                one.pool.markers.mark_suspect(rng.choice([*self.model]), "it is suspect")
             elif event == 1:
                 self.catch_up(one)
             elif event == 2:
@@ -160,7 +161,7 @@ class World:
             for origin, plain in (self.model | self.left).items():
                 late.pool.records[origin].leaves = ""
                 why = "P2: a member that has left was changed" if origin in self.left else "P1: a replica differs"
-                assert late.pool.wake(origin).value.coins == plain.coins, why
+                assert late.pool.load_member(origin).value.coins == plain.coins, why
 
 
 def outcome(method, answer):
@@ -181,6 +182,6 @@ def test_members_answer_as_they_would_alone():
 @pytest.mark.parametrize("mistake", read_patches(Path(__file__).with_name("pool.diff")), ids=lambda each: each.name)
 def test_a_mistake_is_caught(mistake):
     names = mutate(pool_sessions, mistake.name, mistake.edits, {}, parts=(members, member_table, pool_machine, dry_run))
-    with pytest.raises(AssertionError, match=mistake.told_by):  # noqa: PT012
+    with rejecting_missing_names(), pytest.raises(AssertionError, match=mistake.told_by):  # noqa: PT012
         for seed in range(2_000):
             World(seed, names).run()
