@@ -1,7 +1,8 @@
 """Heuristic search for the worst crashes in a shared-memory graph.
 
-A surviving process *represents* itself and its neighbours. Hybrid Ben-Or (HBO) blocks unless the survivors represent a
-majority, so an attack is a set of survivors that represents as few processes as possible.
+In such a graph, each process owns one memory (a set of shared registers), which its neighbours can also access. A
+surviving process *represents* itself and its neighbours. The consensus protocol Hybrid Ben-Or (HBO) blocks unless the
+survivors represent a majority, so an attack is a set of survivors that represents as few processes as possible.
 
 The search grows a set greedily from several start processes and then swaps single members (simulated annealing). It
 does not prove that no worse set exists, but each result is verified by counting, so a reported attack is always real.
@@ -29,7 +30,7 @@ GREEDY_STARTS = 8
 ANNEALING_ROUNDS = 8
 """The number of annealing rounds in `_largest_set_within_cover`.
 
-Each round adjusts the target size after the previous outcome.
+A round aims for a larger set if the previous round succeeded, and halves the increase if it failed.
 """
 WORK_PER_ENTRY, MAX_ANNEALING_WORK = 50_000, 400_000_000
 """The annealing budget, in adjacency entries visited: per entry of the graph, and in total (about ten seconds)."""
@@ -80,7 +81,7 @@ def blocking_set(topology: Topology, *, most: int | None = None, seed: int = 0) 
 def cut_side(topology: Topology, *, most: int | None = None, seed: int = 0) -> Processes:
     """Search for the largest side of an SM-cut.
 
-    At least as many other processes can reach no memory that the returned side can reach.
+    The other side is not returned. It has at least as many processes, and can reach none of this side's memories.
 
     Args:
         most: stop searching once the side has this size, for example because it is a known upper bound.
@@ -107,7 +108,8 @@ def within_two(topology: Topology) -> Rows:
 def all_within_two(topology: Topology) -> bool:
     """Return True if every two processes can reach a common memory, which rules out an SM-cut.
 
-    For a graph that is too large to square, return True only if some process is adjacent to all others.
+    If the distance-two graph is too large to compute, the result is conservative: True only if some process is adjacent
+    to all others.
     """
     if topology.degree_max == topology.n - 1:
         return True
@@ -147,9 +149,12 @@ def least_expanding(topology: Topology, *, least: Fraction = Fraction(0), seed: 
 
 
 def _largest_set_within_cover(
-    topology: Topology, rows: Rows, limit: int, slope: int, most: int | None, seed: int
+    topology: Topology, rows: Rows, limit: int, slope: int, max_size: int | None, seed: int
 ) -> Processes:
-    """Search for the largest set whose rows cover at most ``limit - slope * size`` processes."""
+    """Search for the largest set whose rows together contain at most ``limit - slope * len(set)`` processes.
+
+    With a slope of 1, one process must stay outside the rows for each member, as the other side of an SM-cut requires.
+    """
     from . import attack_kernels as kernels
 
     n = topology.n
@@ -159,13 +164,13 @@ def _largest_set_within_cover(
     for start in _starts(topology, seed):
         if rows[0][start[0] + 1] - rows[0][start[0]] + slope <= limit:
             best = max(best, kernels.grow(*rows, start, n, limit, slope)[0], key=len)
-    each = _annealing_budget(rows) // ANNEALING_ROUNDS
+    round_budget = _annealing_budget(rows) // ANNEALING_ROUNDS
     more = 0
     for round_number in range(ANNEALING_ROUNDS):
-        if len(best) + more >= n or (most is not None and len(best) >= most):
+        if len(best) + more >= n or (max_size is not None and len(best) >= max_size):
             break
         aimed = kernels.grow(*rows, best, len(best) + more, n, 0)[0]
-        chosen, cover = kernels.anneal(*rows, aimed, each, seed + round_number)
+        chosen, cover = kernels.anneal(*rows, aimed, round_budget, seed + round_number)
         if cover + slope * len(chosen) <= limit:
             larger = kernels.grow(*rows, chosen, n, limit, slope)[0]
             more = max(1, len(larger) - len(best))

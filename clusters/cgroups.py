@@ -22,7 +22,7 @@ def free_bytes() -> Iterator[int]:
     The page cache counts as free because the kernel can reclaim it. Files in /dev/shm count as used.
     """
     for group in _groups("memory"):
-        # Cgroup v2. Above memory.high, processes are throttled until they almost stop.
+        # Cgroup v2. memory.high counts as a limit too, because processes above it are throttled to a near stop.
         for name in "memory.max", "memory.high":
             with contextlib.suppress(OSError, ValueError):  # the file is missing, or contains "max" (no limit)
                 left = _number(group / name) - _number(group / "memory.current")
@@ -76,7 +76,7 @@ def _cgroup_directories(process: Path, memberships: str, controller: str) -> tup
         fields = mount.split(" ")
         kind, options = fields[-3], fields[-1].split(",")
         if (kind == "cgroup" and controller in options) if first_version else kind == "cgroup2":
-            # A container mounts only its own subtree, which starts at `root`.
+            # A container mounts only its own subtree, which starts at `root`, so make the group relative to that.
             root, mount_point = map(_unescaped, fields[3:5])
             if group is not None and group.is_relative_to(root) and ".." not in (own := group.relative_to(root)).parts:
                 return tuple(Path(mount_point, each) for each in (own, *own.parents))

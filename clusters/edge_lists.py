@@ -26,8 +26,9 @@ MAX_NAME_CHARACTERS = 1000
 HEADINGS = {"source": "target", "from": "to", "src": "dst", "node1": "node2", "node_1": "node_2", "start": "end"}
 """Common header names for the two endpoint columns of an edge list, as first column -> second column."""
 _HEADER = re.compile(r"\A#.*(?=\n# GMT )")
+"""Matches the first line of the comment that networkx writes at the top of an adjacency list."""
 _DATA = re.compile(r"""([ \t,;]?)\{(['"].*)?\}[ \t]*$""", re.MULTILINE)
-"""The edge attributes that networkx appends, such as ``{'weight': 7}``. `_HEADER` matches its adjacency list header."""
+"""Matches the edge attributes that networkx appends to a line, such as ``{'weight': 7}``."""
 _COLUMNS = re.compile(r"\A((?:#.*\n)*)#(.*[\t,;].*)")
 """The last comment line before the first data line, if it contains a separator and so may be a header row."""
 # Spreadsheets use a line such as "sep=;" to declare the separator.
@@ -74,9 +75,9 @@ def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> Parsed
     """
     text, columns = unicodedata.normalize("NFC", text), [unicodedata.normalize("NFC", name) for name in columns]
     text = _COLUMNS.sub(lambda found: _uncomment(found, columns), text)
-    rows, drawing = list(_rows(text, file)), ParsedGraph(file)
+    rows, graph = list(_rows(text, file)), ParsedGraph(file)
     if not rows:
-        return drawing
+        return graph
     # If networkx's edge attributes follow the first line, that line is an edge and not a header.
     by_networkx = _DATA.search(text.split("\n", rows[0].line)[rows[0].line - 1])
     ends = _named_endpoint_columns(rows[0], columns) if columns or by_networkx else _guess_endpoint_columns(rows)
@@ -98,39 +99,39 @@ def read_edge_list(text: str, file: Path, columns: Sequence[str] = ()) -> Parsed
             )
         if columns and row.fields == rows[0].fields:
             raise row.error("repeats the header; remove it")
-        _add(drawing, row, names, "type" in heading and cells[heading.index("type")].lower() == "directed")
-    _check_one_spelling(drawing)
+        _add(graph, row, names, "type" in heading and cells[heading.index("type")].lower() == "directed")
+    _check_one_spelling(graph)
     for row in rows:
-        for cell in drawing.names.keys() & row.fields if row.quoted and not row.spaced else ():
-            if re.search("[,;]", cell) and all(part.strip() in drawing.names for part in re.split("[,;]", cell)):
+        for cell in graph.names.keys() & row.fields if row.quoted and not row.spaced else ():
+            if re.search("[,;]", cell) and all(part.strip() in graph.names for part in re.split("[,;]", cell)):
                 raise row.error(f"has {cell!r} in one cell, and each part is a node; write one edge per line")
     for index, column in enumerate(rows[0].fields if columns else ()):
         others = {row.fields[index] for row in rows[1:] if index < len(row.fields) and index not in ends}
-        if any(name in drawing.names and not name.isdecimal() for name in others):
+        if any(name in graph.names and not name.isdecimal() for name in others):
             warnings.warn(f"the column {column!r} of {file} is ignored, although it contains node names", stacklevel=1)
     if not heading and not by_networkx:
         _check_first_line_is_edge(rows)
         if re.match('"?0"?[\t,;]"?1"?\n', text):  # pandas writes the header "0,1" for unnamed columns
             warnings.warn(f"line 1 of {file} is read as an edge; if it is a header, pass --columns 0,1", stacklevel=1)
-    return drawing
+    return graph
 
 
 def read_adjacency_list(text: str, file: Path) -> ParsedGraph:
     """Parse an adjacency list: each line has a node, an optional colon, and the node's neighbours."""
-    drawing, rows = ParsedGraph(file), _neighbourhoods(text, file)
+    graph, rows = ParsedGraph(file), _neighbourhoods(text, file)
     heads = {row.fields[0]: row.line for row in reversed(rows)}
     for row in rows:
         name, *neighbours = row.fields
-        # Happens with METIS files, whose lines list only the neighbours and omit the node itself.
+        # A repeated first name suggests a METIS file, whose lines list only the neighbours and omit the node itself.
         if heads[name] != row.line:
             raise row.error(f"begins with {name!r}, as line {heads[name]} does; begin each line with a different node")
-        _add(drawing, row, [name])
+        _add(graph, row, [name])
         for other in neighbours:
             if row.spaced and not row.quoted and other not in heads and not other.isdecimal():
                 raise row.error(f"has {other!r}, which may be part of a name; quote names, or give it its own line")
-            _add(drawing, row, [name, other])
-    _check_one_spelling(drawing)
-    return drawing
+            _add(graph, row, [name, other])
+    _check_one_spelling(graph)
+    return graph
 
 
 def _neighbourhoods(text: str, file: Path) -> list[Row]:
@@ -202,10 +203,10 @@ def _separator(text: str, file: Path) -> str:
     return found[0] if found else " "
 
 
-def _add(drawing: ParsedGraph, row: Row, names: list[str], directed: bool = False) -> None:
+def _add(graph: ParsedGraph, row: Row, names: list[str], directed: bool = False) -> None:
     """Validate ``names`` and add them as nodes. If there are two, also add the edge between them."""
     for name in names:
-        if name not in drawing.names:
+        if name not in graph.names:
             if re.search(r"^$|[\x00-\x1f\x7f-\x9f]", name):
                 raise row.error(f"has the name {name!r}; a name cannot be empty or contain control characters")
             if not row.quoted and name.count("(") != name.count(")"):
@@ -213,25 +214,25 @@ def _add(drawing: ParsedGraph, row: Row, names: list[str], directed: bool = Fals
             for odd, advice in _SUSPICIOUS_NAMES.items():
                 if not row.quoted and re.search(odd, name):
                     raise row.error(f"has the name {name!r}; {advice}")
-            drawing.node(name)
+            graph.node(name)
     if len(names) == 2:
-        drawing.edge(names[0], names[1], directed, row.line)
+        graph.edge(names[0], names[1], directed, row.line)
 
 
-def _check_one_spelling(drawing: ParsedGraph) -> None:
+def _check_one_spelling(graph: ParsedGraph) -> None:
     """Reject two spellings of one name or number ("Ann" and "ann", "1" and "1.0").
 
     Also reject a file that has no edges and non-numeric names, because its separator was probably not recognised.
     """
     spelled: dict[str | int, str] = {}
-    for name in drawing.names:
+    for name in graph.names:
         number = re.fullmatch(r"([+-]?\d+)(\.0*)?", name)
         seen = "".join(filter(str.isprintable, unicodedata.normalize("NFKC", name).casefold())).rstrip(".")
         if (other := spelled.setdefault(int(number[1]) if number else seen, name)) != name:
-            both = f"{drawing.source} has the nodes {other!r} and {name!r}"
+            both = f"{graph.source} has the nodes {other!r} and {name!r}"
             raise UsageError(f"{both}; use one spelling, or use a .json file if they are different nodes")
-    if not drawing.edges and not all(isinstance(each, int) for each in spelled):
-        raise UsageError(f"{drawing.source} has no line with two names; write an edge as: ann bob")
+    if not graph.edges and not all(isinstance(each, int) for each in spelled):
+        raise UsageError(f"{graph.source} has no line with two names; write an edge as: ann bob")
 
 
 def _uncomment(found: re.Match[str], columns: Sequence[str]) -> str:

@@ -1,13 +1,15 @@
 """Exact fault tolerance of a shared-memory graph, by integer programming (HiGHS, through scipy).
 
-N[v] is process v with its neighbours, and a set C of survivors *represents* N[C]. There are three programs:
+Each process owns a memory that its neighbours can also access. N[v] is process v with its neighbours, and a set C of
+survivors *represents* N[C]. There are three programs:
 
 * Blocking set. Choose W with |W| <= n/2 to maximise the number of processes v with N[v] inside W. Those processes are
-  the largest set of survivors with which Hybrid Ben-Or blocks.
-* SM-cut. Choose S and T, with no pair between them at distance two or less, to maximise the smaller size. (Colouring
-  each memory by the side that can reach it is an alternative formulation, but takes three times as long.)
-* Vertex expansion, by Dinkelbach's method. With p/q the smallest ratio so far, look for a set C with q |N[C]| - (p + q)
-  |C| < 0.
+  the largest set of survivors with which Hybrid Ben-Or blocks, because they do not represent a majority.
+* SM-cut: two sets that can reach no common memory. Choose S and T, with no pair between them at distance two or less,
+  to maximise the smaller size. (Colouring each memory by the side that can reach it is an alternative formulation, but
+  takes three times as long.)
+* Vertex expansion, by Dinkelbach's method. With p/q the smallest ratio so far, look for a set C with
+  q |N[C]| - (p + q) |C| < 0.
 
 On random 4-regular graphs and two cores, HiGHS solves the first program in about 1 second for n = 32, 3 for 40, 5 for
 48, 20 for 56 and 60 for 64. Cubic graphs take 30 seconds for n = 80. HiGHS was chosen over OR-tools' CP-SAT, which
@@ -50,9 +52,8 @@ def largest_blocking_set(topology: Topology, seconds: float, nodes: int | None =
 
     n, half = topology.n, topology.n // 2
     source, target, total = _constraint_blocks(*topology.closed())
-    matrix = block_array(
-        [[-source, target], [None, -total]]
-    )  # the variables are membership in C (the survivors), then in W
+    # The variables are membership in C (the survivors), then in W.
+    matrix = block_array([[-source, target], [None, -total]])
     low = np.concatenate([np.zeros(source.shape[0]), [-half]])
     solution, bound = _maximise(np.repeat([1.0, 0.0], n), matrix, low, np.ones(2 * n), seconds, nodes)
     return _interior(topology, solution[n:] > 0.5), _integer_bound(bound, half)
@@ -150,9 +151,9 @@ def _maximise(
 
 
 def _interior(topology: Topology, colour: npt.NDArray[np.bool_]) -> Processes:
-    """Return the processes for which the mask ``colour`` is True for the process itself and all of its neighbours."""
+    """Return each process whose closed neighbourhood (itself and its neighbours) lies inside the mask ``colour``."""
     return np.flatnonzero(colour & (topology.matrix() @ ~colour == 0))
 
 
-def _integer_bound(bound: float, most: int) -> int:
-    return math.floor(min(bound + TOLERANCE, most))
+def _integer_bound(bound: float, maximum: int) -> int:
+    return math.floor(min(bound + TOLERANCE, maximum))

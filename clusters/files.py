@@ -20,7 +20,7 @@ from .pajek import read_pajek
 from .xml_graphs import read_xml
 
 _JSON_START = re.compile(r'\s*(\{\s*"[^"\n]*"\s*:|\[\s*[\[{])')
-"""Matches the start of a JSON object, or of a JSON array of arrays or objects, in a file with a table's suffix."""
+"""Matches the start of a JSON object, or of an array of arrays or objects. Detects JSON saved with a table's suffix."""
 
 
 def read_graph(file: Path, columns: Sequence[str] = ()) -> ParsedGraph:
@@ -49,12 +49,12 @@ def read_graph(file: Path, columns: Sequence[str] = ()) -> ParsedGraph:
 
 def parsed_from_networkx(graph: Any, source: Path | str) -> ParsedGraph:
     """Convert a networkx graph to a `ParsedGraph`. A node's ``label`` attribute, if it has one, becomes its name."""
-    drawing = ParsedGraph(source)
+    parsed = ParsedGraph(source)
     for node, attributes in graph.nodes(data=True):
-        drawing.node(str(node), str(attributes.get("label", node)))
+        parsed.node(str(node), str(attributes.get("label", node)))
     for one, other in graph.edges():
-        drawing.edge(str(one), str(other), graph.is_directed())
-    return drawing
+        parsed.edge(str(one), str(other), graph.is_directed())
+    return parsed
 
 
 def _read_gml(text: str, file: Path) -> ParsedGraph:
@@ -79,7 +79,10 @@ def _read_graph6(text: str, file: Path) -> ParsedGraph:
         raise UsageError(f"{file} holds {len(lines)} graphs; save exactly one")
     data = re.sub("^>>(graph6|sparse6)<<", "", lines[0])
     if wrong := re.search("[^?-~]", data.removeprefix(":")):
-        raise UsageError(f"{file} is neither graph6 nor sparse6, which cannot contain {wrong[0]!r}")
+        raise UsageError(
+            f"{file} is neither graph6 nor sparse6, which cannot contain {wrong[0]!r}; "
+            "export it again, or give it the suffix of its real format"
+        )
     if data[0] == ":":  # a tiny sparse6 file can declare a huge graph, whereas a graph6 file grows with its graph
         n, _ = data_to_n([ord(letter) - 63 for letter in data[1:]])
         require_bytes(BYTES_PER_NODE * n, f"the graph in {file}")
@@ -120,16 +123,16 @@ def _read_node_link(text: str, file: Path) -> ParsedGraph:
     except MALFORMED_DATA_ERRORS as error:
         example = '{"nodes": [{"id": 0}, {"id": 1}], "edges": [{"source": 0, "target": 1}]}'
         raise UsageError(f"{file} is not a valid JSON graph: {error}; expected a graph like {example}") from error
-    drawing = ParsedGraph(file)
+    parsed = ParsedGraph(file)
     edges = [*(data.edges or ()), *(data.links or ())]
     # Nodes without an id are identified by name if edges use strings, and otherwise by position.
     by_name = any(isinstance(edge.source, str) for edge in edges)
     for position, node in enumerate(data.nodes):
         known_as = node.id if node.id is not None else node.name if by_name else position
-        drawing.node(str(known_as), str(node.label or node.name or ""))
+        parsed.node(str(known_as), str(node.label or node.name or ""))
     for edge in edges:
-        drawing.edge(str(edge.source), str(edge.target), data.directed)
-    return drawing
+        parsed.edge(str(edge.source), str(edge.target), data.directed)
+    return parsed
 
 
 GRAPH_FILE_ADVICE = "give a graph in a format that networkx writes"

@@ -238,9 +238,9 @@ def _without_loops(edges: npt.NDArray[np.int32]) -> npt.NDArray[np.int32]:
     return kept
 
 
-def _check_min_processes(least: int, processes: int, what: str) -> int:
-    if processes < least:
-        raise UsageError(f"{what} needs {least} or more processes, not {processes}")
+def _check_min_processes(minimum: int, processes: int, what: str) -> int:
+    if processes < minimum:
+        raise UsageError(f"{what} needs {minimum} or more processes, not {processes}")
     return processes
 
 

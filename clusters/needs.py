@@ -31,12 +31,13 @@ class Needs:
     labels: Mapping[str, str] = field(default_factory=dict)
 
     def among(self, nodes: Iterable[Node], here: str, answers: ReachabilityProbe) -> Iterator[str]:
-        """Yield the ids of the matching, reachable nodes: ``here`` first, then the others in address order.
+        """Yield the ids of the matching, reachable nodes: the caller's own first, then the others in address order.
 
         Args:
-            nodes: the result of `ray.nodes()`, which reports a lost node as alive for about a minute.
+            nodes: the result of `ray.nodes()`. It reports a lost node as alive for about a minute, so nodes are probed.
             here: the id of the caller's own node, which is never probed.
-            answers: returns True if a node is reachable. A node is probed only when the iteration reaches it.
+            answers: the probe, which returns True if a node is reachable. A node is probed only when the iteration
+                reaches it.
         """
         order = sorted(nodes, key=lambda node: (node["NodeID"] != here, node["NodeManagerAddress"], node["NodeID"]))
         for node in order:

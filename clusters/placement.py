@@ -1,4 +1,8 @@
-"""Assign a run's processes and memories to Ray actors, and the actors to nodes. The simulator uses the same layout."""
+"""Assign a run's processes and memories to Ray actors, and the actors to nodes. The simulator uses the same layout.
+
+A process is a participant in a consensus protocol. A memory is a server of shared registers that the processes access,
+not RAM.
+"""
 
 from __future__ import annotations
 

@@ -1,10 +1,11 @@
 """Generate random regular graphs with numpy, ten times as fast as networkx and directly as arrays.
 
-The pairing model gives each process ``degree`` stubs and pairs the stubs at random. Redrawing until the graph is simple
-would make every simple graph equally likely. This module instead repairs the self-loops and parallel edges (about (d^2
-- 1)/4 of the n d/2 pairs, for any n) by switching: the pairs ab and ce become ac and be, if both are new. The result is
-uniform except for these few edges, and the bias shrinks as n grows. (For cubic graphs of 6 processes, the prism appears
-in 92 of 100 draws instead of 86.) A dense graph, of degree n/2 or more, is generated as the complement of a sparse one.
+The pairing model gives each process d = ``degree`` stubs and pairs the stubs at random. Redrawing until the graph is
+simple would make every simple graph equally likely. This module instead repairs the self-loops and parallel edges,
+which are about (d^2 - 1)/4 of the n d/2 pairs for any n. It does so by switching: the pairs ab and ce become ac and be,
+if both are new. The result is uniform except for these few edges, and the bias shrinks as n grows. (For cubic graphs of
+6 processes, the prism appears in 92 of 100 draws instead of 86.) A dense graph, of degree n/2 or more, is generated as
+the complement of a sparse one.
 """
 
 from __future__ import annotations

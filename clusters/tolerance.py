@@ -1,9 +1,10 @@
 """Compute how many crashes a shared-memory graph tolerates, with Hybrid Ben-Or and with any algorithm.
 
-See P18, section 4. *Hybrid Ben-Or (HBO)* makes progress when the survivors C represent a majority: |N[C]| > n/2, where
-N[C] is C with its neighbours. Its exact tolerance is the largest f such that every set of n - f processes represents a
-majority. The paper derives a bound from the vertex expansion h = min |dS| / |S| over 1 <= |S| <= n/2, where dS is the
-set of neighbours outside S:
+See P18 ("Passing Messages while Sharing Memory"), section 4. Each process owns a memory that its neighbours can also
+access. *Hybrid Ben-Or (HBO)* makes progress when the survivors C represent a majority: |N[C]| > n/2, where N[C] is C
+with its neighbours. Its exact tolerance is the largest f such that every set of n - f processes represents a majority.
+The paper derives a bound from the vertex expansion h = min |dS| / |S| over 1 <= |S| <= n/2, where dS is the set of
+neighbours outside S:
 
     f < (1 - 1 / (2 (1 + h))) n
 
@@ -41,7 +42,7 @@ from .topology import Topology
 EXACT, CERTIFIED, ATTACK = "exact", "certified", "attack"
 
 MAX_SOLVER_ENTRIES = 20_000
-"""The largest graph that goes to the solver, in closed-neighbourhood entries. Above it, eigenvalues bound better."""
+"""The largest graph that goes to the solver, as processes plus twice the edges. Above it, eigenvalues bound better."""
 MAX_SOLVER_NODES = 2_000
 """The solver's limit on search tree nodes when results must not depend on host speed: about ten seconds for n = 64."""
 NO_TIME_LIMIT_S = 1e6
@@ -49,12 +50,13 @@ NO_TIME_LIMIT_S = 1e6
 
 
 class Bound(msgspec.Struct, frozen=True):
-    """A bound on the number of crashes that a graph tolerates.
+    """A bound on the number of crashes that Hybrid Ben-Or tolerates on a graph.
 
     Attributes:
         value: the number of crashes tolerated: exactly, at least (certified) or at most (attack).
         kind: ``exact``, ``certified`` or ``attack``.
-        witness: n - value - 1 or more survivors that do not represent a majority; empty if no such set is known.
+        witness: a set of processes that does not represent a majority, and is large enough to be all the survivors of
+            value + 1 crashes. Empty if no such set is known.
     """
 
     value: int
@@ -63,7 +65,11 @@ class Bound(msgspec.Struct, frozen=True):
 
 
 class Cut(msgspec.Struct, frozen=True):
-    """An SM-cut: no edge joins s with t, s with b2, or t with b1, so the sides s and t can reach no common memory."""
+    """An SM-cut: two sides, ``s`` and ``t``, that can reach no common memory.
+
+    The remaining processes lie between the sides: ``b1`` has the neighbours of ``s``, and ``b2`` the rest. No edge
+    joins s with t, s with b2, or t with b1.
+    """
 
     s: list[int]
     t: list[int]
@@ -72,10 +78,13 @@ class Cut(msgspec.Struct, frozen=True):
 
 
 class CutBound(msgspec.Struct, frozen=True):
-    """A bound on the number of crashes that any algorithm tolerates.
+    """A bound on the number of crashes that the best possible algorithm tolerates on a graph.
 
-    The witness is a cut whose sides each have at least n - value - 1 processes, which shows that one more crash is too
-    many. It is None if no such cut is known.
+    Attributes:
+        value: the number of crashes tolerated: exactly, at least (certified) or at most (attack).
+        kind: ``exact``, ``certified`` or ``attack``.
+        witness: a cut that shows why value + 1 crashes are too many. Each side is large enough to be all the survivors,
+            so it must decide without the other, and the two could disagree. None if no such cut is known.
     """
 
     value: int
@@ -286,25 +295,25 @@ def _solvable(topology: Topology, seconds: float) -> bool:
     return seconds > 0 and len(topology.indices) + topology.n <= MAX_SOLVER_ENTRIES
 
 
-def _run_in_threads(*questions: Callable[[], Any]) -> list[Any]:
+def _run_in_threads(*functions: Callable[[], Any]) -> list[Any]:
     """Call the functions in parallel threads and return their results in order.
 
     The threads are daemons because the solver cannot be interrupted, and Ctrl-C should not wait for it.
     """
-    answers: dict[int, Any] = {}
+    results: dict[int, Any] = {}
     failures: list[BaseException] = []
 
     def answer(number: int) -> None:
         try:
-            answers[number] = questions[number]()
+            results[number] = functions[number]()
         except BaseException as error:
             failures.append(error)
 
-    threads = [threading.Thread(target=answer, args=(number,), daemon=True) for number in range(len(questions))]
+    threads = [threading.Thread(target=answer, args=(number,), daemon=True) for number in range(len(functions))]
     for thread in threads:
         thread.start()
     for thread in threads:
         thread.join()
     if failures:
         raise failures[0]
-    return [answers[number] for number in range(len(questions))]
+    return [results[number] for number in range(len(functions))]

@@ -88,9 +88,9 @@ class Topology:
         return cls._from_parsed(parsed_from_networkx(graph, name))
 
     @classmethod
-    def _from_parsed(cls, drawing: ParsedGraph) -> Topology:
-        names, edges = drawing.numbered()
-        named = cls.from_edges(len(names), np.array(edges, np.int64), str(drawing.source))
+    def _from_parsed(cls, parsed: ParsedGraph) -> Topology:
+        names, edges = parsed.numbered()
+        named = cls.from_edges(len(names), np.array(edges, np.int64), str(parsed.source))
         return named if names == [*map(str, range(named.n))] else replace(named, names=tuple(names))
 
     def to_networkx(self) -> Any:
@@ -141,7 +141,7 @@ class Topology:
         return self.indices[self.indptr[process] : self.indptr[process + 1]]
 
     def closed(self) -> tuple[npt.NDArray[np.int64], npt.NDArray[np.int32]]:
-        """Return ``indptr`` and ``indices`` of the closed neighbourhoods, whose sorted rows include the process."""
+        """Return the sparse rows (``indptr``, ``indices``) in which each process is listed among its own neighbours."""
         rows = self._rows
         before = np.bincount(rows[self.indices < rows], minlength=self.n)
         every = np.arange(self.n, dtype=np.int32)
@@ -272,6 +272,6 @@ def _describe(name: str, given: dict[str, Any]) -> str:
 def _from_file(file: Path, columns: Sequence[str] | None) -> Topology:
     if columns is not None and (isinstance(columns, str) or len(columns) != 2 or len({*map(str.lower, columns)}) != 2):
         raise UsageError(f"columns must be two different names, such as source and target, not {columns!r}")
-    drawing = read_graph(file, columns or ())
-    require_bytes(BYTES_PER_EDGE * len(drawing.edges), f"the graph in {file}")
-    return Topology._from_parsed(drawing)
+    parsed = read_graph(file, columns or ())
+    require_bytes(BYTES_PER_EDGE * len(parsed.edges), f"the graph in {file}")
+    return Topology._from_parsed(parsed)

@@ -24,16 +24,16 @@ def read_xml(content: bytes, file: Path) -> ParsedGraph:
         raise UsageError(f"{file} holds {len(graphs)} graphs; save exactly one, without nested groups of nodes")
     directed = "directed" in (graphs[0].get("edgedefault"), graphs[0].get("defaultedgetype"))
     labels = {each.get("id") for tag, each in elements if tag == "key" and each.get("attr.name") in ("label", "name")}
-    drawing = ParsedGraph(file)
+    graph = ParsedGraph(file)
     for tag, each in elements:
         if tag == "node":
-            drawing.node(each.get("id", ""), each.get("label") or _label(each, labels))
+            graph.node(each.get("id", ""), each.get("label") or _label(each, labels))
         elif tag == "edge":
             direction = each.get("directed") or each.get("type") or ""
-            drawing.edge(each.get("source", ""), each.get("target", ""), DIRECTED.get(direction, directed))
+            graph.edge(each.get("source", ""), each.get("target", ""), DIRECTED.get(direction, directed))
         elif tag == "hyperedge":
             raise UsageError(f"{file} has a hyperedge; replace it with one edge per pair of nodes")
-    return drawing
+    return graph
 
 
 def _label(node: ElementTree.Element, labels: set[str | None]) -> str:
