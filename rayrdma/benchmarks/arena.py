@@ -1,4 +1,8 @@
-"""Benchmark fixtures: memories in shared memory, and a protocol process that decides on them without peers."""
+"""Benchmark fixtures: a consensus process without peers, and the memories on which it decides.
+
+A *memory* is a set of registers that protocol processes read and write; here each is a file in /dev/shm (the "shm"
+transport). An *instance* is one numbered run of a protocol, which ends in one decision.
+"""
 
 from __future__ import annotations
 
@@ -112,10 +116,10 @@ class ShmFixture:
 
 
 @contextlib.contextmanager
-def shm_fixture(*what: Any) -> Iterator[ShmFixture]:
+def shm_fixture(*arguments: Any) -> Iterator[ShmFixture]:
     """Yield an `ShmFixture` in a temporary shared-memory directory. The arguments are passed on to `ShmFixture`."""
     with temporary_shm_directory() as directory:
-        yield ShmFixture(directory, *what)
+        yield ShmFixture(directory, *arguments)
 
 
 @contextlib.contextmanager

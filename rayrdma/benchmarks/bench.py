@@ -2,6 +2,8 @@
 
 Costs are reported with their ratio to a baseline from the same run, because ratios carry over to other hardware and
 absolute times do not. Samples of a measurement and of its baseline alternate, so both see the same load on the host.
+
+A *memory* is a set of registers that consensus processes read and write. The "shm" transport keeps it in /dev/shm.
 """
 
 from __future__ import annotations
@@ -29,7 +31,7 @@ PARTS = 7
 
 
 def run_bench(progress: BenchProgress = lambda what, done, parts: None) -> Bench:
-    """Run all benchmarks of the suite, and report progress through ``progress``.
+    """Run all benchmarks of the suite, and call ``progress`` before each part.
 
     Raises:
         EnvironmentProblem: shared memory or Ray is unavailable.
@@ -58,7 +60,10 @@ def run_bench(progress: BenchProgress = lambda what, done, parts: None) -> Bench
 
 
 def simulator(seconds: float = 2.0) -> list[Figure]:
-    """Measure simulator runs and events per second on one core: 3 processes, 3 memories, 2 contenders, no trace."""
+    """Measure simulator runs and events per second on one core.
+
+    Each run has 3 processes, 2 of which compete to lead, and 3 memories. Tracing is off.
+    """
     rates, events = [], []
     end = time.perf_counter() + seconds
     seed = 0

@@ -56,10 +56,10 @@ def fast_path(rounds: int = ROUNDS) -> list[Figure]:
 
 
 def backup(rounds: int = BACKUP_ROUNDS) -> list[Figure]:
-    """Measure Robust Backup(Paxos) for each group size in `GROUP_SIZES`.
+    """Measure Robust Backup(Paxos) for each number of processes in `GROUP_SIZES`.
 
-    The time to the first decision and the number of signatures are measured on Ray over shm. The number of messages and
-    the bytes written come from the simulator.
+    The time to the first decision and the number of signatures are measured on Ray over shared memory. The number of
+    messages and the bytes written come from the simulator.
     """
     figures = []
     with ray_session():

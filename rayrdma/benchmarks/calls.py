@@ -1,4 +1,7 @@
-"""Measure call latency and throughput with concurrent callers, and count acknowledged calls lost to ``kill -9``."""
+"""Measure call latency and throughput with concurrent callers, and count acknowledged calls lost to ``kill -9``.
+
+A *contender* is one system under test, such as a replicated actor or Redis. Each holds a counter.
+"""
 
 from __future__ import annotations
 
@@ -50,7 +53,7 @@ def time_calls(
 
 def measure_alternately(
     what: str,
-    asks: Mapping[str, Callable[[], Any]],
+    functions: Mapping[str, Callable[[], Any]],
     runner: asyncio.Runner,
     callers: int,
     seconds: float,
@@ -60,27 +63,27 @@ def measure_alternately(
 
     Args:
         what: the prefix of the figures' names.
-        asks: the function to call for each contender, by contender name.
+        functions: the function to call for each contender, by contender name.
         runner: the event loop for coroutine functions.
         callers: the number of concurrent callers.
         seconds: the length of one burst.
         calls: the number of calls that one invocation of a function makes.
     """
-    times: dict[str, list[int]] = {name: [] for name in asks}
+    times: dict[str, list[int]] = {name: [] for name in functions}
     for _ in range(BURSTS_PER_CONTENDER):
-        for name, ask in asks.items():
-            times[name] += burst(ask, callers, seconds, runner)
+        for name, function in functions.items():
+            times[name] += burst(function, callers, seconds, runner)
     unit, scale = ("us", 1e-3) if calls == 1 else ("ms", 1e-6)
     # By Little's law, throughput is the number of calls in flight (callers * calls) divided by the mean latency.
     first, *others = (
         figure(f"{what}: {name}", taken, unit, scale, callers * calls * 1e9 / statistics.fmean(taken))
         for name, taken in times.items()
     )
-    return [first, *(against(each, next(iter(asks)), first) for each in others)]
+    return [first, *(against(each, next(iter(functions)), first) for each in others)]
 
 
-def burst(ask: Callable[[], Any], callers: int, seconds: float, runner: asyncio.Runner) -> list[int]:
-    """Call ``ask`` back to back from ``callers`` concurrent callers for ``seconds``. Return the latencies in ns."""
+def burst(function: Callable[[], Any], callers: int, seconds: float, runner: asyncio.Runner) -> list[int]:
+    """Call ``function`` back to back from concurrent callers for one burst. Return the latencies in nanoseconds."""
     clock = time.perf_counter_ns
     deadline = clock() + seconds * 1e9
 
@@ -88,62 +91,62 @@ def burst(ask: Callable[[], Any], callers: int, seconds: float, runner: asyncio.
         times: list[int] = []
         # Make at least one call, because on a busy host a caller may start after the deadline.
         while (start := clock()) < deadline or not times:
-            ask()
+            function()
             times.append(clock() - start)
         return times
 
     async def call_in_loop() -> list[int]:
         times: list[int] = []
         while (start := clock()) < deadline or not times:
-            await ask()
+            await function()
             times.append(clock() - start)
         return times
 
     async def call_together() -> list[list[int]]:
         return await asyncio.gather(*(call_in_loop() for _ in range(callers)))
 
-    if iscoroutinefunction(ask):
+    if iscoroutinefunction(function):
         return list(chain(*runner.run(call_together())))
     with ThreadPoolExecutor(callers) as pool:
         return list(chain(*pool.map(call, range(callers))))
 
 
-def measure_kill(one: Contender, runner: asyncio.Runner) -> list[Figure]:
+def measure_kill(contender: Contender, runner: asyncio.Runner) -> list[Figure]:
     """Kill a contender's leader while one caller increments the counter.
 
     Returns:
         Two figures: the number of acknowledged increments that were lost, and the caller's longest wait.
     """
 
-    def wait_for(ask: Callable[[], Any]) -> Any:
-        return runner.run(ask()) if iscoroutinefunction(ask) else ask()
+    def wait_for(function: Callable[[], Any]) -> Any:
+        return runner.run(function()) if iscoroutinefunction(function) else function()
 
     def kill() -> int:
         time.sleep(BEFORE_KILL_S)
-        one.kill()
+        contender.kill()
         return acknowledged
 
-    acknowledged: int = wait_for(one.get)
+    acknowledged: int = wait_for(contender.get)
     lost, longest = 0, 0.0
     with ThreadPoolExecutor(1) as pool:
         killing, deadline = pool.submit(kill), time.perf_counter() + BEFORE_KILL_S + AFTER_KILL_S
         while (start := time.perf_counter()) < deadline or not killing.done():
             try:
-                value = wait_for(one.add)
+                value = wait_for(contender.add)
                 acknowledged += 1
             except OSError:
-                value = retry_until_timeout(lambda: wait_for(one.get))
+                value = retry_until_timeout(lambda: wait_for(contender.get))
             longest = max(longest, time.perf_counter() - start)
             lost = max(lost, acknowledged - value)
-    lost_calls = Figure(f"answered calls lost by kill -9: {one.name}", lost, None, "")
+    lost_calls = Figure(f"answered calls lost by kill -9: {contender.name}", lost, None, "")
     return [
         against(lost_calls, "those before it", Figure("", killing.result(), None, "")),
-        Figure(f"longest wait at a kill -9: {one.name}", longest * 1e3, None, "ms"),
+        Figure(f"longest wait at a kill -9: {contender.name}", longest * 1e3, None, "ms"),
     ]
 
 
-def retry_until_timeout(ask: Callable[[], Any]) -> Any:
-    """Call ``ask`` and return its result, retrying for as long as it raises OSError.
+def retry_until_timeout(function: Callable[[], Any]) -> Any:
+    """Call ``function`` and return its result, retrying for as long as it raises OSError.
 
     Raises:
         OSError: the call still failed after `CONTENDER_CALL_TIMEOUT_S` seconds.
@@ -151,7 +154,7 @@ def retry_until_timeout(ask: Callable[[], Any]) -> Any:
     deadline = time.monotonic() + CONTENDER_CALL_TIMEOUT_S
     while True:
         try:
-            return ask()
+            return function()
         except OSError:
             if time.monotonic() > deadline:
                 raise

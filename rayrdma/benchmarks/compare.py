@@ -49,8 +49,8 @@ DURABLE_DIRECTORY = "/var/tmp"
 def compare(progress: Callable[[str, int, int], None]) -> Bench:
     """Measure calls, start time, idle CPU use, wake-up latency and the effect of ``kill -9``.
 
-    The ``progress`` callback receives the current part's name, the number of finished parts, and the total.
-
+    Args:
+        progress: called with the current part's name, the number of finished parts, and the total.
     Raises:
         EnvironmentProblem: shared memory or Ray is unavailable, or a replica died.
     """

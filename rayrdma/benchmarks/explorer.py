@@ -1,4 +1,7 @@
-"""Measure the explorer's throughput in schedules per second: for each protocol, and on two cores against one."""
+"""Measure the explorer's throughput in schedules per second: for each protocol, and on two cores against one.
+
+The explorer searches for bugs by simulating a protocol under many schedules (orders of events and faults).
+"""
 
 from __future__ import annotations
 
@@ -21,7 +24,7 @@ STRATEGY = "random"
 SCALING_SAMPLES = 9
 """The number of samples for one core and for two cores."""
 SCALING_SAMPLE_S = 0.3
-"""The length of one such sample, in seconds."""
+"""The length of one sample for one core or for two cores, in seconds."""
 
 
 def explorer(seconds: float = 0.4, turns: int = SCALING_SAMPLES) -> list[Figure]:

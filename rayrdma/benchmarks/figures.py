@@ -53,10 +53,12 @@ def figure(
     )
 
 
-def against(measured: Figure, what: str, bare: Figure, faster: bool = False) -> Figure:
-    """Return a copy of ``measured`` with its ratio to the baseline ``bare``, which is labelled ``what``.
+def against(measured: Figure, label: str, baseline: Figure, faster: bool = False) -> Figure:
+    """Return a copy of ``measured`` with its ratio to a baseline.
 
-    With ``faster``, the ratio is inverted, so it says how many times faster ``measured`` is.
+    Args:
+        label: the name under which the baseline is shown.
+        faster: if True, invert the ratio, so that it says how many times faster the measurement is than the baseline.
     """
-    ratio = bare.p50 / measured.p50 if faster else measured.p50 / bare.p50
-    return msgspec.structs.replace(measured, bare=what, bare_p50=bare.p50, ratio=ratio, faster=faster)
+    ratio = baseline.p50 / measured.p50 if faster else measured.p50 / baseline.p50
+    return msgspec.structs.replace(measured, bare=label, bare_p50=baseline.p50, ratio=ratio, faster=faster)

@@ -1,4 +1,4 @@
-"""Run a benchmark's two other replicas in child processes, next to replica 0 in the measuring process."""
+"""Run replicas 1 and 2 of a benchmark in child processes. Replica 0 runs in the measuring process."""
 
 from __future__ import annotations
 

@@ -34,7 +34,7 @@ ADD, GET = pack((1,)), ReadCall("get", pack(()))
 
 
 class SteppedReplica:
-    """A production replica of a counter that the benchmark steps by hand, together with one client session."""
+    """A real replica of a counter, with one client session. The benchmark drives its event loop, one step at a time."""
 
     def __init__(self, log_directory: LogDirectory, id: int) -> None:
         first, code = cloudpickle.dumps(TimedCounter()), bundle_class(TimedCounter, {})
@@ -68,9 +68,10 @@ class SteppedReplica:
             self.answered += 1
 
     def submit_batch(self, commands: int) -> None:
-        """Submit the next batch of commands, if all earlier ones are acknowledged.
+        """Submit the next batch of commands, if all earlier ones are acknowledged. The log commits a batch as a unit.
 
-        The log commits a batch as a unit. ``commands`` is the total number of commands to submit over all calls.
+        Args:
+            commands: the total for the whole benchmark. Nothing more is submitted once it is reached.
         """
         if self.answered == self.number:
             for left in reversed(range(min(COMMANDS_PER_BATCH, commands - self.number))):
@@ -82,7 +83,7 @@ class SteppedReplica:
         return Command(self.session, self.number, self.number, "add", ADD)
 
     def step(self) -> None:
-        """Poll the memories for other replicas' writes and take one step, as a `LocalReplica` does when it wakes up."""
+        """Poll the log copies for other replicas' writes and take one step, as a `LocalReplica` does on waking up."""
         self._process.poll_now()
         self._process.step()
 

@@ -1,4 +1,4 @@
-"""The Redis and etcd contenders. They run on this host, from the programs that Debian's packages install."""
+"""The Redis and etcd contenders (systems under test). They run on this host, from Debian's packages."""
 
 from __future__ import annotations
 

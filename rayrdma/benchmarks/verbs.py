@@ -1,8 +1,10 @@
 """Measure the verbs transport on this host's RDMA device, against raw pyverbs in the same run.
 
-The baseline ("bare") posts a prebuilt work request of the same size and polls for its completion. As in real runs, the
-memories and their agents are in a separate process. Reading the clock can be slow in a virtual machine, so operations
-are timed in bursts.
+The baseline ("bare") posts a prebuilt work request of the same size and polls for its completion. Reading the clock can
+be slow in a virtual machine, so operations are timed in bursts.
+
+A *memory* is a set of registers that is accessed over RDMA, and its *agent* is the server that changes its permissions.
+As in real runs, both are in a separate process. An *instance* is one numbered run of a protocol.
 """
 
 from __future__ import annotations
@@ -49,7 +51,7 @@ SECRETS = {"first": 0, "second": 1}
 
 
 def run_verbs_bench(progress: BenchProgress = lambda what, done, parts: None) -> Bench:
-    """Run all verbs benchmarks, and report progress through ``progress``.
+    """Run all verbs benchmarks, and call ``progress`` before each part.
 
     Raises:
         EnvironmentProblem: this host has no usable RDMA device.
@@ -220,7 +222,7 @@ def decisions(arena: VerbsFixture) -> list[Figure]:
 
 
 def permission_changes(arena: VerbsFixture, write: Figure) -> list[Figure]:
-    """Measure taking over write permission and reconnecting a queue pair, against the raw WRITE in ``write``."""
+    """Measure taking over write permission and reconnecting a queue pair. ``write`` is the baseline: a raw WRITE."""
     taken, reconnected = [], []
     clock = time.perf_counter_ns
     take = [Direct(CHANGE_PERMISSION, exclusive_writer(process, N), "plain") for process in range(N)]

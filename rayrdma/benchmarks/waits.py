@@ -1,4 +1,4 @@
-"""Measure how fast a process that is blocked on a replicated primitive wakes up, against plain Ray actors."""
+"""Measure how fast a caller that is blocked on a replicated queue, lock or barrier wakes up, against plain actors."""
 
 from __future__ import annotations
 
