@@ -1,4 +1,7 @@
-"""The commands that manage replicated actors on a running Ray cluster: ``status`` and ``resume``."""
+"""The commands that manage replicated actors on a running Ray cluster: ``status`` and ``resume``.
+
+A *pool* hosts many small actors on one shared log and one set of replicas.
+"""
 
 from __future__ import annotations
 
@@ -67,7 +70,7 @@ def status(
 def _are_healthy(found: list[Status]) -> bool:
     """Return whether there is at least one actor and all actors are healthy.
 
-    An empty cluster is not healthy: a rolling restart that has lost every actor must not continue.
+    An empty cluster is not healthy: a rolling restart that waits for this condition must stop if every actor is lost.
     """
     return bool(found) and all(each.whole for each in found)
 

@@ -41,8 +41,8 @@ def read_topology(
 ) -> Topology:
     """Build the shared-memory graph that the command-line options describe.
 
-    ``name`` is a built-in graph, the path of a graph file, or the word ``file`` if ``file`` holds the path.
-
+    Args:
+        name: a built-in graph, the path of a graph file, or the word "file" if the path is given with ``--file``.
     Raises:
         UsageError: the options do not describe a graph.
     """

@@ -122,11 +122,11 @@ def explore(
     return VIOLATED if found.violations else 0
 
 
-def _print_violation(wrong: exploration.Wrong, next: str) -> None:
-    """Print a violation as soon as it is found, because the next stage is slow and the user may not want to wait."""
+def _print_violation(wrong: exploration.Wrong, next_stage: str) -> None:
+    """Print a violation as soon as it is found, because the user may not want to wait for the slow next stage."""
     folder = wrong.result and wrong.result.folder
     again = f"; rayrdma replay {folder}/replay.json reproduces it" if folder else ""
-    print(f"found: {wrong.what[0]}{again}; {next}", file=sys.stderr)
+    print(f"found: {wrong.what[0]}{again}; {next_stage}", file=sys.stderr)
 
 
 def mutants(

@@ -18,12 +18,12 @@ class _Stream(io.FileIO):
 
     Args:
         descriptor: the file descriptor, 1 or 2.
-        answer: True for standard output, which carries the command's result.
+        carries_result: True for standard output, which carries the command's result.
     """
 
-    def __init__(self, descriptor: int, answer: bool) -> None:
+    def __init__(self, descriptor: int, carries_result: bool) -> None:
         super().__init__(descriptor, "w", closefd=False)
-        self._carries_result = answer
+        self._carries_result = carries_result
         self._failed = False
 
     def write(self, data: Any) -> int:
@@ -46,15 +46,15 @@ def wrap_standard_streams() -> None:
     if sys.stderr is None:
         # Standard error is closed. Occupy descriptor 2, or the next file opened would get it.
         os.dup2(os.open(os.devnull, os.O_WRONLY), 2)
-        sys.stderr = _open_text_stream(2, "utf-8", answer=False)
+        sys.stderr = _open_text_stream(2, "utf-8", carries_result=False)
     else:
-        sys.stderr = _open_text_stream(2, sys.stderr.encoding, answer=False)
+        sys.stderr = _open_text_stream(2, sys.stderr.encoding, carries_result=False)
     if sys.stdout is None:
         raise NotWritten("standard output is closed; redirect it to /dev/null to discard the output")
-    sys.stdout = _open_text_stream(1, sys.stdout.encoding, answer=True)
+    sys.stdout = _open_text_stream(1, sys.stdout.encoding, carries_result=True)
 
 
-def _open_text_stream(descriptor: int, encoding: str, answer: bool) -> io.TextIOWrapper:
-    stream = _Stream(descriptor, answer)
+def _open_text_stream(descriptor: int, encoding: str, carries_result: bool) -> io.TextIOWrapper:
+    stream = _Stream(descriptor, carries_result)
     binary = io.BufferedWriter(stream)
-    return io.TextIOWrapper(binary, encoding, "backslashreplace", line_buffering=not answer or stream.isatty())
+    return io.TextIOWrapper(binary, encoding, "backslashreplace", line_buffering=not carries_result or stream.isatty())
