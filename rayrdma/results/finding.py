@@ -1,4 +1,4 @@
-"""Records a schedule that the explorer found as an ordinary run."""
+"""Records a finding (a schedule with which the explorer broke a check) as an ordinary run, with its own run folder."""
 
 from __future__ import annotations
 

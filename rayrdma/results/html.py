@@ -53,8 +53,8 @@ def verdict_paragraph(text: str, good: bool) -> str:
 def grid(heads: Sequence[str], rows: Iterable[Sequence[Cell] | str]) -> str:
     """Return an HTML table. A row that is a plain string is a heading for the rows below it.
 
-    A column whose head starts with ``>`` holds right-aligned numbers. A column whose head starts with a backtick is set
-    as code, and so is a heading row that starts with one.
+    If a column's head starts with ``>``, the column holds right-aligned numbers. If it starts with a backtick, the
+    column is shown in a code font, as is a heading row that starts with a backtick.
     """
     head = "".join(f"<th{_class(_number(head))}>{escape_text(head.lstrip('>`'))}</th>" for head in heads)
     body = []

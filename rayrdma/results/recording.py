@@ -1,4 +1,7 @@
-"""Collects the rounds of a run as they finish, so that even an interrupted run has a `Result`."""
+"""Collects the rounds of a run as they finish, so that even an interrupted run has a `Result`.
+
+A *round* executes the protocol once. The *run folder* is the directory for the run's result, trace and diagram.
+"""
 
 from __future__ import annotations
 
@@ -189,7 +192,7 @@ def _guarantee_note(scenario: Scenario) -> str:
     limit = (
         tolerated_failures(scenario.protocol, scenario.n, scenario.memories).processes if scenario.byzantine() else 0
     )
-    # On a shared-memory graph the bound does not apply: a particular graph may tolerate more than the worst case.
+    # On a shared-memory graph the limit is only the worst case, and this graph may tolerate more, so add no note.
     if len(scenario.byzantine()) > limit and scenario.graph is None:
         return f"{scenario.protocol.name} promises nothing if more than {limit} of {scenario.n} processes are Byzantine"
     if any(isinstance(fault, Restart) for fault in scenario.faults) and not scenario.protocol.recovers:

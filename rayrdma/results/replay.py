@@ -1,4 +1,4 @@
-"""The replay file, which records every choice of a simulated run so that the run can be reproduced exactly."""
+"""The replay file, which records every scheduling choice of a simulated run so that it can be reproduced exactly."""
 
 from __future__ import annotations
 

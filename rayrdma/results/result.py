@@ -1,4 +1,8 @@
-"""The `Result` that a run returns in either engine, and the rules that determine its verdict."""
+"""The `Result` that a run returns, in the simulator or on Ray, and the rules that determine its verdict.
+
+A *delay* is a one-way trip: a message takes one, and an operation on a memory (a server of shared registers) takes two.
+The *causal depth* of a decision is the number of delays in the chain of events that led to it.
+"""
 
 from __future__ import annotations
 

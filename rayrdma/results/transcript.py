@@ -13,17 +13,17 @@ from rayrdma.results.diagram.formatting import format_trace_value, operation_lab
 from rayrdma.simulator.explore.case import CaseResult
 
 
-def format_course(course: CaseResult) -> Iterator[str]:
+def format_course(result: CaseResult) -> Iterator[str]:
     """Yield the lines that describe a run: its events, then the blocked processes, then the violations."""
-    if course.observation is not None:
-        yield from format_trace(course.observation.trace or ())
-        for process, wait in course.observation.undecided.items():
+    if result.observation is not None:
+        yield from format_trace(result.observation.trace or ())
+        for process, wait in result.observation.undecided.items():
             yield f"p{process} waits for ever: {wait}"
-    yield from (str(violation) for violation in course.wrong)
+    yield from (str(violation) for violation in result.wrong)
 
 
 def format_trace(trace: Sequence[Event]) -> Iterator[str]:
-    """Yield one line per event, prefixed by its time. Consecutive events that differ only in memory share a line."""
+    """Yield one line per event, prefixed by its time. Consecutive equal events on different memories share a line."""
     end = len(trace)
     # Drop trailing leader changes: they no longer affect the run.
     while end and isinstance(trace[end - 1], LeaderChanged):

@@ -1,4 +1,7 @@
-"""Assembles the HTML page of a run: a summary of the outcome, the space-time diagram and its legend."""
+"""Assembles the HTML page of a run: a summary of the outcome, the space-time diagram and its legend.
+
+A run consists of *rounds*, each of which executes the protocol once.
+"""
 
 from __future__ import annotations
 
@@ -38,9 +41,11 @@ def page(
     """Return a self-contained HTML page with the space-time diagram of one round.
 
     Args:
-        observation: the round to draw. Its trace is drawn; a run on Ray has no trace, so its log is drawn instead.
-        verdict, reason: the outcome of the run, as in `Result`.
-        faults: the injected faults, as in `Result`.
+        observation: the round to draw. Its trace is drawn; a run on Ray has no trace, so the events that its processes
+            logged are drawn instead.
+        verdict: the outcome of the run, such as ``decided`` or ``violated``. If empty, no outcome is shown.
+        reason: a one-line explanation of the verdict.
+        faults: a description of each injected fault.
         rounds: the number of rounds in the run. ``observation`` is the last of them.
         made_by: the scenario and scheduling choices of the round. They let the simulator rerun it to show process state
             that the trace does not record.
@@ -51,7 +56,7 @@ def page(
         events = observation.trace
     else:
         events, corrected = align_clocks(observation.log)
-    idle_reads, whole = 0, events
+    idle_reads, all_events = 0, events
     if observation.protocol.clients:
         events, idle_reads = without_idle_reads(events)
     trace = Trace(events, live)
@@ -61,7 +66,7 @@ def page(
     both = [party for party in roots[0].parties if party in roots[1].parties] if roots else []
     layout = lay_out(observation, trace, deciding, max((each.position for each in roots), default=None))
     title = f"{observation.protocol.name}{f': {verdict}' if verdict else ''}"
-    walk = walk_of(observation, whole, events, layout, rounds, made_by)
+    walk = walk_of(observation, all_events, events, layout, rounds, made_by)
     parts = [
         _head(observation, verdict, reason, faults, rounds),
         _quorums(deciding, roots, both),

@@ -1,4 +1,7 @@
-"""Renders a `Layout` as two SVG elements: the lane names, which stay visible while scrolling, and the events."""
+"""Renders a `Layout` as two SVG elements: the lane names, which stay visible while scrolling, and the events.
+
+A *party* is a process or a memory, and its *lane* is its horizontal line in the diagram.
+"""
 
 from __future__ import annotations
 
@@ -17,7 +20,7 @@ TICK_CHARACTER_PX = 7.0
 
 
 def draw_names(layout: Layout, both: Container[str] = ()) -> str:
-    """Draw the lane names. Parties in ``both``, the intersection of two conflicting quorums, are marked."""
+    """Draw the lane names. ``both`` names the parties to highlight: those in both of two conflicting quorums."""
     parts = [part for lane in layout.lanes for part in _name(lane, lane.party in both)]
     return _svg("names", NAMES_WIDTH_PX, layout.height, "Names of the lanes", parts)
 
@@ -131,15 +134,15 @@ def draw_arrow(arrow: Arrow) -> str:
     line = element("line", "reach", "", **ends) + element("line", kind, "", **ends)
     if arrow.open:
         return line + element("circle", "lost", cx=arrow.x2, cy=arrow.y2, r=4)
-    answer = arrow.kind == "response"
-    length, half = (7, 0.45) if answer else (8, 0.38)
+    is_response = arrow.kind == "response"
+    length, half = (7, 0.45) if is_response else (8, 0.38)
     angle = math.atan2(arrow.y2 - arrow.y1, arrow.x2 - arrow.x1)
     left, right = (
         (arrow.x2 - length * math.cos(angle + side), arrow.y2 - length * math.sin(angle + side))
         for side in (half, -half)
     )
     head = _polyline(left, (arrow.x2, arrow.y2), right)
-    if answer:
+    if is_response:
         return line + element("path", f"answer{' refused' * arrow.nak}", d=head)
     return line + element("path", "head", d=f"{head}Z")
 

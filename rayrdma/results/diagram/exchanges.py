@@ -1,4 +1,8 @@
-"""Groups trace events into operations (issue, effect, response) and messages (send, delivery), and describes them."""
+"""Groups trace events into operations (issue, effect, response) and messages (send, delivery), and describes them.
+
+An operation is a process's request to a memory (a server of shared registers). A *trace position* is the index of an
+event in the trace.
+"""
 
 from __future__ import annotations
 
@@ -39,8 +43,9 @@ class Exchange:
         issued, effect, responded: the trace positions of the operation's three events. None if the trace lacks the
             event.
         overwritten: the last value that the process had written to this memory when it issued the operation, or None.
+            It distinguishes otherwise equal reads of different protocol phases.
         response: the memory's response, or None if the trace does not record it.
-        depth: the causal depth of the response at the process, in delays.
+        depth: the length of the causal chain that ends with the response, in delays (one-way trips).
     """
 
     process: int

@@ -40,13 +40,13 @@ MAX_SHOWN_DEPTH = 8
 """The maximum nesting depth that is formatted. A Byzantine process can nest a value arbitrarily deep."""
 
 
-def format_trace_value(value: Any, most: int = 400, levels: int = MAX_SHOWN_DEPTH) -> str:
-    """Format a value for display, in at most ``most`` characters and without control characters."""
-    return shorten(_format_value(value, levels, most), most)
+def format_trace_value(value: Any, limit: int = 400, levels: int = MAX_SHOWN_DEPTH) -> str:
+    """Format a value for display, without control characters, and truncate it to ``limit`` characters."""
+    return shorten(_format_value(value, levels, limit), limit)
 
 
-def _format_value(value: Any, levels: int, most: int) -> str:
-    """Format a value. Only the first ``most`` characters of the result are accurate, so the caller must truncate it."""
+def _format_value(value: Any, levels: int, limit: int) -> str:
+    """Format a value. Only the first ``limit`` characters are accurate, so the caller must truncate the result."""
     if value is None:
         return "-"
     if isinstance(value, Outcome):
@@ -58,31 +58,31 @@ def _format_value(value: Any, levels: int, most: int) -> str:
     if isinstance(value, Record | tuple | list) and levels == 0:
         return "..."
     if isinstance(value, Signed):
-        return f"{_format_value(value.value, levels - 1, most)} signed by p{value.signer}"
+        return f"{_format_value(value.value, levels - 1, limit)} signed by p{value.signer}"
     if isinstance(value, Record):
         if (text := format_log_record(value)) is not None:
             return text
         name = type(value).__name__
-        return f"{name}({_format_items(msgspec.structs.astuple(value), levels - 1, most - len(name))})"
+        return f"{name}({_format_items(msgspec.structs.astuple(value), levels - 1, limit - len(name))})"
     if isinstance(value, tuple | list):
-        return f"[{_format_items(value, levels - 1, most)}]"
+        return f"[{_format_items(value, levels - 1, limit)}]"
     return repr(value)
 
 
-def _format_items(parts: Iterable[Any], levels: int, most: int) -> str:
-    """Format items until ``most`` characters are used. Values can be huge: a proof contains all earlier proofs."""
+def _format_items(parts: Iterable[Any], levels: int, limit: int) -> str:
+    """Format items until ``limit`` characters are used. Values can be huge: a proof contains all earlier proofs."""
     texts = []
     for part in parts:
-        texts.append(_format_value(part, levels, most))
-        most -= len(texts[-1]) + 2
-        if most < -2:
+        texts.append(_format_value(part, levels, limit))
+        limit -= len(texts[-1]) + 2
+        if limit < -2:
             break
     return ", ".join(texts)
 
 
-def shorten(text: str, most: int) -> str:
-    """Truncate ``text`` to at most ``most`` characters, ending in an ellipsis if it was cut."""
-    return text if len(text) <= most else f"{text[: most - 1]}…"
+def shorten(text: str, limit: int) -> str:
+    """Truncate ``text`` to ``limit`` characters, ending in an ellipsis if it was cut."""
+    return text if len(text) <= limit else f"{text[: limit - 1]}…"
 
 
 def format_parties(parties: Iterable[str]) -> str:
@@ -132,11 +132,11 @@ def format_log_record(value: Any) -> str | None:
         case ClientRequest():
             return f"request {value.number}: {format_log_record(value.request) or 'read'}"
         case Response():
-            answer = value.answer
+            response = value.answer
             text = (
-                format_payload(answer)
-                if isinstance(answer, bytes)
-                else format_log_record(answer) or type(answer).__name__
+                format_payload(response)
+                if isinstance(response, bytes)
+                else format_log_record(response) or type(response).__name__
             )
             return f"answer {value.number}: {text}"
         case Redirect():

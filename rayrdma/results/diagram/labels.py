@@ -1,4 +1,7 @@
-"""Places text labels next to the lanes, using the longest wording that fits the free space."""
+"""Places text labels next to the lanes, using the longest wording that fits the free space.
+
+A *party* is a process or a memory, and its *lane* is its horizontal line in the diagram.
+"""
 
 from __future__ import annotations
 
@@ -47,9 +50,9 @@ def read_labels(lane: Lane, timeline: Timeline) -> Iterator[Label]:
     yield from _place("step", sorted(texts), -1, [lane.y - READ_LABEL_OFFSET_PX], timeline.width)
 
 
-def first_fitting(forms: Sequence[str], room: float) -> str:
-    """Return the first of ``forms`` that fits in ``room`` pixels, or an empty string if none fits."""
-    return next((form for form in forms if len(form) * LABEL_CHARACTER_PX <= room), "")
+def first_fitting(wordings: Sequence[str], width: float) -> str:
+    """Return the first wording that fits in ``width`` pixels, or an empty string if none fits."""
+    return next((form for form in wordings if len(form) * LABEL_CHARACTER_PX <= width), "")
 
 
 def _place(
@@ -57,13 +60,13 @@ def _place(
 ) -> Iterator[Label]:
     """Yield non-overlapping labels in the given rows. Omit a text that does not fit; its tooltip shows it."""
     ends = [0.0] * len(rows)
-    for number, (x, forms, at) in enumerate(texts):
+    for number, (x, wordings, at) in enumerate(texts):
         free = [row for row in range(len(rows)) if ends[row] <= x]
         if not free:
             continue
         following = number + len(free)  # the index of the next label that will need this row
         limit = texts[following][0] if following < len(texts) else width - 4
-        if text := first_fitting(forms, limit - x):
+        if text := first_fitting(wordings, limit - x):
             label = Label(kind, x, rows[free[0]], text, process, at)
             ends[free[0]] = label.right + 8
             yield label
@@ -75,13 +78,13 @@ def _steps(lane: Lane, timeline: Timeline, n: int) -> Iterator[LabelCandidate]:
     messages: dict[tuple[float, str, str], tuple[list[str], int]] = {}
     for position, event in timeline.drawn:
         if isinstance(event, Issued) and f"p{event.process}" == lane.party:
-            forms = operation_labels(event.operation, event.region, event.register, event.argument)
-            operations.setdefault((timeline.x[position], forms[0]), (forms, position))
+            wordings = operation_labels(event.operation, event.region, event.register, event.argument)
+            operations.setdefault((timeline.x[position], wordings[0]), (wordings, position))
         elif isinstance(event, Sent) and f"p{event.process}" == lane.party:
             key = timeline.x[position], format_trace_value(event.message, 40), type(event.message).__name__
             messages.setdefault(key, ([], position))[0].append(f"p{event.to}")
-    for (x, _), (forms, at) in operations.items():
-        yield x + 2, forms, at
+    for (x, _), (wordings, at) in operations.items():
+        yield x + 2, wordings, at
     for (x, message, kind), (to, at) in messages.items():
         whom = "all" if len(to) >= max(2, n - 1) else format_parties(to)
         yield x + 2, [f"{message} → {whom}", message, kind], at

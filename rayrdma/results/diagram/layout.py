@@ -1,4 +1,8 @@
-"""Computes the coordinates of everything in a run's diagram. Rendering is a separate step."""
+"""Computes the coordinates of everything in a run's diagram. Rendering is a separate step.
+
+A *party* is a process or a memory, and its *lane* is its horizontal line in the diagram. A *stroke* is the arrows and
+marks of one operation or message. A *trace position* is the index of an event in the trace.
+"""
 
 from __future__ import annotations
 
@@ -69,7 +73,10 @@ Legs = tuple[list[Arrow], list[Mark]]
 def lay_out(
     observation: Observation, trace: Trace, deciding: Sequence[DecisionQuorum], focus: int | None = None
 ) -> Layout:
-    """Return the layout of a run. A long run is cropped to end shortly after ``focus``, or after its last decision."""
+    """Return the layout of a run.
+
+    A long run is cropped to end shortly after the trace position ``focus`` or, by default, after its last decision.
+    """
     timeline = build_timeline(trace.events, trace.live, focus)
     first = timeline.drawn[0][0] if timeline.drawn else 0
     last = first + len(timeline.drawn)
@@ -170,9 +177,9 @@ class _Strokes:
     def all(self, deciding: Sequence[DecisionQuorum]) -> list[Stroke]:
         """Return a stroke for each visible operation and message, marking those that belong to a decision's quorum."""
         counted = {
-            id(answer): (each.decided.process, each.position)
+            id(reply): (each.decided.process, each.position)
             for each in deciding
-            for answer in (*each.exchanges, *each.messages)
+            for reply in (*each.exchanges, *each.messages)
         }
         strokes = []
         for exchange in self._trace.exchanges:

@@ -1,5 +1,8 @@
 """Infers from a trace which responses a process counted when it decided: the quorum of the decision.
 
+A *step* is everything that a process does in reaction to one event. An event's *causal depth* is the length of the
+chain of events that led to it, in delays (one-way trips).
+
 A trace does not record what protocol code waits for, only the event after which a process decided. The quorum is
 inferred from that event:
 
@@ -160,10 +163,10 @@ class Trace:
         if last is None:
             return DecisionQuorum(decided, position, unknown="the operation that was answered last is not in the trace")
         alike = self._same_phase_operations(last, position)
-        asked = self._last_request(decided.process, position)
+        requests = self._last_request(decided.process, position)
         own = self._operations[decided.process].values()
-        if any(self._issued_with(asked, exchange) for exchange in own if _same_phase(exchange, last)):
-            return DecisionQuorum(decided, position, tuple(alike), tuple(self._replies(asked, position)))
+        if any(self._issued_with(requests, exchange) for exchange in own if _same_phase(exchange, last)):
+            return DecisionQuorum(decided, position, tuple(alike), tuple(self._replies(requests, position)))
         if max(exchange.depth for exchange in alike) != decided.depth:
             return self._explain_mismatch(
                 position, decided, f"it is {decided.depth} delays deep, but the responses before it are not"
@@ -182,8 +185,8 @@ class Trace:
             and type(message.message) is type(last.message)
             and _phase_key(message.message) == _phase_key(last.message)
         ]
-        asked = self._last_request(decided.process, position)
-        issued = [each for each in self._operations[decided.process].values() if self._issued_with(asked, each)]
+        requests = self._last_request(decided.process, position)
+        issued = [each for each in self._operations[decided.process].values() if self._issued_with(requests, each)]
         exchanges = self._same_phase_operations(issued[-1], position) if issued else []
         return DecisionQuorum(decided, position, tuple(exchanges), tuple(alike))
 
@@ -198,22 +201,30 @@ class Trace:
             alike = [exchange for exchange in alike if exchange.depth == last.depth]
         return alike
 
-    def _replies(self, asked: Sequence[Message], position: int) -> list[Message]:
-        """Return the likely replies to ``asked``: the largest group of matching messages received after them."""
+    def _replies(self, requests: Sequence[Message], position: int) -> list[Message]:
+        """Return the likely replies to a request, given as one message per receiver.
+
+        The replies are the largest group of same-phase messages that the sender received between the request and
+        ``position``.
+        """
         kinds: dict[str, list[Message]] = defaultdict(list)
-        own = {message.delivered for message in asked}  # a broadcast also reaches its sender, which is not a reply
-        for delivered, message in self._received[asked[0].sender].items():
-            if (asked[0].sent or 0) < delivered < position and delivered not in own:
+        own = {message.delivered for message in requests}  # a broadcast also reaches its sender, which is not a reply
+        for delivered, message in self._received[requests[0].sender].items():
+            if (requests[0].sent or 0) < delivered < position and delivered not in own:
                 kinds[repr(_phase_key(message.message))].append(message)
         return max(kinds.values(), key=len, default=[])
 
-    def _issued_with(self, asked: Sequence[Message], exchange: Exchange) -> bool:
-        """Return whether the process issued the operation in the same step in which it sent one of ``asked``."""
+    def _issued_with(self, requests: Sequence[Message], exchange: Exchange) -> bool:
+        """Return whether the process issued the operation in the same step in which it sent one of ``requests``."""
         steps = self._steps[exchange.process]
-        return any(steps[exchange.issued] == steps[message.sent] for message in asked if message.sent is not None)
+        return any(steps[exchange.issued] == steps[message.sent] for message in requests if message.sent is not None)
 
     def _explain_mismatch(self, position: int, decided: Decided, unknown: str) -> DecisionQuorum:
-        """Explain a decision that does not match the preceding event: by an earlier notification, or as unknown."""
+        """Explain a decision that the preceding event cannot have caused.
+
+        If the decider had received a notification earlier, that is the cause. Otherwise the quorum is unknown, and
+        ``unknown`` gives the reason.
+        """
         received = self._received[decided.process].items()
         notifications = (
             message for at, message in received if at < position and self._is_notification(message, decided)
@@ -255,7 +266,7 @@ class Trace:
 
     @cached_property
     def _steps(self) -> dict[int, dict[int, int]]:
-        """For each process, a map from each operation or send to the start of its step, both as trace positions."""
+        """For each process, a map from the trace position of each operation or send to the start of its step."""
         began: dict[int, int] = defaultdict(lambda: -1)
         found: dict[int, dict[int, int]] = defaultdict(dict)
         for position, event in enumerate(self.events):
@@ -276,12 +287,12 @@ class Trace:
         for message in self.messages:
             if message.sender == process and message.sent is not None and message.sent < position:
                 alike.setdefault(repr(message.message), []).append(message)
-        asked = [
+        requests = [
             messages
             for messages in alike.values()
             if len({message.to for message in messages}) > 1 or steps[messages[0].sent or 0] in asking
         ]
-        return max(asked, key=lambda messages: messages[-1].sent or 0, default=[])
+        return max(requests, key=lambda messages: messages[-1].sent or 0, default=[])
 
     @cached_property
     def _state_at_decision(self) -> dict[int, tuple[Any, frozenset[type]]]:
@@ -327,10 +338,10 @@ def disagreement(deciding: Sequence[DecisionQuorum]) -> tuple[DecisionQuorum, De
     )
 
 
-def original_decision(of: DecisionQuorum, deciding: Sequence[DecisionQuorum]) -> DecisionQuorum:
-    """Follow the chain of notifications back from the decision ``of``, and return the original decision."""
-    seen = {of.decided.process}
-    while of.told_by is not None and of.told_by not in seen:
-        seen.add(of.told_by)
-        of = next(other for other in deciding if other.decided.process == of.told_by)
-    return of
+def original_decision(decision: DecisionQuorum, deciding: Sequence[DecisionQuorum]) -> DecisionQuorum:
+    """Follow the chain of notifications back from a decision, and return the decision that started the chain."""
+    seen = {decision.decided.process}
+    while decision.told_by is not None and decision.told_by not in seen:
+        seen.add(decision.told_by)
+        decision = next(other for other in deciding if other.decided.process == decision.told_by)
+    return decision

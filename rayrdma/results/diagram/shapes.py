@@ -1,6 +1,7 @@
 """The plain data classes that make up a diagram. Coordinates are in pixels.
 
-A shape's ``at`` is the index of its event in the trace. The step-through view reveals the shape at that point.
+A shape's ``at`` is the *trace position* of its event: the event's index in the trace. The step-through view reveals the
+shape at that point.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ LABEL_CHARACTER_PX = 6.3
 
 @dataclass
 class Lane:
-    """The horizontal line of one process or memory. If ``ended`` is True, the party crashed at ``right``."""
+    """The horizontal line of one process or memory. If ``ended`` is True, it crashed at the x coordinate ``right``."""
 
     party: str
     what: str

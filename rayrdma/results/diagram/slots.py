@@ -24,7 +24,7 @@ def without_idle_reads(events: Sequence[Event]) -> tuple[list[Event], int]:
     idle: set[tuple[int, int]] = set()
     for read in exchanges_of(events):
         if read.operation in (READ, READ_REGION) and (read.effect or read.responded) is not None:
-            # The NOTES region is published to all memories, so only the first read of a value on any of them is new.
+            # A value in the NOTES region is written to all memories, so ignore which memory it was read from.
             place = read.process, read.region, read.register, read.memory if read.region != NOTES else -1
             nothing = isinstance(read.response, tuple) and not any(read.response)
             if nothing or read.response == seen.get(place):
@@ -34,7 +34,7 @@ def without_idle_reads(events: Sequence[Event]) -> tuple[list[Event], int]:
         event
         for event in events
         if not (isinstance(event, Issued | TookEffect | Responded) and (event.process, event.number) in idle)
-        # These notes repeat what the messages and decisions already show.
+        # Also drop the trace annotations that only repeat what the messages and decisions show.
         and not (isinstance(event, Noted) and event.what in (REQUEST_NOTE, RESULT_NOTE, EXECUTED))
     ]
     return kept, len(idle)

@@ -1,10 +1,12 @@
 """Selects the part of a trace to draw, and positions each of its events on the time axis.
 
-Time runs from left to right, and each instant has a column. Events that happen to one party at the same instant take
-consecutive slots in that column, in trace order. A process's reaction to an event shares that event's slot.
+Time runs from left to right, and each instant has a column. Events that happen to one party (a process or a memory) at
+the same instant take consecutive slots in that column, in trace order. A process's reaction to an event shares that
+event's slot. Simulated time is measured in *delays* (one-way trips), and a *trace position* is an event's index in the
+trace.
 
-On Ray, processes on one host share a clock, but each host's clock counts from its own boot. A merged log can therefore
-show a message arriving before it was sent, so the clocks are shifted to respect causality.
+On Ray, processes on one host share a clock, but each host's clock counts from its own boot. The merged event log of all
+processes can therefore show a message arriving before it was sent, so the clocks are shifted to respect causality.
 """
 
 from __future__ import annotations
@@ -68,16 +70,17 @@ class Timeline:
         return f"{(time - self.began) * 1e6:,.0f}" if self.live else f"{time:g}"
 
 
-def window(events: Sequence[Event], focus: int | None = None, most: int = MAX_DRAWN_EVENTS) -> tuple[int, int]:
-    """Return the half-open range of trace positions to draw: at most ``most`` events, ending shortly after ``focus``.
+def window(events: Sequence[Event], focus: int | None = None, max_events: int = MAX_DRAWN_EVENTS) -> tuple[int, int]:
+    """Return the half-open range of trace positions to draw, which holds at most ``max_events`` events.
 
-    ``focus`` defaults to the last decision, or to the end of the trace if there is no decision.
+    The range ends shortly after the position ``focus``. That defaults to the last decision, or to the end of the trace
+    if there is no decision.
     """
     if focus is None:
         decided = (at for at in range(len(events) - 1, -1, -1) if isinstance(events[at], Decided))
         focus = next(decided, len(events))
-    last = max(min(len(events), most), min(len(events), focus + 1 + EVENTS_AFTER_DECISION))
-    return (0, len(events)) if len(events) <= most else (last - most, last)
+    last = max(min(len(events), max_events), min(len(events), focus + 1 + EVENTS_AFTER_DECISION))
+    return (0, len(events)) if len(events) <= max_events else (last - max_events, last)
 
 
 def build_timeline(events: Sequence[Event], live: bool, focus: int | None = None) -> Timeline:

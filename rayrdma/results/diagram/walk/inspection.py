@@ -31,26 +31,27 @@ MAX_DEPTH, MAX_ITEMS, MAX_FRAMES = 3, 8, 12
 """Display limits: the nesting depth of a value, the items per collection, and the coroutine frames per process."""
 
 
-def inspect_process(stepper: Stepper, id: int, knowledge: StateTable) -> None:
-    """Update the rows in ``knowledge`` with the current state of process ``id``."""
+def inspect_process(stepper: Stepper, id: int, table: StateTable) -> None:
+    """Update ``table`` with the current state of the process with the given id."""
     party, process = f"p{id}", stepper.processes[id]
     if process.crashed:
-        knowledge.put(party, STATE, "waits for", None)
-        knowledge.replace(party, TASKS, {})
+        table.put(party, STATE, "waits for", None)
+        table.replace(party, TASKS, {})
         return
     if stepper.protocol.elects:
-        knowledge.put(party, STATE, "leader", f"p{process.omega}")
+        table.put(party, STATE, "leader", f"p{process.omega}")
     try:
         wait = "nothing: it has returned" if process.current.done else process.current.waiting_for()
         # A Byzantine process runs its behaviour, not the protocol instance, so it has no protocol fields to show.
         fields = {} if process.byzantine else dict(_fields(stepper.protocol_of(id)))
         fields |= {f"stable[{name!r}]": _format_state(value) for name, value in vars(process).get("stable", {}).items()}
         tasks = dict(_tasks(process.current))
-    except Exception as error:  # The protocol's own code may fail, because a normal run never calls it at this point.
+    # This runs protocol code at a point where a normal run never would, so that code may fail.
+    except Exception as error:
         wait, fields, tasks = f"unknown: inspecting it raised {type(error).__name__}", {}, {}
-    knowledge.put(party, STATE, "waits for", wait.removeprefix("needs "))
-    knowledge.replace(party, FIELDS, fields)
-    knowledge.replace(party, TASKS, tasks)
+    table.put(party, STATE, "waits for", wait.removeprefix("needs "))
+    table.replace(party, FIELDS, fields)
+    table.replace(party, TASKS, tasks)
 
 
 def _fields(protocol: Protocol) -> Iterator[tuple[str, str]]:

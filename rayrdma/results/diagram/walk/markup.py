@@ -1,4 +1,4 @@
-"""The HTML, CSS and script of the diagram's event-by-event view. The view stays hidden until its script runs."""
+"""The HTML, CSS and script of the walk: the diagram's event-by-event view. It stays hidden until its script runs."""
 
 from __future__ import annotations
 

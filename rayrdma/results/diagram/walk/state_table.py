@@ -39,7 +39,7 @@ MAX_VALUE_CHARACTERS = 200
 """The maximum length of a displayed value, in characters."""
 
 Row = tuple[str, int, str]
-"""The key of a row: its party, the index of its section, and its name."""
+"""The key of a row: its party (a process or memory, such as "p0"), the index of its section, and its name."""
 
 
 class StateTable:
@@ -97,10 +97,10 @@ class StateTable:
                 self._apply(event)
                 return f"m{event.memory} gets from {party}: {_describe_response(event, event)}"
             case Responded():
-                answer = _describe_response(self._issued.pop((event.process, event.number), None), event)
+                response = _describe_response(self._issued.pop((event.process, event.number), None), event)
                 self.put(party, AWAITING, f"m{event.memory}", None)
-                self.put(party, RECEIVED, f"m{event.memory}", answer)
-                return f"{party} hears from m{event.memory}: {answer}"
+                self.put(party, RECEIVED, f"m{event.memory}", response)
+                return f"{party} hears from m{event.memory}: {response}"
             case Sent():
                 return f"{party} sends to p{event.to}: {format_trace_value(event.message, MAX_VALUE_CHARACTERS)}"
             case Delivered():
@@ -158,12 +158,12 @@ def _describe_request(event: Issued) -> str:
     return operation_labels(event.operation, event.region, event.register, event.argument)[0]
 
 
-def _describe_response(asked: Issued | TookEffect | None, answer: TookEffect | Responded) -> str:
-    if asked is None:
-        return format_trace_value(answer.response, MAX_VALUE_CHARACTERS)
-    what = f"{OPERATION_NAMES[asked.operation]} {format_target(asked.operation, asked.region, asked.register)}"
+def _describe_response(request: Issued | TookEffect | None, response: TookEffect | Responded) -> str:
+    if request is None:
+        return format_trace_value(response.response, MAX_VALUE_CHARACTERS)
+    what = f"{OPERATION_NAMES[request.operation]} {format_target(request.operation, request.region, request.register)}"
     return (
         what
-        if asked.operation is CHANGE_PERMISSION
-        else f"{what} → {format_trace_value(answer.response, MAX_VALUE_CHARACTERS)}"
+        if request.operation is CHANGE_PERMISSION
+        else f"{what} → {format_trace_value(response.response, MAX_VALUE_CHARACTERS)}"
     )

@@ -1,7 +1,10 @@
 """Splits a run into steps for the page: each step's event, its state changes, and the alternative next events.
 
 The first round of a simulated run is rerun, to inspect its processes between events. Any other run is split into steps
-from its trace alone. A "play" is a schedule as text, which ``rayrdma play`` runs.
+from its trace alone.
+
+The *walk* is the page's step-by-step view. A *party* is a process or a memory, and a *row* is one (name, value) item of
+its displayed state. A *play* is a schedule as text, which ``rayrdma play`` runs.
 """
 
 from __future__ import annotations
@@ -40,9 +43,10 @@ from ..shapes import Layout
 from ..timeline import party_of
 
 MAX_RERUN_PARTIES = 40
-"""A run with more than `MAX_RERUN_PARTIES` processes and memories, or more than `MAX_RERUN_EVENTS` events up to the end
-of the diagram, is not rerun. The page would be too large: each step has an option for each pair of processes, and a
-play lists every event from the start.
+"""The most processes and memories for which a run is rerun. `MAX_RERUN_EVENTS` limits its events in the same way.
+
+Beyond these limits the page would be too large: each step has an option for each pair of processes, and a play lists
+every event from the start.
 """
 MAX_RERUN_EVENTS = 5_000
 MAX_STEP_SENTENCES = 12
@@ -68,7 +72,16 @@ class Step(msgspec.Struct):
 
 
 class Offer(msgspec.Struct):
-    """An alternative next event (an `Option`). ``spans`` holds the inclusive ranges of steps that offer it."""
+    """An event that could come next instead of the recorded one.
+
+    Attributes:
+        line: the event as a line of a play.
+        detail: information that the line omits, such as a message's content.
+        under_way: True if the event is already pending in the simulator.
+        needs: the parties that must be alive for the event to have an effect.
+        ends: the member of ``needs`` that the event removes, for example by crashing it. Empty if none.
+        spans: the inclusive ranges of steps at which the event is offered.
+    """
 
     line: str
     detail: str
@@ -100,14 +113,20 @@ class Walk(msgspec.Struct):
 
 def walk_of(
     observation: Observation,
-    whole: Sequence[Event],
+    all_events: Sequence[Event],
     drawn: Sequence[Event],
     layout: Layout,
     rounds: int,
     made_by: tuple[Scenario, Choices] | None,
 ) -> Walk:
-    """Return the steps of the drawn part of a run. ``drawn`` is the ``whole`` trace without the filtered events."""
-    steps = _Steps(observation, whole, drawn, layout)
+    """Return the steps of the drawn part of a run.
+
+    Args:
+        all_events: the complete trace.
+        drawn: the trace without the events that the diagram filters out, such as idle polls.
+        made_by: the scenario and scheduling choices with which to rerun the round, or None if they are unknown.
+    """
+    steps = _Steps(observation, all_events, drawn, layout)
     if observation.trace is None:
         why = "this run was on Ray, which does not record the events in flight"
     elif made_by is None:
@@ -119,12 +138,12 @@ def walk_of(
     elif steps.last > MAX_RERUN_EVENTS:
         why = f"this run has more than {MAX_RERUN_EVENTS:,} events"
     else:
-        # The original run has already printed the protocol's output.
+        # Discard what the protocol prints during the rerun, because the original run has already printed it.
         with redirect_stdout(StringIO()), redirect_stderr(StringIO()):
             why = steps.by_simulator(*made_by)
         if not why:
             return steps.walk
-        steps = _Steps(observation, whole, drawn, layout)
+        steps = _Steps(observation, all_events, drawn, layout)
     steps.by_trace()
     steps.walk.why = f"Only the trace is shown, and no other events are offered: {why}."
     return steps.walk
@@ -138,35 +157,35 @@ class _Steps:
     """
 
     def __init__(
-        self, observation: Observation, whole: Sequence[Event], drawn: Sequence[Event], layout: Layout
+        self, observation: Observation, all_events: Sequence[Event], drawn: Sequence[Event], layout: Layout
     ) -> None:
-        self._whole, self._drawn, self._layout = whole, drawn, layout
+        self._whole, self._drawn, self._layout = all_events, drawn, layout
         self._y = {lane.party: lane.y for lane in layout.lanes}
         kept = set(map(id, drawn))
-        self._positions = [position for position, event in enumerate(whole) if id(event) in kept]
+        self._positions = [position for position, event in enumerate(all_events) if id(event) in kept]
         self._first = self._positions[layout.first] if layout.first else 0
-        self.last = self._positions[layout.last] if layout.last < len(drawn) else len(whole)
+        self.last = self._positions[layout.last] if layout.last < len(drawn) else len(all_events)
         self._knowledge = StateTable(observation)
         self._rows: dict[Row, int] = {}
         self.walk = Walk(list(self._y), [], [])
 
     def by_trace(self) -> None:
         """Build the steps from the trace alone. A step is one event plus the same process's immediate actions."""
-        whole = self._whole
-        for event in whole[: self._first]:
+        all_events = self._whole
+        for event in all_events[: self._first]:
             self._knowledge.apply_event(event)
         self._add(self._first, self._first, [])
         first = self._first
         for last in range(first + 1, self.last + 1):
-            follows = last < self.last and isinstance(whole[last], Issued | Sent | Decided | Noted | Refused)
-            if not (follows and party_of(whole[last]) == party_of(whole[first])):
+            follows = last < self.last and isinstance(all_events[last], Issued | Sent | Decided | Noted | Refused)
+            if not (follows and party_of(all_events[last]) == party_of(all_events[first])):
                 sentences = self._apply_events(first, last)
                 if sentences:
                     self._add(first, last, sentences)
                 first = last
 
     def by_simulator(self, scenario: Scenario, choices: Choices) -> str:
-        """Build the steps by rerunning the simulator. Return the reason for failure, or "" on success.
+        """Build the steps by rerunning the simulator. Return the reason for a failure, or an empty string on success.
 
         A step is a simulator event that is drawn or that changes a row.
         """
@@ -239,16 +258,16 @@ class _Steps:
             self.walk.rows.append(row)
         return self._rows[row]
 
-    def _offer(self, retold: ConvertedPlay, after: Sequence[int]) -> None:
+    def _offer(self, converted: ConvertedPlay, after: Sequence[int]) -> None:
         walk, counts = self.walk, [0]
-        for lines in retold.lines:
+        for lines in converted.lines:
             counts.append(counts[-1] + len(lines))
         offers: dict[tuple[tuple[int, ...], str], Offer] = {}
         for number, (step, happenings) in enumerate(zip(walk.steps, after, strict=True)):
-            if happenings not in retold.options:
+            if happenings not in converted.options:
                 break
             step.lines = counts[happenings]
-            for option in retold.options[happenings]:
+            for option in converted.options[happenings]:
                 if (offer := offers.get((option.due, option.line))) is None:
                     offer = Offer(option.line, _detail(option.entry), bool(option.due), option.needs, option.ends, [])
                     offers[option.due, option.line] = offer
@@ -256,9 +275,9 @@ class _Steps:
                     offer.spans[-1][1] = number
                 else:
                     offer.spans.append([number, number])
-        walk.headers, walk.lines = retold.headers, [line for lines in retold.lines for line in lines]
+        walk.headers, walk.lines = converted.headers, [line for lines in converted.lines for line in lines]
         walk.offers = [offers[key] for key in sorted(offers)]
-        walk.why = f"No other events are offered here: {retold.why}." if retold.why else ""
+        walk.why = f"No other events are offered here: {converted.why}." if converted.why else ""
 
 
 def _detail(entry: Entry | None) -> str:
