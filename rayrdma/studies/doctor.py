@@ -17,8 +17,9 @@ from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.results.result import versions
 
 _TRIAL_REGISTRATION_BYTES = 1 << 20
-"""The size, in bytes, of a trial RDMA registration. It exceeds the default limit on locked memory, to expose that
-limit.
+"""The size of a trial RDMA memory registration, in bytes.
+
+It exceeds the default limit on locked memory, so the check fails if that limit has not been raised.
 """
 
 

@@ -11,8 +11,7 @@ from rayrdma.protocols.mm_broadcast import byzantine_tolerance
 from rayrdma.results.terminal import show_facts
 
 MAX_LISTED_PROCESSES = 24
-"""The largest set of processes that is listed by name. Larger sets are printed as a count; the JSON has them in full.
-"""
+"""The largest set of processes that is listed by name. A larger one is printed as a count; the JSON lists it all."""
 KIND_LABELS = {"exact": "exact", "certified": "certified: at least", "attack": "attack found: at most"}
 
 

@@ -1,7 +1,10 @@
 """Measure fault tolerance: run each protocol at its claimed bound and one failure past it, under an adversary.
 
-At the bound, every schedule must decide. Past the bound, the run must fail and show how: it blocks forever or, in a
-variant with deliberately undersized quorums, it decides two different values.
+At the bound, every schedule (order of events) must decide. Past the bound, the run must fail and show how: it blocks
+forever or, in a variant with deliberately undersized quorums, it decides two different values.
+
+There are n processes, of which f fail, and m memories (servers of shared registers). Simulated time is measured in
+delays (one-way trips).
 """
 
 from __future__ import annotations
@@ -94,7 +97,7 @@ class ForcedPBFT(PBFTPastItsBound):
 
 
 def transmitter(more: int) -> type[Transmitter]:
-    """Return a `Transmitter` class whose broadcast certificates need only n // 2 + ``more`` signers."""
+    """Return a `Transmitter` class whose broadcast certificates need only ``n // 2 + more`` signers."""
 
     class Halved(Certified):
         def __init__(self, process: Process, deliver: Callable[[int, int, Any], None]) -> None:
@@ -171,8 +174,8 @@ class Bound:
         """Build the scenario for one seed. Crashes happen at random moments at the bound, and at time 0 past it."""
         rng = random.Random(f"{self.protocol.name}/{self.side}/{seed}")
         operation = "write" if self.memories else "send"
-        # The probability that a crash is triggered by an operation count. It is 0 in half of the schedules, so that all
-        # their crashes are timed and certain to happen.
+        # The probability that a crash is triggered by an operation count, which the process may never reach. It is 0 in
+        # half of the schedules, so that all their crashes are timed and certain to happen.
         by_count = 0.5 * (rng.random() < 0.5)
 
         def moment() -> float | After:
@@ -229,7 +232,7 @@ def _over_agents() -> Iterator[Bound]:
         yield Bound(AlignedPaxos, AT, 3, 2, processes, memories, DECIDED)
     for processes, memories in ((2, 1), (1, 2)):
         yield Bound(AlignedPaxos, PAST, 3, 2, processes, memories, BLOCKED)
-    # A majority of the memories crashes, which blocks the protocols in `_over_memories`.
+    # In the next case a majority of the memories crashes, which would block the protocols in `_over_memories`.
     yield Bound(AlignedPaxos, AT, 3, 3, 0, 2, DECIDED)
     yield Bound(AlignedPaxos, AT, 3, 5, 1, 2, DECIDED)
     yield Bound(AlignedPaxos, PAST, 3, 5, 2, 2, BLOCKED)

@@ -97,7 +97,7 @@ MESSAGE_PASSING = System("Message passing", "paxos", "Paxos")
 RDMA_FULL = System("RDMA Full", "protected-memory-paxos", "Protected Memory Paxos")
 RDMA_SCALE = System("RDMA Scale", "hybrid-ben-or", "Hybrid Ben-Or on sparse graphs")
 BYZANTINE = {PBFT.name: "PBFT with n > 3f", FaB.name: "FaB with n > 5f"}
-"""The Byzantine-tolerant message-passing protocols, each with a label that gives the processes it needs."""
+"""The Byzantine-tolerant message-passing protocols, each with a label that says how many processes it needs."""
 SYSTEMS = [SHARED_MEMORY, MESSAGE_PASSING, RDMA_FULL, RDMA_SCALE]
 
 

@@ -1,4 +1,7 @@
-"""Count the delays to the first decision in the simulator, in the common case and after a failover."""
+"""Count the delays to the first decision in the simulator, in the common case and after a failover.
+
+A delay is a one-way trip: a message takes one, and a memory operation two.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,9 @@
-"""Turn measurements into the text of each table cell. The same measurements always give the same findings."""
+"""Turn measurements into the text of each table cell. The same measurements always give the same findings.
+
+The table compares kinds of systems, as the talk does. A *finding* is one measured result for a cell. A protocol's
+*bound* is the most failures that it claims to tolerate: runs *at* the bound must decide, and runs one failure *past* it
+must not succeed.
+"""
 
 from __future__ import annotations
 

@@ -102,7 +102,10 @@ def graph_bounds() -> tuple[GraphBound, ...]:
 
 
 def _represented(protocol: type[Protocol], topology: Topology) -> Iterator[GraphBound]:
-    """Yield the cases at and past the bound that the survivors and their neighbours must be a majority."""
+    """Yield the cases at and past the bound for a protocol that, like HBO, needs a represented majority.
+
+    The survivors represent themselves and their neighbours.
+    """
     tolerance = hbo_tolerance(topology)
     f = tolerance.value
     yield _bound(protocol, topology, AT, f, attack(topology, topology.n - f), DECIDED)

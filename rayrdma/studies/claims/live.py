@@ -1,4 +1,7 @@
-"""The table's measurements on Ray: each protocol's latency with real actors, and a leader killed in mid-round."""
+"""The table's measurements on Ray: each protocol's latency with real actors, and a leader killed in mid-round.
+
+A *round* executes the protocol once. A *delay* is a one-way trip of a message or of a memory operation.
+"""
 
 from __future__ import annotations
 

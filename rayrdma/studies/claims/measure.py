@@ -168,8 +168,7 @@ def _ray() -> AbstractContextManager[bool]:
 
 def _measure_live(found: Measurements, rounds: int, thorough: bool, progress: Progress) -> None:
     systems = [system.protocol for system in SYSTEMS]
-    # Fast & Robust, the subject of the talk, is the only Byzantine protocol timed on Ray. The others are only
-    # simulated.
+    # Fast & Robust, the subject of the talk, is the only Byzantine protocol timed on Ray; the rest are simulated.
     others = (
         [name for name in CLAIMED_DELAYS if name not in systems and not PROTOCOLS[name].byzantine] if thorough else []
     )

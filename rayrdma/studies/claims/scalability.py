@@ -88,7 +88,7 @@ def measure_scale(n: int) -> ScaleMeasured:
 
 
 def _entries(protocol: type[Protocol], users: int) -> int:
-    """Count the (process, region) permission entries of a memory that ``users`` processes share."""
+    """Count the (process, region) permission entries of one memory, given the number of processes that share it."""
     if not users:
         return 0
     return sum(len(region.permission.readers | region.permission.write) for region in protocol.regions(users))

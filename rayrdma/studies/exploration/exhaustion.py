@@ -1,4 +1,7 @@
-"""`rayrdma explore --strategy exhaustive`: check every schedule of a small system, and report the first violation."""
+"""`rayrdma explore --strategy exhaustive`: check every schedule of a small system, and report the first violation.
+
+A *schedule* is one order of a simulated run's events.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""`rayrdma explore`: search for a schedule that breaks a protocol, then shrink and save it."""
+"""`rayrdma explore`: search for a schedule that breaks a protocol, then shrink and save it.
+
+A *schedule* is one order of a simulated run's events and faults. A *finding* is a schedule that violates a check.
+"""
 
 from __future__ import annotations
 
@@ -111,7 +114,10 @@ class Exploration(Found, frozen=True, kw_only=True):
 
 
 def replace_removed_options(strategy: str, faults: Sequence[str]) -> tuple[str, list[str]]:
-    """Replace the strategy and drop the fault kind that earlier releases accepted, with a notice on stderr for each."""
+    """Return the strategy and fault kinds without the options that only earlier releases had.
+
+    The strategy ``pct`` becomes ``swarm``, and the fault kind `RACE` is dropped. Each change prints a notice on stderr.
+    """
     if strategy == "pct":
         print("--strategy pct was removed; using swarm, which finds the same bugs sooner", file=sys.stderr)
         strategy = "swarm"
@@ -208,9 +214,11 @@ def explore(
 
 
 def _hint(protocol: type[Protocol], strategy: str) -> str | None:
-    """Suggest lock annotations if a user's protocol changes views on timeouts and does not note its locks.
+    """Return advice to annotate the points where a protocol locks a value, or None if the advice does not apply.
 
-    Return None otherwise. Built-in protocols get no hint because the user cannot change them.
+    The annotations guide the swarm strategy towards view change bugs. The advice applies to a user's protocol that
+    changes views on timeouts and has no such annotations. Built-in protocols get none, because the user cannot change
+    them.
     """
     if (
         strategy != "swarm"

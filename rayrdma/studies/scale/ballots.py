@@ -1,4 +1,4 @@
-"""``run_ballots(ScaleConfig(...)) -> BallotsResult``: run one m&m Paxos decision with up to a million processes."""
+"""Run one m&m (message-and-memory) Paxos decision on a shared-memory graph of up to a million processes."""
 
 from __future__ import annotations
 

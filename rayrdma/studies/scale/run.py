@@ -1,4 +1,4 @@
-"""``run_scale(ScaleConfig(...)) -> ScaleResult``: run Hybrid Ben-Or (HBO) with 100,000 processes.
+"""Run the consensus protocol Hybrid Ben-Or (HBO) on a shared-memory graph of up to 100,000 processes.
 
 The algorithm is that of the protocol ``hybrid-ben-or``, and each process has its own messages and coin.
 `rayrdma.simulator.batch` executes it phase by phase, with the processes divided into shards, each a Ray actor.
@@ -227,7 +227,7 @@ def certified_survivors(topology: Topology) -> int:
 
 
 def crashed_of(fraction: float, n: int) -> int:
-    """Return ``fraction`` of ``n``, rounded to the nearest number of processes.
+    """Return the number of processes that crash: ``fraction * n``, rounded to the nearest integer.
 
     Raises:
         UsageError: ``fraction`` is outside [0, 1), or all processes would crash.

@@ -309,9 +309,9 @@ def _line(
     )  # fmt: skip
 
 
-def _sample_sizes(least: int, most: int, corner: int) -> list[int]:
+def _sample_sizes(smallest: int, largest: int, corner: int) -> list[int]:
     """Return log-spaced process counts for a smooth line. Include ``corner``, where the cost model has a kink."""
     import numpy as np
 
-    every = {int(n) for n in np.geomspace(least, most, 120).round()}
-    return sorted(every | ({corner} if least < corner < most else set()))
+    every = {int(n) for n in np.geomspace(smallest, largest, 120).round()}
+    return sorted(every | ({corner} if smallest < corner < largest else set()))

@@ -1,4 +1,7 @@
-"""``sweep(...) -> Tradeoff``: compute the tolerance and cost of each graph, and confirm with Hybrid Ben-Or (HBO) runs.
+"""Compute the crash tolerance and connection cost of shared-memory graphs, and confirm with Hybrid Ben-Or (HBO) runs.
+
+HBO decides if the surviving processes *represent* a majority; they represent themselves and their neighbours. An
+*attack* is a set of crashes after which they do not.
 
 The two extremes need no search, because formulas give their exact tolerance. Without shared memory a majority must
 survive, so f = floor((n-1)/2). In the complete graph any single survivor represents all processes, so f = n-1. The
@@ -183,16 +186,16 @@ def _analyse_all(
     return points
 
 
-def _each(look: Callable[[tuple[int, int]], Point], graphs: Sequence[tuple[int, int]]) -> Iterator[Point]:
-    """Yield ``look(graph)`` for each graph.
+def _each(analyse: Callable[[tuple[int, int]], Point], graphs: Sequence[tuple[int, int]]) -> Iterator[Point]:
+    """Yield ``analyse(graph)`` for each graph, given as (number of processes, degree).
 
     Small graphs run one at a time, because computing a full spectrum already uses all cores. Large ones run in threads.
     """
-    yield from map(look, (graph for graph in graphs if graph[0] <= MAX_DENSE_PROCESSES))
-    # Threads suffice because the slow code is compiled and releases the GIL. It also ignores Ctrl-C, so leaving the
-    # pool does not wait for the threads.
+    yield from map(analyse, (graph for graph in graphs if graph[0] <= MAX_DENSE_PROCESSES))
+    # Threads suffice because the slow code is compiled and releases the GIL. That code cannot be interrupted, so use a
+    # ThreadPool, which does not wait for its threads after Ctrl-C.
     with ThreadPool() as pool:
-        yield from pool.imap(look, (graph for graph in graphs if graph[0] > MAX_DENSE_PROCESSES))
+        yield from pool.imap(analyse, (graph for graph in graphs if graph[0] > MAX_DENSE_PROCESSES))
 
 
 def analyse_graph(n: int, degree: int, seed: int, nic: NicCache) -> Point:
@@ -248,17 +251,17 @@ def _find_bounds(topology: Topology | None, n: int, degree: int, seed: int) -> K
     blocking = blocking_set(topology, seed=seed)
     if n <= MAX_EXACT_PROCESSES:
         found_by = "integer program"
-        solved, most = largest_blocking_set(topology, SOLVER_TIMEOUT_S)
+        solved, max_blocking = largest_blocking_set(topology, SOLVER_TIMEOUT_S)
         blocking = max(blocking, solved, key=len)
     else:
         found_by = "eigenvalues"
-        most = min(spectrum(topology).largest_blocking, n // 2)
+        max_blocking = min(spectrum(topology).largest_blocking, n // 2)
     return KnownBounds(
-        tolerated=n - most - 1,  # any set of more than `most` survivors can decide
-        kind=EXACT if len(blocking) == most else CERTIFIED,
+        tolerated=n - max_blocking - 1,  # any larger set of survivors can decide
+        kind=EXACT if len(blocking) == max_blocking else CERTIFIED,
         found_by=found_by,
         blocked=n - len(blocking),
-        worst=grow(*topology.closed(), blocking, most + 1, n, 0)[0].tolist(),
+        worst=grow(*topology.closed(), blocking, max_blocking + 1, n, 0)[0].tolist(),
         blocking=blocking.tolist(),
     )
 
