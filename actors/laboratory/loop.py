@@ -143,7 +143,7 @@ class ProcessLoop:
                 HEARTBEAT_PERIOD_S * pace,
                 pids.get,
                 partial(self._steps, hosted),
-                patience=SHORT_SUSPICION_TIMEOUT_STEPS if remote else SUSPICION_TIMEOUT_STEPS,
+                timeout_steps=SHORT_SUSPICION_TIMEOUT_STEPS if remote else SUSPICION_TIMEOUT_STEPS,
             )
 
     def _steps(self, hosted: HostedProcess) -> int | None:

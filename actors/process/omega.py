@@ -3,8 +3,8 @@
 As in P18, section 5, a process finds out which processes are timely by reading. Every process increments its own
 counter on every memory and reads all counters. It does so on a separate thread and over separate connections, so that
 the protocol and the heartbeats do not delay each other. A process is suspected if its counter has not changed for
-``patience`` steps of the *observer*. If the counter changes again, the process is trusted again and its timeout grows,
-so that false suspicions eventually stop. The leader is the lowest-numbered process that is not suspected.
+``timeout_steps`` steps of the *observer*. If the counter changes again, the process is trusted again and its timeout
+grows, so that false suspicions eventually stop. The leader is the lowest-numbered process that is not suspected.
 
 Nothing notifies the survivors that a leader has died. If a silent leader is on the same host, however, the observer
 asks the kernel whether it was killed. Followers also wait on a mutex that the leader holds, so they learn of its death
@@ -254,7 +254,7 @@ class LiveOmega(threading.Thread):
             one.
         changed: called on this thread when the leader changes. Its argument is True if a heartbeat of the previous
             leader was ever seen.
-        patience: the initial number of steps without a heartbeat after which a process is suspected.
+        timeout_steps: the initial number of steps without a heartbeat after which a process is suspected.
         mutex: maps a process id to the mutex that the process holds while it is alive, or to None if it has none on
             this host.
     """
@@ -269,7 +269,7 @@ class LiveOmega(threading.Thread):
         steps: Callable[[], int | None] = lambda: None,
         life: int = 0,
         changed: Callable[[bool], None] = lambda led: None,
-        patience: int = SUSPICION_TIMEOUT_STEPS,
+        timeout_steps: int = SUSPICION_TIMEOUT_STEPS,
         mutex: Callable[[int], RobustMutex | None] = lambda process: None,
     ) -> None:
         super().__init__(name=f"omega-p{process}", daemon=True)
@@ -286,7 +286,7 @@ class LiveOmega(threading.Thread):
         self._count = life * COUNTS_PER_INCARNATION
         self._last = [-1] * n
         self._silent: list[float] = [0] * n
-        self._first_patience, self._patience = patience, [patience] * n
+        self._first_patience, self._patience = timeout_steps, [timeout_steps] * n
         self._calm = [0] * n
         self._leader_mutex: RobustMutex | None = None  # the mutex that the current leader holds
         # The remaining steps during which the others may not have seen this restarted process's heartbeat.
@@ -410,7 +410,7 @@ class LiveOmega(threading.Thread):
 
     def trusted(self) -> int:
         """Return how many processes are not suspected."""
-        return sum(silent < patience for silent, patience in zip(self._silent, self._patience, strict=True))
+        return sum(silent < timeout for silent, timeout in zip(self._silent, self._patience, strict=True))
 
     def stop(self) -> None:
         """Stop sending heartbeats, and let the thread exit."""

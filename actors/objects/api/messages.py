@@ -1,7 +1,7 @@
 """`send` and `cancel`, with which a replicated method schedules calls to other actors, to Ray, or to itself.
 
 What happens after `rayrdma.send(account.charge, 10)`:
-1. When the method ends, every replica adds the message to the sender's outbox (`Outbox`), which is part of its state.
+1. When the method ends, every replica adds the message to the sender's `Outbox`, which is part of its state.
 2. The leader's dispatcher (`OutboxDispatcher`) collects the message with one command, and delivers it with another.
 3. The dispatcher returns a receipt to the sender, which then deletes the message.
 

@@ -331,10 +331,10 @@ class ClusterDirectory:
     build_spec = staticmethod(build_actor_spec)
 
     def start_dispatcher(
-        self, outboxes: OutboxView, calls: LocalCalls, folder: LogDirectory, spec: ActorSpec
+        self, outboxes: OutboxView, calls: LocalCalls, log_directory: LogDirectory, spec: ActorSpec
     ) -> OutboxDispatcher:
         """Start the outbox dispatcher of a replica."""
-        return OutboxDispatcher(find_receiver, outboxes, calls, folder, spec)
+        return OutboxDispatcher(find_receiver, outboxes, calls, log_directory, spec)
 
     def start_pool_controller(
         self,

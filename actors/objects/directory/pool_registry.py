@@ -29,7 +29,7 @@ from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
 from rayrdma.actors.objects.persistence.pool_replay import MAX_LISTED_NAMES, POOL_NAME_PREFIX, format_name_list
 from rayrdma.actors.objects.refs.actor_ref import find_global_actor, find_running_actor
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef, PoolRef, pool_of
-from rayrdma.actors.objects.replica.wal_writer import WAL_JOB as STORAGE_JOB
+from rayrdma.actors.objects.replica.wal_writer import WAL_JOB
 from rayrdma.actors.objects.spec.actor_spec import NotRestored, Storage
 from rayrdma.actors.ray_support.nodes import NAMESPACE, actor_names, connection
 from rayrdma.model.errors import EnvironmentProblem
@@ -187,7 +187,7 @@ def _storage_failure(pool: str) -> str:
     """Return why a pool cannot write to its storage, or an empty string if no such failure is reported."""
     # Avoid `status` here, because a gateway serves status requests one at a time.
     failures = collect_failures(gateways_of(pool).values())
-    return next((failure.cause for failure in failures if failure.job == STORAGE_JOB), "")
+    return next((failure.cause for failure in failures if failure.job == WAL_JOB), "")
 
 
 def find_cached_member(name: str, actor_id: str) -> PooledRef | None:

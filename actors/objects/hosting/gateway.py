@@ -59,7 +59,7 @@ from rayrdma.actors.objects.replica.status import (
     tolerated_node_losses,
 )
 from rayrdma.actors.objects.replica.supervisor import RESTART_JOB
-from rayrdma.actors.objects.replica.wal_writer import WAL_JOB as STORAGE_JOB
+from rayrdma.actors.objects.replica.wal_writer import WAL_JOB
 from rayrdma.actors.objects.replica.watchdog import PoolWatchdog
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.actors.process.omega import is_process_dead
@@ -380,7 +380,7 @@ class Gateway:
             and has_leader
             and len(reachable_memories) == len(usable_nodes) == len(self._spec.machines)
             and self._has_enough_replicas(replicas, log_directory)
-            and not any(failure.job == STORAGE_JOB for failure in failures),
+            and not any(failure.job == WAL_JOB for failure in failures),
             failures=failures,
         )
 

@@ -114,10 +114,10 @@ def _check_stored_actor(path: str) -> list[StoredActor]:
             return []
         heartbeat = read_last_heartbeat(open_storage_files(path)) or SignOfLife("", 0, 0.0)
         if not path.partition("?")[0].endswith(own := actor_path_of("/", description.name)):
-            trouble = f"{description.name!r} cannot be found under this directory name; rename it to {own[1:]}"
+            problem = f"{description.name!r} cannot be found under this directory name; rename it to {own[1:]}"
             return [
                 msgspec.structs.replace(
-                    found, kind=description.kind, seen=heartbeat.time, host=heartbeat.host, trouble=trouble
+                    found, kind=description.kind, seen=heartbeat.time, host=heartbeat.host, trouble=problem
                 )
             ]
         found = StoredActor(description.name, description.kind, heartbeat.time, heartbeat.host)

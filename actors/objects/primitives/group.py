@@ -140,11 +140,11 @@ class Membership:
     def __init__(self, info: ActorRef, ranks: Ranks, rank: int) -> None:
         self.rank, self._ranks = rank, ranks
         self._spec = spec = info.fetch_full_spec()
-        self._folder = folder = info.log_directory()
+        self._folder = log_directory = info.log_directory()
         self._leader_callbacks: list[Callable[[int], None]] = []
-        claim_id = partial(folder.membership.claim_id, process=folder.membership.ids[rank])
-        self._replica = LocalReplica(folder, spec, claim_id, spec.regions, self._notify_leader_change)
-        self._joined = Joined(info.name, folder, spec, self._replica)
+        claim_id = partial(log_directory.membership.claim_id, process=log_directory.membership.ids[rank])
+        self._replica = LocalReplica(log_directory, spec, claim_id, spec.regions, self._notify_leader_change)
+        self._joined = Joined(info.name, log_directory, spec, self._replica)
         stored = "operate" in spec.reads
         self.process = (
             log_backed_registers(self._joined, rank) if stored else memory_backed_registers(self._replica, ranks)

@@ -326,7 +326,9 @@ class Incarnation:
             steps=lambda: self.process.steps,
             life=replica_id.life,
             changed=self._handle_leader_change,
-            patience=SINGLE_NODE_MAX_MISSED_HEARTBEATS if segments.single_node else MULTI_NODE_MAX_MISSED_HEARTBEATS,
+            timeout_steps=SINGLE_NODE_MAX_MISSED_HEARTBEATS
+            if segments.single_node
+            else MULTI_NODE_MAX_MISSED_HEARTBEATS,
             mutex=log_dir.membership.mutex,
             can_idle=bool(spec.replicas),
         )

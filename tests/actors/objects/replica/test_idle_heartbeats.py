@@ -28,7 +28,9 @@ class Shown:
 
 def seconds_until_suspected(count: int, sent_there: int | None = None) -> float:
     """For an alert observer, after the last heartbeat of the leader."""
-    omega = IdleAwareOmega(2, 3, Shown(), MULTI_NODE_HEARTBEAT_INTERVAL_S, patience=MULTI_NODE_MAX_MISSED_HEARTBEATS)
+    omega = IdleAwareOmega(
+        2, 3, Shown(), MULTI_NODE_HEARTBEAT_INTERVAL_S, timeout_steps=MULTI_NODE_MAX_MISSED_HEARTBEATS
+    )
     omega.step({0: count, 1: SLOW})
     steps = 0
     while omega.leader == 0:
