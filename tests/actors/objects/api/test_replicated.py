@@ -32,7 +32,7 @@ from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.serde.calls import MethodError
 from rayrdma.version import FORMAT, VERSION
-from tests.actors.leftovers import wait_for
+from tests.actors.leftovers import runs, wait_for
 
 
 @rayrdma.replicated(state_bytes=300_000)
@@ -506,7 +506,8 @@ def test_what_kills_all_its_replicas_can_be_stopped(on_ray: str) -> None:
     store = Store.remote()
     (before,) = wait_for(lambda: [replica for replica in known(store) if replica.leads], "one that leads")
     ended = store.end.remote()
-    wait_for(lambda: before.pid not in [replica.pid for replica in known(store)], "its death")
+    # Every gateway dies again when it replays the call, so status() may never get a response.
+    wait_for(lambda: not runs(before.pid), "its death")
     store.stop()
     with pytest.raises((ActorDiedError, EnvironmentProblem)):
         ray.get(ended)
