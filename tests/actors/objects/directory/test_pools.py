@@ -133,9 +133,9 @@ def test_a_step_over_several_is_all_or_nothing(on_ray):
             lambda: rayrdma.together((a.put, 1), (apart.add,)),
         ),
         (UsageError, r"is not in the pool of this transaction: .* rayrdma\.send", lambda: a.call(apart.add)),
-        (UsageError, "can not use a lease", lambda: a.call(lock.acquire)),
-        (UsageError, "can not wait for another actor", lambda: a.call(receipts.put, 5)),
-        (UsageError, "can not stop an actor", lambda: a.call(count.stop)),
+        (UsageError, "cannot use a lease", lambda: a.call(lock.acquire)),
+        (UsageError, "cannot wait for another actor", lambda: a.call(receipts.put, 5)),
+        (UsageError, "cannot stop an actor", lambda: a.call(count.stop)),
     ]:
         with pytest.raises(error, match=told):
             step()
