@@ -330,7 +330,12 @@ class _Search:
         return (used & self.unknown).bit_count()
 
     def states_at(self, frame: _Frame) -> tuple[int, list[State]]:
-        """Return the line of a response that cannot be linearized, and the states possible during its operation."""
+        """Return the counterexample for a frame whose response cannot be linearized.
+
+        Returns:
+            The response's line number in the history file, and every state that the key could have had between that
+            operation's invocation and its response.
+        """
         self.go_to(frame)
         states: dict[State, None] = {}
         for other in self.frames:

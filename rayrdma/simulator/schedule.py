@@ -136,15 +136,16 @@ class Adversary(Schedule):
 class Storm(Schedule):
     """A schedule for long-running agreement, such as a log: leaders change repeatedly mid-operation, then settle.
 
-    Most legs are short and some are very long. Some pairs of process and memory are slow for a while, and Omega names
-    arbitrary leaders until it stabilises.
+    Most delays are short and some are very long. Some links between a process and a memory are slow for a while, and
+    Omega, the leader oracle, names arbitrary leaders until it stabilises. Sometimes the old leader is cut off from all
+    memories when its successor starts.
 
-    As a result, a leader's write often reaches only some memories before another process takes over. Or it reaches all
-    of them, but the leader learns that much later, because it is cut off when its successor starts.
+    As a result, a leader's write often reaches only some memories before another process takes over. Or the write
+    reaches all of them, but the acknowledgements arrive long after the takeover.
 
     Args:
-        processes: the number of processes. Those after the first ``leaders`` are clients, which always learn of a new
-            leader.
+        processes: the number of processes. Those after the first ``leaders`` are clients. Omega reports each new leader
+            to that leader and to all clients, but only sometimes to the other processes.
         leaders: the number of processes that may lead, starting with process 0.
     """
 

@@ -137,8 +137,8 @@ class Handle:
         router = self._router
         # Only an actor's own processes delete its stored data, so a stored actor that is not running is restored first.
         if can_restore(self._info):
-            # These errors mean that the actor was already stopped, belongs to another cluster, or can be stopped at its
-            # last known location.
+            # Ignore a failed lookup. ACTOR_GONE_ERRORS mean that the actor was already stopped, and Moved that another
+            # cluster owns it. After MoveFailed or a timeout, fall back to stopping it at its last known location.
             with contextlib.suppress(*ACTOR_GONE_ERRORS, Moved, MoveFailed, GetTimeoutError):
                 router = router.locate(LOCATE_BEFORE_STOP_TIMEOUT_S)
         router.ref.stop()

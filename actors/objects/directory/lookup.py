@@ -109,7 +109,7 @@ def _find_running(name: str, short_name: str) -> ActorRef | None:
     while True:
         running_names = actor_names()
         # Search the pools first. An actor that is moving out may already have stand-alone processes, but it belongs to
-        # its pool until the move is complete (rule N2).
+        # its pool until the move is complete (rule N2 in ``pool_machine.py``).
         if (member := find_member(name, short_name, running_names)) is not None:
             return member
         try:
@@ -301,7 +301,7 @@ def find_receiver(receiver: Receiver, sender: ActorSpec) -> ActorRef | None:
             raise EnvironmentProblem(
                 f"the receiver is neither running nor stored in {display_path(receiver.storage_path)}"
             )
-    # A newer actor with the same name but another actor id is a different receiver (rule M2 of message delivery).
+    # A newer actor with the same name but another actor id is a different receiver (rule M2 in ``outbox.py``).
     return ref if ref is not None and ref.spec.origin == receiver.origin else None
 
 

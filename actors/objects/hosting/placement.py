@@ -212,8 +212,9 @@ class MemoryPlacement:
     def repair(self, client: LogClient) -> None:
         """Move the log off lost and draining nodes, and onto spare nodes if there are any.
 
-        An interrupted move can be resumed after any step, even by a restarted manager, because each node keeps the
-        first placement that was proposed for a memory set.
+        A move creates a new set of memories, and first proposes to the nodes which of them hosts which memory. Each
+        node records the first such proposal for that set and accepts no other. If the move is interrupted, the next
+        call, even in a restarted manager, reads the proposal back from the nodes and finishes the same move.
         """
         alive, spec = self._live_shares(self.shares), self._spec
         kept, new_nodes = self._plan(alive, draining())

@@ -45,7 +45,8 @@ class ReplicaId(NamedTuple):
 class Membership:
     """The registry of a log's processes on this node.
 
-    The range of ids is cached when it is first read. `LogDirectory.reload` returns a view with an empty cache.
+    An instance reads the range of ids once and caches it, so it does not notice a later change. To see the current
+    range, use the new ``membership`` of the directory that `LogDirectory.reload` returns.
 
     Args:
         path: the log's shared-memory directory.
@@ -72,7 +73,7 @@ class Membership:
         write_metadata(self._path / "ids", ids)
 
     def revoke_ids(self) -> None:
-        """Take this node's range of ids away, so that `claim_id` fails in every view that is loaded from now on."""
+        """Take this node's range of ids away, so that `claim_id` fails in every `Membership` created from now on."""
         (self._path / "ids").unlink(missing_ok=True)
 
     def claim_id(self, leads: bool = False, process: int | None = None) -> ReplicaId:

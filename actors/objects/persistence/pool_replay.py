@@ -238,7 +238,7 @@ def _replay_and_verify(
     """Replay a pool, and check each actor's results against the calls that were acknowledged.
 
     If an actor's replay differs, the pool is replayed again with that actor's calls *withheld*: they stay unexecuted in
-    its record, and it rejects new calls, while the other actors continue (P3: actors fail independently). If the
+    its record, and it rejects new calls, while the other actors continue (claim P3 in `pool_machine`). If the
     difference may have affected other actors, the whole pool is rejected with `SystemExit`.
     """
 

@@ -39,7 +39,11 @@ IDLE_AFTER_S = 1.0
 MIN_IDLE_INTERVAL_S = 5.0
 """The minimum time between a snapshot and the next idle snapshot."""
 IDLE_BYTES_PER_S = 1 << 20
-"""The maximum average write rate of idle snapshots. It keeps a large actor that is rarely called cheap."""
+"""The rate that spaces idle snapshots: the next one waits for the last snapshot's size divided by this rate.
+
+For example, a 600 MiB state gets at most one idle snapshot in ten minutes. Without this limit, each occasional call to
+a large actor would cause its entire state to be written again.
+"""
 PAUSE_BYTES_PER_S = 10 << 20
 """The bytes of state for which an idle snapshot requires one second without commands.
 

@@ -72,8 +72,8 @@ class LocalCalls:
             return AskAgain()
         if incarnation.wal_writer is None:
             return response
-        # Invariant K1: a response may be sent only once its batch is stored. Read the applied slot only now, because
-        # earlier it might not have included this request.
+        # A response may be sent only once its batch is stored (rule K1 in `rayrdma.storage.journal`). Read the applied
+        # slot only now, because earlier it might not have included this request.
         with supervisor.lock:
             applied = incarnation.replica.state.applied
         return response if incarnation.wal_writer.wait(applied) else AskAgain()

@@ -73,8 +73,8 @@ class StatusReporter:
         # A replica that starts from a snapshot knows no memories until it has installed that snapshot.
         base, memories = state.sessions.memories.base, state.sessions.memories.memories
         # Compute the last slot that a snapshot covers. This replica may not have seen the latest snapshot yet. But the
-        # log is a ring buffer whose slots are overwritten only once a snapshot covers them (invariant L7), so that
-        # snapshot is at most one ring length behind the applied slot.
+        # log is a ring buffer whose slots are overwritten only once a snapshot covers them (invariant L7 in
+        # ``consensus/log.py``), so that snapshot is at most one ring length behind the applied slot.
         covered = max(base, state.snapshots.covered(memories), applied - state.shape.ring) if memories else applied
         return ReplicaStatus(
             incarnation.replica_id.process,

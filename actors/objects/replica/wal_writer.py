@@ -127,8 +127,8 @@ class WalWriter(threading.Thread):
         self._stored_slot = 0
         # The last slot that must be stored before it is acknowledged, regardless of flush_seconds.
         self._urgent_slot = 0
-        # The last slot that this process has applied without crashing. Only such slots may be stored (invariant K9),
-        # because a stored call that kills its process would also kill every restore.
+        # The last slot that this process has applied without crashing. Only such slots may be stored, because a stored
+        # call that kills its process would also kill every restore (rule K9 in `rayrdma.storage.journal`).
         self._applied_slot = 0
         self._journal_lock = threading.Lock()  # held by the thread that uses the journal; protects the attributes below
         self._last_write_was_fast = False
@@ -390,8 +390,8 @@ class WalWriter(threading.Thread):
 def _is_urgent(request: Request) -> bool:
     """Return whether a request must be stored before it is acknowledged, even if the actor sets ``flush_seconds``.
 
-    That holds for requests whose results have effects outside the actor (invariant K8): message deliveries, moves out
-    of a pool, and fencing tokens.
+    That holds for requests whose results have effects outside the actor: message deliveries, moves out of a pool, and
+    fencing tokens (rule K8 in `rayrdma.storage.journal`).
     """
     # A long command is split into parts. The last part completes it but does not name its method, so assume that it is
     # urgent.

@@ -204,8 +204,8 @@ class Leader:
         await process.change_permission(memory, LOG, exclusive_writer(process.id, process.n))
         if not self.prepared.done:
             self._start_depth = process.current.depth - OPERATION_DELAYS
-        # b: Write the promise. Stop if it is rejected, because a leader of a lower term would then not find this term
-        # in its own step d.
+        # b: Write the promise, which is this term's number. A leader of a lower term that joins this memory later reads
+        # it and steps down. If the write is rejected, that leader could keep leading, so this term must end.
         if await process.write(memory, LOG, process.id, self.number) is NAK:
             return False
         # c: Read the log only after b is acknowledged. An older term's writes precede a, so this read sees them (L3).

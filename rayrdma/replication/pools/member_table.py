@@ -201,9 +201,11 @@ class MemberTable(MemberGroup):
         return result
 
     def _defer(self, record: MemberRecord, method: str, arguments: bytes, moment: Moment) -> bool:
-        """Keep a command in the member's record to execute it later (rule N3), and return whether that was possible.
+        """Append a command that this process cannot run to the member's record. Return False if that is not allowed.
 
-        An upgrade cannot be deferred, and neither can a command that may reach other members.
+        The command is executed when the member is next loaded, and the other members keep working meanwhile (rule N3 in
+        `pool_machine`). An upgrade cannot be deferred. Neither can a command that may call other members, through a
+        handle in the state (``social``) or in the arguments, because those members would miss its effects.
         """
         if method == UPGRADE or record.social or has_pooled_handle(arguments):
             return False

@@ -257,7 +257,9 @@ def _find_bounds(topology: Topology | None, n: int, degree: int, seed: int) -> K
         found_by = "eigenvalues"
         max_blocking = min(spectrum(topology).largest_blocking, n // 2)
     return KnownBounds(
-        tolerated=n - max_blocking - 1,  # any larger set of survivors can decide
+        # A blocking set is a set of survivors that cannot decide. None has more than max_blocking processes, so every
+        # crash pattern that leaves max_blocking + 1 survivors is tolerated.
+        tolerated=n - max_blocking - 1,
         kind=EXACT if len(blocking) == max_blocking else CERTIFIED,
         found_by=found_by,
         blocked=n - len(blocking),
