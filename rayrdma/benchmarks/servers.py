@@ -110,7 +110,7 @@ class Redis(Servers):
     def connect(self) -> Any:
         if self.processes[self.leader].poll() is not None:
             self.replace_leader()
-        return open_lines(self.ports[self.leader])
+        return open_socket_file(self.ports[self.leader])
 
     @abstractmethod
     def replace_leader(self) -> None:
@@ -131,7 +131,7 @@ class Redis(Servers):
         return self.request("GET counter")  # type: ignore[no-any-return]
 
 
-def open_lines(port: int) -> Any:
+def open_socket_file(port: int) -> Any:
     """Connect to a local port and return the socket as a binary file."""
     with socket.create_connection((HOST, port), CONTENDER_CALL_TIMEOUT_S) as connection:
         return connection.makefile("rwb")
@@ -176,7 +176,7 @@ class ReplicatedRedis(Redis):
         super().__init__(commands, ports)
 
     def replace_leader(self) -> None:
-        with open_lines(self.ports[1]) as one, open_lines(self.ports[2]) as other:
+        with open_socket_file(self.ports[1]) as one, open_socket_file(self.ports[2]) as other:
             counted = [self.exchange(lines, "GET counter") for lines in (one, other)]
             self.leader = 1 if counted[0] >= counted[1] else 2
             first, second = (one, other) if self.leader == 1 else (other, one)

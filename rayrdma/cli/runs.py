@@ -19,7 +19,7 @@ from rayrdma.inputs.text import read_text
 from rayrdma.model.errors import ProtocolError, UsageError
 from rayrdma.results import terminal
 from rayrdma.results.finding import record_finding
-from rayrdma.results.transcript import format_course
+from rayrdma.results.transcript import format_case_result
 from rayrdma.simulator.explore.hunt import Finding
 from rayrdma.simulator.explore.play import read_play
 from rayrdma.studies.claims.cells import ENGINES
@@ -168,7 +168,7 @@ def play(
     if course.observation is None:
         experiment.refuse_byzantine_log(script.case.scenario, course.wrong[0].what)
     if not as_json:
-        print(*format_course(course), "", sep="\n")
+        print(*format_case_result(course), "", sep="\n")
     finding = Finding.of(script.case, course)
     result = record_finding(finding, out)
     if result is None:

@@ -13,7 +13,7 @@ from rayrdma.results.diagram.formatting import format_trace_value, operation_lab
 from rayrdma.simulator.explore.case import CaseResult
 
 
-def format_course(result: CaseResult) -> Iterator[str]:
+def format_case_result(result: CaseResult) -> Iterator[str]:
     """Yield the lines that describe a run: its events, then the blocked processes, then the violations."""
     if result.observation is not None:
         yield from format_trace(result.observation.trace or ())

@@ -38,12 +38,12 @@ RECONNECT_INTERVAL_S = 0.2
 """Seconds to wait for a remote host to accept a connection before trying again."""
 MAX_UNAUTHENTICATED = 256
 """The maximum number of unauthenticated connections. Beyond it, the oldest is closed."""
-BACKLOG_RETRY_SECONDS = 0.01
+BACKLOG_RETRY_DELAY_S = 0.01
 """How often the server retries connecting to a local process whose backlog is full."""
-ACCEPT_PAUSE_SECONDS = 0.1
+ACCEPT_PAUSE_S = 0.1
 """How long the server stops accepting connections after ``accept`` fails, for example for lack of file descriptors."""
 ACCEPT_JOB, SERVE_JOB = "accepting TCP connections", "serving a TCP connection"
-RECOVERY_SECONDS = 2.0
+RECOVERY_PERIOD_S = 2.0
 """A job (`ACCEPT_JOB` or `SERVE_JOB`) is reported as working again after this long without an error. Clients retry much
 sooner, so a lasting problem would have caused another error by then.
 
@@ -152,9 +152,9 @@ class TcpServer(threading.Thread):
         """Serve connections until this process exits."""
         retry_at = 0.0
         while True:
-            timeout = RECOVERY_SECONDS / 4 if self._failed_at else -1
+            timeout = RECOVERY_PERIOD_S / 4 if self._failed_at else -1
             if self._queued or self._accept_at is not None:
-                timeout = BACKLOG_RETRY_SECONDS
+                timeout = BACKLOG_RETRY_DELAY_S
             for descriptor, _ in self._events.poll(timeout, MAX_EPOLL_EVENTS):
                 if guest := self._guests.get(descriptor):
                     self._serve(guest, self._take)
@@ -164,7 +164,7 @@ class TcpServer(threading.Thread):
                     self._accept()
             if self._queued and time.monotonic() >= retry_at:
                 self._connect_queued()
-                retry_at = time.monotonic() + BACKLOG_RETRY_SECONDS
+                retry_at = time.monotonic() + BACKLOG_RETRY_DELAY_S
             if self._accept_at is not None and time.monotonic() >= self._accept_at:
                 self._accept_at = None
                 self._events.modify(self._listener, select.EPOLLIN)
@@ -180,7 +180,7 @@ class TcpServer(threading.Thread):
             return
         except (OSError, MemoryError) as error:  # the listener stays readable, so polling it would spin
             self._report_failure(ACCEPT_JOB, error)
-            self._accept_at = time.monotonic() + ACCEPT_PAUSE_SECONDS
+            self._accept_at = time.monotonic() + ACCEPT_PAUSE_S
             self._events.modify(self._listener, 0)
             return
         self._guests[descriptor] = self._unauthenticated[descriptor] = guest
@@ -193,7 +193,7 @@ class TcpServer(threading.Thread):
 
     def _report_recoveries(self) -> None:
         for job, failed_at in list(self._failed_at.items()):
-            if time.monotonic() - failed_at >= RECOVERY_SECONDS:
+            if time.monotonic() - failed_at >= RECOVERY_PERIOD_S:
                 del self._failed_at[job]
                 self._report(job, None)
 

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from rayrdma.results.transcript import format_course
+from rayrdma.results.transcript import format_case_result
 from rayrdma.simulator.explore.play import read_play
 
 BELOW = "\n# What happens:\n"
@@ -16,7 +16,7 @@ PLAYS = sorted(Path(__file__).parent.glob("*.txt"))
 def perform(text: str) -> str:
     """A play, and below it what comes of it."""
     play = text.partition(BELOW)[0]
-    return play + BELOW + "".join(f"# {line}\n" for line in format_course(read_play(text).run()))
+    return play + BELOW + "".join(f"# {line}\n" for line in format_case_result(read_play(text).run()))
 
 
 @pytest.mark.parametrize("play", PLAYS, ids=lambda play: play.stem)

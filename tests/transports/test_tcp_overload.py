@@ -17,7 +17,7 @@ from rayrdma.actors.objects.common import background_failures
 from rayrdma.model.regions import ENCODE
 from rayrdma.transports import local_socket
 from rayrdma.transports.local_socket import LocalSocket, LocalSocketClient
-from rayrdma.transports.tcp import ACCEPT_JOB, ACCEPT_PAUSE_SECONDS, SERVE_JOB, TcpCaller, TcpEnd
+from rayrdma.transports.tcp import ACCEPT_JOB, ACCEPT_PAUSE_S, SERVE_JOB, TcpCaller, TcpEnd
 from tests.transports.test_tcp import frame, serve
 
 CALLERS = 200
@@ -150,7 +150,7 @@ def test_a_server_without_descriptors_keeps_serving_and_accepts_again_later(
         )
         node.check_memory_responds()
     assert node.response(caller) == ENCODE("late")
-    assert attempts[1] - attempts[0] >= ACCEPT_PAUSE_SECONDS
+    assert attempts[1] - attempts[0] >= ACCEPT_PAUSE_S
     assert set(caplog.messages) == {f"{ACCEPT_JOB} failed: OSError: [Errno 24] Too many open files"}
     assert len(caplog.messages) < len(attempts)
     poll_until(lambda: not background_failures.failures(node.path), "the recovery")

@@ -218,9 +218,9 @@ class Claim:
                 method + info.method_suffix, arguments, None, event, until, issued=flight.issued
             )
         except ACTOR_GONE_ERRORS:
-            self._end_flight()
+            self._release_session()
             raise
-        self._end_flight()
+        self._release_session()
         return self._decode()
 
     async def _call_async(
@@ -252,12 +252,12 @@ class Claim:
                 method, arguments, info.addressed(event), until, issued=flight.issued
             )
         except ACTOR_GONE_ERRORS:
-            self._end_flight()
+            self._release_session()
             raise
-        self._end_flight()
+        self._release_session()
         return self._decode()
 
-    def _end_flight(self) -> None:
+    def _release_session(self) -> None:
         flight, self._in_flight = self._in_flight, None
         if flight is not None:
             flight.callers.release(flight.session)
@@ -335,7 +335,7 @@ class Claim:
             if self._in_flight is not None:
                 if (settled := self._in_flight.settle()) is not None:
                     self._response = settled
-                self._end_flight()
+                self._release_session()
         response = self._response
         if isinstance(response, bytes) and not error_in(response):
             value = _Pickled(response) if may_import(response) else load(response)

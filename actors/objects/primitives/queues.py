@@ -228,7 +228,7 @@ class Items:
         return len(self.items) + len(self.lent)
 
 
-HAS_ITEMS, HAS_ROOM = until_true("has_items"), until_true("has_room")
+HAS_ITEMS, HAS_CAPACITY = until_true("has_items"), until_true("has_room")
 HAS_ITEMS_OR_LOANS = until_true("has_items_or_loans")
 
 
@@ -280,7 +280,7 @@ class Queue(Primitive):
         claim = Claim(self._actor)
         try:
             raise_if_expired(until, Full)
-            while not claim.call("put", [item], event=HAS_ROOM, until=until):
+            while not claim.call("put", [item], event=HAS_CAPACITY, until=until):
                 raise_if_expired(until, Full)
         except BaseException:
             claim.roll_back()
@@ -447,7 +447,7 @@ class Queue(Primitive):
         claim = Claim(self._actor)
         try:
             raise_if_expired(until, Full)
-            while not await claim.call_async("put", [item], event=HAS_ROOM, until=until):
+            while not await claim.call_async("put", [item], event=HAS_CAPACITY, until=until):
                 raise_if_expired(until, Full)
         except BaseException as error:
             await claim.roll_back_async(error)

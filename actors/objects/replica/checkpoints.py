@@ -44,7 +44,7 @@ IDLE_BYTES_PER_S = 1 << 20
 For example, a 600 MiB state gets at most one idle snapshot in ten minutes. Without this limit, each occasional call to
 a large actor would cause its entire state to be written again.
 """
-PAUSE_BYTES_PER_S = 10 << 20
+STATE_BYTES_PER_IDLE_S = 10 << 20
 """The bytes of state for which an idle snapshot requires one second without commands.
 
 A larger state must be idle for longer, because a call that arrives during the snapshot waits until the state is
@@ -126,7 +126,7 @@ class Checkpoints:
             return False
         if self._writes * self._bytes_per_write > max(threshold, state_bytes):
             return True
-        is_idle = now - self._applied_at >= max(IDLE_AFTER_S, state_bytes / PAUSE_BYTES_PER_S)
+        is_idle = now - self._applied_at >= max(IDLE_AFTER_S, state_bytes / STATE_BYTES_PER_IDLE_S)
         is_rested = now - self._stored_at >= max(MIN_IDLE_INTERVAL_S, self._snapshot_bytes / IDLE_BYTES_PER_S)
         return is_idle and is_rested and journal.stored >= self._applied_slot
 

@@ -102,17 +102,18 @@ class ShowsGarbage(BookAttack):
         other = rng.randrange(self.process.n)
         pages: list[Page] = [
             tuple(
-                Slot(msgspec.structs.replace(message, signature=INVALID_SIGNATURE)) for message in self.said(book, own)
+                Slot(msgspec.structs.replace(message, signature=INVALID_SIGNATURE))
+                for message in self.messages_of(book, own)
             ),
-            tuple(Slot(msgspec.structs.replace(message, signer=other)) for message in self.said(book, own)),
-            tuple(Slot(self.process.sign(ATTEST, message.value)) for message in self.said(book, own)),
-            tuple(Slot(message) for message in self.said(book, other)),
+            tuple(Slot(msgspec.structs.replace(message, signer=other)) for message in self.messages_of(book, own)),
+            tuple(Slot(self.process.sign(ATTEST, message.value)) for message in self.messages_of(book, own)),
+            tuple(Slot(message) for message in self.messages_of(book, other)),
             (Slot(None),) * 3,
         ]
         shapeless = (random_garbage(rng), (), book * 2, book[: rng.randrange(len(book))])
         return (rng.choice((book, *shapeless, *(self.with_page(book, own, found) for found in pages))),)
 
-    def said(self, book: Book, origin: int) -> list[Signed[Sent[Any]]]:
+    def messages_of(self, book: Book, origin: int) -> list[Signed[Sent[Any]]]:
         return [message for message in map(message_of, book[origin]) if message is not None]
 
     async def attack(self) -> None:

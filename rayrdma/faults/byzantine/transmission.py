@@ -54,7 +54,7 @@ class TransmissionAttack(BookAttack):
 
     async def run(self, value: Value) -> None:
         self.from_number = self.rng.choice((1, 1, 2, 3))
-        self.said = 0
+        self.sent_count = 0
         self.history: History = ()
         await super().run(value)
 
@@ -64,8 +64,8 @@ class TransmissionAttack(BookAttack):
 
     def next_transmission(self, transmission: Transmission[Any, Any]) -> Transmission[Any, Any]:
         """Return the transmission to broadcast, falsified if the attack has begun, and record its history."""
-        self.said += 1
-        shown = self.falsify(transmission) if self.said >= self.from_number else transmission
+        self.sent_count += 1
+        shown = self.falsify(transmission) if self.sent_count >= self.from_number else transmission
         self.history += shown.history
         return shown
 

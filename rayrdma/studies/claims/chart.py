@@ -10,7 +10,13 @@ from rayrdma.results.quantities import seconds
 
 from .live import Kill, Latency
 
-WIDTH, LEFT, RIGHT, TOP, LINE = 900, 205, 40, 30, 38
+CHART_WIDTH_PX, CHART_LEFT_MARGIN_PX, CHART_RIGHT_MARGIN_PX, CHART_TOP_MARGIN_PX, CHART_ROW_HEIGHT_PX = (
+    900,
+    205,
+    40,
+    30,
+    38,
+)
 
 
 def draw_latencies(latencies: Sequence[Latency], kills: Sequence[Kill]) -> str:
@@ -21,10 +27,16 @@ def draw_latencies(latencies: Sequence[Latency], kills: Sequence[Kill]) -> str:
     if not shown:
         return ""
     low, high = math.floor(math.log10(min(values))), math.ceil(math.log10(max(values)))
-    bottom = TOP + LINE * len(shown)
+    bottom = CHART_TOP_MARGIN_PX + CHART_ROW_HEIGHT_PX * len(shown)
 
     def x(value: float) -> float:
-        return round(LEFT + (math.log10(value) - low) / max(1, high - low) * (WIDTH - LEFT - RIGHT), 1)
+        return round(
+            CHART_LEFT_MARGIN_PX
+            + (math.log10(value) - low)
+            / max(1, high - low)
+            * (CHART_WIDTH_PX - CHART_LEFT_MARGIN_PX - CHART_RIGHT_MARGIN_PX),
+            1,
+        )
 
     def words(text: str, x: float, y: float, kind: str = "quiet") -> str:
         return element("text", kind, escape_text(text), x=x, y=y, text_anchor="middle" if kind == "quiet" else "start")
@@ -32,10 +44,10 @@ def draw_latencies(latencies: Sequence[Latency], kills: Sequence[Kill]) -> str:
     parts = []
     for power in range(low, high + 1):
         at = x(10.0**power)
-        parts.append(element("line", "grid", x1=at, x2=at, y1=TOP - 8, y2=bottom))
-        parts.append(words(seconds(10.0**power), at, TOP - 16))
+        parts.append(element("line", "grid", x1=at, x2=at, y1=CHART_TOP_MARGIN_PX - 8, y2=bottom))
+        parts.append(words(seconds(10.0**power), at, CHART_TOP_MARGIN_PX - 16))
     for number, (protocol, p50, p99) in enumerate(shown):
-        y = TOP + LINE * number + LINE // 2
+        y = CHART_TOP_MARGIN_PX + CHART_ROW_HEIGHT_PX * number + CHART_ROW_HEIGHT_PX // 2
         parts += [
             words(protocol, 0, y + 4, "name"),
             element("line", "range", x1=x(p50), x2=x(p99), y1=y, y2=y),
@@ -48,4 +60,4 @@ def draw_latencies(latencies: Sequence[Latency], kills: Sequence[Kill]) -> str:
             parts.append(element("path", "kill", d=f"M{at - 5} {y - 5}l10 10m-10 0l10 -10"))
             parts.append(words(seconds(killed[protocol]), at, y - 9))
     title = "Time to the first decision on Ray, by protocol"
-    return f'<svg viewBox="0 0 {WIDTH} {bottom + 6}" role="img" aria-label="{title}">{"".join(parts)}</svg>'
+    return f'<svg viewBox="0 0 {CHART_WIDTH_PX} {bottom + 6}" role="img" aria-label="{title}">{"".join(parts)}</svg>'

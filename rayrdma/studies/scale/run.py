@@ -200,14 +200,14 @@ def choose_survivors(config: ScaleConfig) -> tuple[Alive, str]:
             raise UsageError(f"survivors must be one or more of the processes 0 to {n - 1}")
         chosen = "given survivors"
     elif config.crash == "worst":
-        count = certified_survivors(config.topology) if config.fraction is None else n - crashed_of(config.fraction, n)
+        count = certified_survivors(config.topology) if config.fraction is None else n - crash_count(config.fraction, n)
         survivors = attack(config.topology, count, seed=config.seed)
         chosen = "the worst crashes found"
         if config.fraction is None:
             chosen += f", {n - count:,}: as many as are known to be tolerated"
     elif config.fraction is not None:
         words = kernels.draws(config.seed, kernels.SURVIVOR, 0, np.arange(n, dtype=np.int32))
-        survivors = np.argsort(words, kind="stable")[crashed_of(config.fraction, n) :]
+        survivors = np.argsort(words, kind="stable")[crash_count(config.fraction, n) :]
         chosen = "crashes at random"
     else:
         return np.ones(n, bool), "nobody crashed"
@@ -226,7 +226,7 @@ def certified_survivors(topology: Topology) -> int:
     return min(topology.n // 2, spectrum(topology).largest_blocking) + 1
 
 
-def crashed_of(fraction: float, n: int) -> int:
+def crash_count(fraction: float, n: int) -> int:
     """Return the number of processes that crash: ``fraction * n``, rounded to the nearest integer.
 
     Raises:

@@ -180,13 +180,13 @@ def _analyse_all(
     graphs = [(n, degree) for n in processes for degree in dict.fromkeys((0, *degrees, n - 1))]
     points: list[Point] = []
     progress("analysing graphs", 0, len(graphs))
-    for point in _each(lambda graph: analyse_graph(*graph, seed, nic), graphs):
+    for point in _map_graphs(lambda graph: analyse_graph(*graph, seed, nic), graphs):
         points.append(point)
         progress(f"n = {point.processes:,}, {point.topology}", len(points), len(graphs))
     return points
 
 
-def _each(analyse: Callable[[tuple[int, int]], Point], graphs: Sequence[tuple[int, int]]) -> Iterator[Point]:
+def _map_graphs(analyse: Callable[[tuple[int, int]], Point], graphs: Sequence[tuple[int, int]]) -> Iterator[Point]:
     """Yield ``analyse(graph)`` for each graph, given as (number of processes, degree).
 
     Small graphs run one at a time, because computing a full spectrum already uses all cores. Large ones run in threads.

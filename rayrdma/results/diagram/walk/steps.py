@@ -159,21 +159,21 @@ class _Steps:
     def __init__(
         self, observation: Observation, all_events: Sequence[Event], drawn: Sequence[Event], layout: Layout
     ) -> None:
-        self._whole, self._drawn, self._layout = all_events, drawn, layout
+        self._all_events, self._drawn, self._layout = all_events, drawn, layout
         self._y = {lane.party: lane.y for lane in layout.lanes}
         kept = set(map(id, drawn))
         self._positions = [position for position, event in enumerate(all_events) if id(event) in kept]
         self._first = self._positions[layout.first] if layout.first else 0
         self.last = self._positions[layout.last] if layout.last < len(drawn) else len(all_events)
-        self._knowledge = StateTable(observation)
+        self._state_table = StateTable(observation)
         self._rows: dict[Row, int] = {}
         self.walk = Walk(list(self._y), [], [])
 
     def by_trace(self) -> None:
         """Build the steps from the trace alone. A step is one event plus the same process's immediate actions."""
-        all_events = self._whole
+        all_events = self._all_events
         for event in all_events[: self._first]:
-            self._knowledge.apply_event(event)
+            self._state_table.apply_event(event)
         self._add(self._first, self._first, [])
         first = self._first
         for last in range(first + 1, self.last + 1):
@@ -193,7 +193,7 @@ class _Steps:
         after: list[int] = []  # for each step, the number of simulator events completed so far
 
         def see(stepper: Stepper, happening: HandledEvent) -> bool:
-            if happening.first >= self.last < len(self._whole) or len(happenings) > MAX_RERUN_EVENTS:
+            if happening.first >= self.last < len(self._all_events) or len(happenings) > MAX_RERUN_EVENTS:
                 return False
             happenings.append(happening)
             if self._apply_happening(stepper, happening):
@@ -207,7 +207,7 @@ class _Steps:
         if len(happenings) > MAX_RERUN_EVENTS:
             return f"this run has more than {MAX_RERUN_EVENTS:,} events"
         end = max(self.last, happenings[-1].last if happenings else 0)
-        if not after or encode_trace(list(trace[:end])) != encode_trace(list(self._whole[:end])):
+        if not after or encode_trace(list(trace[:end])) != encode_trace(list(self._all_events[:end])):
             return "a rerun produced a different trace"
         self._offer(convert_to_play(scenario, choices, happenings, trace, set(after)), after)
         return ""
@@ -221,16 +221,16 @@ class _Steps:
         begins = not self.walk.steps
         kind, whose = ("", NO_PROCESS) if entry is None else describe_pending(entry)[:2]
         # After a crash, inspect every process: the description of a wait includes how many parties are alive.
-        crash = any(isinstance(event, Crashed) for event in self._whole[first:last])
+        crash = any(isinstance(event, Crashed) for event in self._all_events[first:last])
         if begins or crash or whose == NO_PROCESS:
             for process in stepper.processes:
-                inspect_process(stepper, process.id, self._knowledge)
+                inspect_process(stepper, process.id, self._state_table)
         elif kind != EFFECT:
-            inspect_process(stepper, whose, self._knowledge)
+            inspect_process(stepper, whose, self._state_table)
         if (
             entry is not None
             and kind in (TIMER, CHANGED)
-            and (sentences or (first == last and self._knowledge.changed()))
+            and (sentences or (first == last and self._state_table.changed()))
         ):
             sentences = [play_line(entry), *sentences]  # the trace has no event for a wake-up, so describe it here
         if begins or sentences:
@@ -239,7 +239,7 @@ class _Steps:
 
     def _apply_events(self, first: int, last: int) -> list[str]:
         """Apply the events from ``first`` up to ``last``. Return their descriptions, or [] if none is drawn."""
-        sentences = [self._knowledge.apply_event(event) for event in self._whole[first:last]]
+        sentences = [self._state_table.apply_event(event) for event in self._all_events[first:last]]
         return sentences if bisect_left(self._positions, first) < bisect_left(self._positions, last) else []
 
     def _add(self, first: int, last: int, sentences: list[str]) -> None:
@@ -249,7 +249,7 @@ class _Steps:
             place = round(self._layout.x[start], 1), self._y[party_of(self._drawn[start])]
         if len(sentences) > MAX_STEP_SENTENCES:
             sentences = [*sentences[: MAX_STEP_SENTENCES - 1], f"and {len(sentences) - MAX_STEP_SENTENCES + 1} more"]
-        changes = [(self._number(row), value) for row, value in self._knowledge.changes() if row[0] in self._y]
+        changes = [(self._number(row), value) for row, value in self._state_table.changes() if row[0] in self._y]
         self.walk.steps.append(Step(end, place, sentences, changes))
 
     def _number(self, row: Row) -> int:
