@@ -300,8 +300,8 @@ def _check_first_line_is_edge(rows: list[Row]) -> None:
     first, others = rows[0].fields, {name for row in rows[1:] for name in row.fields}
     if others and others.isdisjoint(first) and not all(name.isdecimal() for name in first):
         raise rows[0].error(
-            f"may be a title, because no name in {' '.join(first)!r} occurs elsewhere; remove it, pass "
-            f"{_columns_option(first)} if it is a header, or write source and target above it if it is an edge"
+            f"looks like a header, because no name in {' '.join(first)!r} occurs elsewhere; pass "
+            f"{_columns_option(first)} (if it is a title, remove it; if an edge, write source and target above it)"
         )
 
 

@@ -135,7 +135,7 @@ def _read_node_link(text: str, file: Path) -> ParsedGraph:
     return parsed
 
 
-GRAPH_FILE_ADVICE = "give a graph in a format that networkx writes"
+GRAPH_FILE_ADVICE = "pass the path of a readable graph file"
 READERS: dict[str, Callable[[str, Path], ParsedGraph]] = {
     **dict.fromkeys((".edgelist", ".edges", ".csv", ".tsv", ".txt"), read_edge_list),
     ".adjlist": read_adjacency_list,

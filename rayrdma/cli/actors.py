@@ -49,7 +49,8 @@ def status(
         WaitCondition | None,
         typer.Option(
             metavar="healthy",
-            help="Wait until actors exist and each has a leader, all its nodes and all its replicas.",
+            help="Wait until actors exist and each has a leader, all its nodes, replicas and log copies, "
+            "and a working storage if it is stored.",
         ),
     ] = None,
     timeout: Annotated[float, typer.Option(min=0, help="Seconds until --wait gives up and exits with code 2.")] = 300.0,
@@ -192,6 +193,7 @@ def _describe_replica(status: Status, replica: ReplicaStatus | None) -> str:
         return "not responding: the replica is starting, or its node is unreachable"
     if replica.process < 0:
         return f"not participating: {replica.trouble}"
-    role = "leader" if replica.leads else f"{status.applied - replica.applied:,} slots behind"
+    lag = status.applied - replica.applied
+    role = "leader" if replica.leads else f"{lag:,} {'slot' if lag == 1 else 'slots'} behind"
     error = f"; {replica.trouble}" if replica.trouble else ""
     return f"process {replica.process}, pid {replica.pid}, {role}, {replica.ring:.0%} of the ring in use{error}"

@@ -27,7 +27,7 @@ def _lines(of: Tolerance) -> Iterator[tuple[str, str]]:
     yield "spectral gap", f"{of.spectral_gap:.4g}"
     for expansion in filter(None, (of.expansion, of.expansion_attack)):
         yield "expansion h", _expansion(of, expansion)
-    yield "messages alone", f"tolerate {of.message_passing:,} crashes"
+    yield "messages alone", f"tolerate {_crashes(of.message_passing)}"
     if of.paper_bound is not None and of.slide_bound_closed is not None:
         yield "paper", f"tolerates {_count(of.paper_bound, of.n)}, by f < (1 - 1/(2(1+h))) n"
         bound = of.slide_bound_open
@@ -54,8 +54,12 @@ def _expansion(of: Tolerance, expansion: Expansion) -> str:
     return f"{value} ({KIND_LABELS[expansion.kind]}{witness})"
 
 
+def _crashes(count: int) -> str:
+    return f"{count:,} {'crash' if count == 1 else 'crashes'}"
+
+
 def _count(bound: Bound | CutBound, n: int) -> str:
-    return f"{bound.value:,} crashes of {n:,} ({KIND_LABELS[bound.kind]})"
+    return f"{_crashes(bound.value)} of {n:,} ({KIND_LABELS[bound.kind]})"
 
 
 def _sides(of: Tolerance, bound: CutBound) -> str:

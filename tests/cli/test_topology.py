@@ -106,7 +106,7 @@ def test_a_built_in_name_wins_over_a_file(rayrdma: Command) -> None:
 
 
 def test_a_wrong_path_is_reported_as_a_file(rayrdma: Command) -> None:
-    rayrdma.fails(64, ["cannot read missing.csv: No such file"], "topology", "missing.csv")
+    rayrdma.fails(64, ["cannot read missing.csv: No such file", "pass the path"], "topology", "missing.csv")
     rayrdma.fails(64, ["graphs/friends", "suffix"], "topology", "graphs/friends")
     rayrdma.fails(64, ["a.csv", "--file b.csv", "pass only one"], "topology", "a.csv", "--file", "b.csv")
 
@@ -136,3 +136,10 @@ def test_what_the_extra_brings_is_named(rayrdma: Command, monkeypatch: pytest.Mo
     Path("friends.gml").write_text("graph []")
     finished = rayrdma("topology", "file", "--file", "friends.gml")
     assert (finished.code, finished.said()) == (69, "this command needs networkx: pip install 'rayrdma[lab]'\n")
+
+
+def test_one_crash_is_singular(rayrdma: Command) -> None:
+    Path("friends.csv").write_text("Ann,Bob\nBob,Eve\n")
+    text = shown(rayrdma, "friends.csv")
+    assert "tolerate 1 crash " in text
+    assert "1 crashes" not in text

@@ -188,7 +188,7 @@ REFUSED = [
     ("edgelist", "ann bob\nbob, cid\n", "line 1 of .* has no ',', which separates names elsewhere"),
     ("edgelist", "0 1, 1 2\n", "line 1 of .* has the name '0 1'; write one edge per line"),
     ("edgelist", "\x1b[1mann bob\n", "or contain control characters"),
-    ("csv", "Name,Friend\nAnn,Bob\nBob,Cid\n", "line 1 of .* may be a title, .* pass --columns Name,Friend if"),
+    ("csv", "Name,Friend\nAnn,Bob\nBob,Cid\n", "line 1 of .* like a header, [^;]*; pass --columns Name,Friend "),
     (
         "csv",
         "Friends,,\nsource,target\nAnn,Bob\n",

@@ -22,13 +22,14 @@ Each call is executed exactly once, and the calls made through one handle are ex
 from __future__ import annotations
 
 import copy
+import inspect
 import logging
 import math
 import secrets
 import uuid
 from collections.abc import Callable, Mapping
 from dataclasses import replace
-from functools import lru_cache
+from functools import lru_cache, wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar, cast, overload
 
@@ -60,6 +61,7 @@ from rayrdma.actors.objects.persistence.storage_config import check_seconds_opti
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import POOLED_ACTOR_ID_DIGITS
 from rayrdma.actors.objects.spec.actor_spec import Storage
+from rayrdma.actors.objects.spec.arguments import reject_ray_options
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for, state_capacity_bytes
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR, check_actor_name, full_name
 from rayrdma.actors.objects.spec.settings import Settings
@@ -78,6 +80,7 @@ from rayrdma.replication.state_machine.methods import READ_ONLY_MARKER
 logger = logging.getLogger(__name__)
 
 T = TypeVar("T")
+F = TypeVar("F", bound=Callable[..., Any])
 STANDALONE_OPTIONS = "replicas", "memories", "machines", "resources", "labels"
 """The options that configure an actor's own processes. A pooled actor has none, so they conflict with ``pool=``."""
 SMALL_STATE_BYTES = 1 << 16
@@ -105,6 +108,7 @@ def replicated(
     *,
     pool: str | None = None,
 ) -> Callable[[type], ReplicatedClass]: ...
+@reject_ray_options("@rayrdma.replicated", name="Pass it when you create the actor: Class.options(name=...).remote()")
 def replicated(
     replicas: int | type = 3,
     memories: int = 3,
@@ -163,6 +167,7 @@ def replicated(
     """
     if isinstance(replicas, type | ActorClass):
         return replicated()(replicas)
+    _check_not_function(replicas)
     if not (isinstance(replicas, int) and isinstance(memories, int) and min(replicas, memories) > 0):
         raise UsageError(
             f"replicas and memories must be integers >= 1, not {replicas!r} and {memories!r}. The default is 3 of each."
@@ -228,6 +233,28 @@ def _ray_remote_error(class_name: str) -> UsageError:
     return UsageError(f"{class_name} has both @rayrdma.replicated and @ray.remote. Remove @ray.remote.")
 
 
+def _check_not_function(decorated: object) -> None:
+    """Raise UsageError if `replicated` was applied to a function instead of a class."""
+    if inspect.isfunction(decorated):
+        raise UsageError(
+            f"@rayrdma.replicated applies to a class, but {decorated.__name__} is a function. "
+            "Make it a method of a class, and decorate the class."
+        )
+
+
+def _reject_parentheses(decorator: F) -> F:
+    """Make a decorator raise TypeError, with the fix, if it is written with empty parentheses."""
+
+    @wraps(decorator)
+    def checked(*args: Any, **kwargs: Any) -> Any:
+        if not (args or kwargs):
+            raise TypeError(f"@rayrdma.{decorator.__name__} takes no options. Remove the parentheses.")
+        return decorator(*args, **kwargs)
+
+    return cast(F, checked)
+
+
+@_reject_parentheses
 def read(method: T) -> T:
     """Mark a method of a replicated class as read-only. Use as ``@rayrdma.read``.
 
@@ -294,6 +321,7 @@ class ReplicatedClass:
     ) -> None:
         if isinstance(kind, ActorClass):
             raise _ray_remote_error(type(kind).__name__.removeprefix("ActorClass(").removesuffix(")"))
+        _check_not_function(kind)
         self._kind, self._settings = kind, settings
         self._shares = _pool_argument(pool, shares)  # the pool name; stored pickles fix the attribute's name
         self._storage_path = hide_credentials(storage_path)
@@ -326,6 +354,7 @@ class ReplicatedClass:
                 raise _ray_remote_error(self._kind.__name__)
             raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
 
+    @reject_ray_options("a replicated class")
     def options(
         self,
         *,

@@ -24,7 +24,7 @@ from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_res
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import MoveFailed
 from rayrdma.actors.objects.replica.status import Status
-from rayrdma.actors.objects.spec.arguments import pack_checked_arguments
+from rayrdma.actors.objects.spec.arguments import pack_checked_arguments, reject_ray_options
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.state_machine.context import forbid_in_method, in_replicated_method
@@ -159,6 +159,7 @@ class Method:
     def __repr__(self) -> str:
         return f"<method {self._name} of {self._handle!r}>"
 
+    @reject_ray_options("a replicated method")
     def options(self, *, timeout: float | None = None, stale: bool = False) -> Method:
         """Return a copy of this method with call options, as in ``inventory.count.options(stale=True)("apple")``.
 

@@ -12,10 +12,10 @@ import ray
 from rayrdma.actors.objects.api.call_targets import resolve_call_target
 from rayrdma.actors.objects.api.handle import Handle, Method
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_restore
+from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.members import not_in_pool_error
 from rayrdma.replication.pools.pool_machine import TRANSACTION
 from rayrdma.replication.serde.calls import unpack
 from rayrdma.replication.state_machine.context import in_replicated_method
@@ -54,7 +54,7 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
             if can_restore(handle._info):
                 handle._router.locate(timeout)
     if (outsider := _first_outside_pool(handles)) is not None:
-        raise not_in_pool_error(outsider._info.name)
+        raise _outside_pool_error(outsider._info, handles[0]._info)
     first, packed = handles[0]._info, []
     assert isinstance(first, PooledRef)
     for handle, method, args, kwargs in parts:
@@ -79,6 +79,17 @@ def _first_outside_pool(handles: list[Handle]) -> Handle | None:
     """Return the first handle whose actor is stand-alone or in another pool than the first; None if there is none."""
     birth = handles[0]._info.spec.birth
     return next((h for h in handles if not isinstance(h._info, PooledRef) or h._info.spec.birth != birth), None)
+
+
+def _outside_pool_error(outsider: ActorRef, first: ActorRef) -> UsageError:
+    """Return the error for an actor that is stand-alone, or in another pool than the transaction's first actor."""
+    if isinstance(outsider, PooledRef):
+        cause = f"{first.name!r} is in another pool. Create both with the same pool= and storage path"
+        cause += " (unnamed actors have none)"
+    else:
+        cause = "it is stand-alone. Create all the actors with the same pool= and storage path"
+        cause += " (if it was moved out of its pool, use rayrdma.send instead)"
+    return UsageError(f"{outsider.name!r} is not in the pool of this transaction: {cause}.")
 
 
 def _parse_call(call: Any) -> tuple[Handle, str, tuple[Any, ...], dict[str, Any]]:

@@ -5,13 +5,19 @@ from __future__ import annotations
 import copy
 from collections.abc import AsyncIterator, Iterator
 from typing import Any
+from unittest.mock import Mock
 
 import cloudpickle
 import pytest
 import ray
 
 import rayrdma
+from rayrdma.actors.objects.api.handle import Method
+from rayrdma.actors.objects.api.transactions import _outside_pool_error
 from rayrdma.actors.objects.code.class_inspection import RESERVED_NAMES, methods_of
+from rayrdma.actors.objects.refs.pooled_ref import PooledRef
+from rayrdma.actors.objects.spec.arguments import RAY_OPTION_FIXES
+from rayrdma.cli import main
 
 REPLICATED = pytest.mark.parametrize(
     "replicated", [rayrdma.replicated, rayrdma.replicated(replicas=5)], ids=["bare", "with options"]
@@ -101,3 +107,43 @@ def test_the_error_says_what_a_refused_member_is(member: Any, what: str, fix: st
     with pytest.raises(rayrdma.UsageError) as caught:
         rayrdma.replicated(shop(items=member))
     assert str(caught.value) == f"Shop.items is {what} and cannot be replicated. {fix}."
+
+
+@pytest.mark.parametrize("option", RAY_OPTION_FIXES)
+def test_an_option_of_ray(option: str) -> None:
+    functions: list[Any] = [rayrdma.replicated, rayrdma.replicated(shop()).options, Method(Mock(), "add").options]
+    for function in functions:
+        with pytest.raises(TypeError) as caught:
+            function(**{option: 1})
+        assert str(caught.value).endswith(f" does not accept Ray's option {option}=. {RAY_OPTION_FIXES[option]}.")
+
+
+def test_a_name_in_the_decorator() -> None:
+    with pytest.raises(TypeError, match=r"name=\. Pass it .* Class\.options\(name="):
+        rayrdma.replicated(name="shop")  # type: ignore[call-overload]
+
+
+@REPLICATED
+def test_replicated_on_a_function(replicated: Any) -> None:
+    with pytest.raises(rayrdma.UsageError, match=r"but shop is a function\. Make it a method of a class"):
+        replicated(shop)
+
+
+def test_read_with_parentheses() -> None:
+    with pytest.raises(TypeError, match=r"^@rayrdma\.read takes no options\. Remove the parentheses\.$"):
+        rayrdma.read()  # type: ignore[call-arg]
+
+
+@pytest.mark.parametrize(("ref_class", "cause"), [(PooledRef, "'a' is in another pool"), (object, "it is stand-alone")])
+def test_a_transaction_over_an_actor_outside_the_pool(ref_class: type, cause: str) -> None:
+    first, outsider = Mock(PooledRef), Mock(ref_class)
+    first.name, outsider.name = "a", "b"
+    message = str(_outside_pool_error(outsider, first))
+    assert message.startswith(f"'b' is not in the pool of this transaction: {cause}. Create ")
+    assert "with the same pool= and storage path" in message
+
+
+def test_ls_without_a_path(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.delenv("RAYRDMA_STORAGE_PATH", raising=False)
+    assert main(["ls"]) == 64
+    assert "pass it, or set RAYRDMA_STORAGE_PATH" in capsys.readouterr().err

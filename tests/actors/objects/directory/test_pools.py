@@ -129,7 +129,7 @@ def test_a_step_over_several_is_all_or_nothing(on_ray):
         (Full, None, lambda: b.pay(a, 1, receipts)),
         (
             UsageError,
-            r"is not in the pool of this transaction: .* rayrdma\.send",
+            r"is not in the pool of this transaction: .* with the same pool= and storage path",
             lambda: rayrdma.together((a.put, 1), (apart.add,)),
         ),
         (UsageError, r"is not in the pool of this transaction: .* rayrdma\.send", lambda: a.call(apart.add)),
