@@ -9,6 +9,7 @@ import pkgutil
 from importlib import import_module
 from pathlib import Path
 
+import cloudpickle
 import pytest
 
 from rayrdma import legacy
@@ -83,3 +84,15 @@ def test_a_pool_recognizes_handles_under_the_current_and_the_released_name():
     assert has_pooled_handle(released)
     assert has_pooled_handle(pickle.dumps(PooledRef))
     assert not has_pooled_handle(pickle.dumps(legacy.LegacyFinder))
+
+
+@pytest.mark.parametrize(
+    ("module", "name"),
+    [("object_manager", "ObjectManagerActor"), ("replica_host", "ReplicaActor"), ("memory_host", "ObjectMemoryActor")],
+)
+def test_ray_pickles_an_actor_class_under_a_name_that_the_releases_have(module, name):
+    """Otherwise a released client cannot call the actor, not even to learn that its format differs."""
+    module = f"rayrdma.actors.objects.{module}"
+    cls = load(module, name).__ray_metadata__.modified_class
+    pickled = cloudpickle.dumps(cls)
+    assert (module.encode() in pickled, b"hosting" in pickled, pickle.loads(pickled)) == (True, False, cls)

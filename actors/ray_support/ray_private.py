@@ -10,6 +10,7 @@ from __future__ import annotations
 import contextlib
 import inspect
 import pkgutil
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from contextvars import ContextVar
 from functools import cache, partial
@@ -130,17 +131,26 @@ def owns_cluster() -> bool:
     return bool(getattr(getattr(find(GLOBAL_WORKER), "node", None), "head", False))
 
 
-def pickle_by_name(actor_class: Any, name: str) -> None:
-    """Make Ray pickle an actor class by reference instead of by value. ``name`` is the class's name in its module.
+def actor_class_by_name(cls: type, module: str, name: str, **options: Any) -> Any:
+    """Return ``ray.remote(**options)(cls)``, which Ray pickles as a reference to ``name`` in ``module``, not by value.
 
-    A by-value pickle names every method, including private ones. A version of this package that lacks one of those
-    methods could then neither call nor restart the actor, nor even learn that the actor has an incompatible format
-    version (`FORMAT`). If a Ray version stores the class in another attribute, this function does nothing and that
-    limitation remains.
+    Another version of this package must be able to load the class, or it could not even learn that the actor has an
+    incompatible format version (`FORMAT`). A by-value pickle names every method, including private ones, which that
+    version may lack. If a Ray version stores the class in another attribute, it is still pickled by value.
+
+    Args:
+        cls: the implementation of the actor.
+        module: the name that the module of ``cls`` had in the releases. `rayrdma.legacy` must map it.
+        name: the variable of that module to which the caller assigns the result.
+        **options: Ray's actor options.
     """
+    sys.modules.setdefault(module, sys.modules[cls.__module__])  # cloudpickle refers only to imported modules by name
+    cls.__module__ = module
+    actor_class = ray.remote(**options)(cls)
     modified = getattr(getattr(actor_class, "__ray_metadata__", None), "modified_class", None)
     if modified is not None:
         modified.__qualname__ = f"{name}.__ray_metadata__.modified_class"
+    return actor_class
 
 
 def actor_entry(actor: Any) -> dict[str, Any]:

@@ -53,7 +53,7 @@ from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_J
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, ManagerUnavailable, NotRestored
 from rayrdma.actors.process.omega import is_process_dead
 from rayrdma.actors.ray_support.nodes import NAMESPACE, addresses, draining, raylet, this_node_id, was_restarted
-from rayrdma.actors.ray_support.ray_private import pickle_by_name
+from rayrdma.actors.ray_support.ray_private import actor_class_by_name
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.quorums import majority
 from rayrdma.replication.consensus.entries import MemorySet
@@ -473,6 +473,7 @@ def _spawn(name: str, job: Callable[[], None]) -> None:
     threading.Thread(target=job, name=name, daemon=True).start()
 
 
-ObjectManagerActor = ray.remote(**GATEWAY_RAY_OPTIONS)(ActorManager)
+ObjectManagerActor = actor_class_by_name(
+    ActorManager, "rayrdma.actors.objects.object_manager", "ObjectManagerActor", **GATEWAY_RAY_OPTIONS
+)
 """`ActorManager` as a Ray actor."""
-pickle_by_name(ObjectManagerActor, "ObjectManagerActor")

@@ -28,7 +28,7 @@ from rayrdma.actors.objects.replica.status import Failure, local_failures
 from rayrdma.actors.objects.replica.watchdog import PoolWatchdog, add_strike
 from rayrdma.actors.process.omega import heartbeat_region, is_process_dead
 from rayrdma.actors.ray_support.nodes import actors_of, raylet, this_node_id, was_restarted
-from rayrdma.actors.ray_support.ray_private import pickle_by_name
+from rayrdma.actors.ray_support.ray_private import actor_class_by_name
 from rayrdma.model.operations import READ_REGION
 from rayrdma.model.regions import Region
 from rayrdma.replication.consensus.entries import NOTES, LogShape, MemorySet, SnapshotHeader
@@ -182,6 +182,12 @@ def _broadcast_strike(pool: str, name: str, strike: bytes) -> None:
     ray.wait(calls, num_returns=len(calls), timeout=STRIKE_BROADCAST_TIMEOUT_S)
 
 
-ObjectMemoryActor = ray.remote(num_cpus=0, max_restarts=-1, max_task_retries=-1)(LogMemoryHost)
+ObjectMemoryActor = actor_class_by_name(
+    LogMemoryHost,
+    "rayrdma.actors.objects.memory_host",
+    "ObjectMemoryActor",
+    num_cpus=0,
+    max_restarts=-1,
+    max_task_retries=-1,
+)
 """`LogMemoryHost` as a Ray actor."""
-pickle_by_name(ObjectMemoryActor, "ObjectMemoryActor")

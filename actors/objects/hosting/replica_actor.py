@@ -30,7 +30,7 @@ from rayrdma.actors.objects.replica.directory_protocol import Directory
 from rayrdma.actors.objects.replica.supervisor import RESTART_DELAY_S, RESTART_JOB
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, ManagerUnavailable, spec_from_response
 from rayrdma.actors.ray_support.nodes import NAMESPACE, pinned_actor_options, this_node_id
-from rayrdma.actors.ray_support.ray_private import pickle_by_name
+from rayrdma.actors.ray_support.ray_private import actor_class_by_name
 from rayrdma.version import FORMAT
 
 M_MMAP_THRESHOLD, MMAP_THRESHOLD_BYTES = -3, 1 << 20
@@ -107,9 +107,10 @@ def _fetch_spec(name: str) -> ActorSpec:
         time.sleep(RESTART_DELAY_S)
 
 
-ReplicaActor = ray.remote(**GATEWAY_RAY_OPTIONS)(ReplicaHost)
+ReplicaActor = actor_class_by_name(
+    ReplicaHost, "rayrdma.actors.objects.replica_host", "ReplicaActor", **GATEWAY_RAY_OPTIONS
+)
 """`ReplicaHost` as a Ray actor."""
-pickle_by_name(ReplicaActor, "ReplicaActor")
 
 
 def assign_replicas(name: str, spec: ActorSpec, nodes: Mapping[int, str], manager_node: str) -> dict[str, str]:
