@@ -15,15 +15,15 @@ from typing import Any
 import msgspec
 import pytest
 from ray.actor import ActorClass
+
+from rayrdma import now
+from rayrdma.actors import objects
 from rayrdma.actors.objects.ready_made import ReadyMade
 from rayrdma.replication.blame import retrace
 from rayrdma.replication.entries import Batch, Command, MemorySet, Open
 from rayrdma.replication.machine import Call, Moment, ObjectMachine
 from rayrdma.replication.packing import pack
 from rayrdma.replication.sessions import Opened, Sessions
-
-from rayrdma import now
-from rayrdma.actors import objects
 from rayrdma.transports.shm import words
 from rayrdma.version import CONTENT, FORMAT
 

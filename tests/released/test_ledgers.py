@@ -4,9 +4,9 @@ import shutil
 from pathlib import Path
 
 import pytest
-from rayrdma.actors.objects.backups import restore, stored_objects
 
 import rayrdma
+from rayrdma.actors.objects.backups import restore, stored_objects
 from tests.actors.leftovers import wait_for
 
 FILES = Path(__file__).parent / "files" / "5ff93e9"

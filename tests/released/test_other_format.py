@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 from ray import cloudpickle
+
 from rayrdma.actors.objects.memory_host import ObjectMemoryActor
 from rayrdma.actors.objects.object_manager import ObjectManagerActor
 from rayrdma.actors.objects.replica_host import ReplicaActor

@@ -7,11 +7,11 @@ import shutil
 from pathlib import Path
 
 import pytest
+
+from rayrdma import Dict, Queue, get_actor, replay, replicated
 from rayrdma.actors.objects.backups import restore
 from rayrdma.replication.machine import ObjectMachine
 from rayrdma.transports.storage import SnapshotFolder
-
-from rayrdma import Dict, Queue, get_actor, replay, replicated
 from tests.actors.leftovers import wait_for
 from tests.actors.relay import Relay
 from tests.cli.command import Command
