@@ -69,7 +69,7 @@ BAD = {
     "response without invocation": ([HEADER, RESPONSE, END], 2, ["client 'a' has no operation in flight", "mark ok"]),
     "fails without invocation": ([HEADER, '{"event": "fail", "client": 3}', END], 2, ["client 3 has no operation"]),
     "responds twice": ([HEADER, INVOKE, RESPONSE, RESPONSE, END], 4, ["no operation in flight"]),
-    "two under way": ([HEADER, INVOKE, INVOKE.replace('"x"', '"y"'), END], 3, ["read of line 2 is still in flight"]),
+    "two in flight": ([HEADER, INVOKE, INVOKE.replace('"x"', '"y"'), END], 3, ["read of line 2 is still in flight"]),
     "cut after a line": (GOOD[:-1], 3, ["is truncated", '"end"']),
     "cut after the header": (GOOD[:1], 1, ["is truncated"]),
     "cut within a line": ([HEADER, INVOKE, RESPONSE, END[:-4]], 4, ["invalid event"]),

@@ -30,9 +30,9 @@ def test_it_tells_everybody_of_its_holders_death(tmp_path: Path) -> None:
         assert not mutex.wait_for_holder_death(0)
         holder.send_signal(signal.SIGKILL)
         assert mutex.wait_for_holder_death(60)
-        assert RobustMutex(tmp_path / "mutex").wait_for_holder_death(60), "the next one is told, too"
-    anew = RobustMutex.create(tmp_path / "mutex")
-    assert not anew.wait_for_holder_death(0)
+        assert RobustMutex(tmp_path / "mutex").wait_for_holder_death(60), "a later waiter also learns of the death"
+    recreated = RobustMutex.create(tmp_path / "mutex")
+    assert not recreated.wait_for_holder_death(0)
 
 
 def test_a_thread_that_ends_lets_it_go(tmp_path: Path) -> None:

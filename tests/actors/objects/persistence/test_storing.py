@@ -250,7 +250,7 @@ def test_who_does_not_wait_for_the_storage_is_told_nothing_by_a_cluster_that_was
         wait_for((folder.path / "elsewhere").exists, "the first cluster to look")
         command = Command(session, 1, 1, "sell", pack((3,)))
         assert isinstance(replica.calls.try_execute(command), AskAgain), (
-            "who has joined the object hears the same as others"
+            "a process that has joined the actor must not get an acknowledgement either"
         )
         with pytest.raises(Moved):
             client.ask(command)
