@@ -20,7 +20,7 @@ FRAMEWORK = (
     *("api", "primitives"),
 )
 LAYERS: tuple[tuple[str, ...], ...] = (
-    ("model", "version", "legacy"),
+    ("model", "version", "legacy", "process_state"),
     *((f"replication/{package}",) for package in REPLICATION[:-1]),
     ("protocols", "replication/harness"),
     ("faults", "inputs/text"),
@@ -28,7 +28,7 @@ LAYERS: tuple[tuple[str, ...], ...] = (
     ("inputs",),
     ("actors/process", "actors/ray_support", "simulator"),
     *((f"actors/objects/{package}",) for package in FRAMEWORK),
-    ("actors/laboratory",),
+    ("actors/laboratory", "testing"),
     ("results",),
     ("experiment",),
     ("studies/scale", "studies/exploration", "studies/impossibility", "studies/mutation_score", "studies/topology"),
@@ -42,7 +42,11 @@ LAYERS: tuple[tuple[str, ...], ...] = (
 LAYER = {package: layer for layer, packages in enumerate(LAYERS) for package in packages}
 
 ONLY_IN = {
-    "ray": ("actors/ray_support/", "actors/objects/", "actors/laboratory/", "clusters/", "transports/ray_channel.py"),
+    "ray": (
+        *("actors/ray_support/", "actors/objects/", "actors/laboratory/", "clusters/", "transports/ray_channel.py"),
+        "testing/",
+    ),
+    "greenlet": ("testing/world/kernel.py",),
     "pyverbs": ("transports/verbs/device.py",),
     "zmq": (
         "transports/guard.py",

@@ -1,0 +1,22 @@
+"""Module-level state that belongs to one process, such as a cache of connections.
+
+A simulation runs many processes in one interpreter, so they share their modules. It gives each process its own copy
+of the state that is declared here. Outside a simulation, a declaration has no effect and no cost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import TypeVar
+
+T = TypeVar("T")
+
+DECLARED: list[tuple[object, Callable[[], object]]] = []
+"""Each declared value, with the function that creates it."""
+
+
+def per_process(create: Callable[[], T]) -> T:
+    """Return ``create()``, and record that each simulated process needs its own. Assign the result to a global."""
+    value = create()
+    DECLARED.append((value, create))
+    return value
