@@ -394,8 +394,8 @@ class ProcessLoop:
         for hosted in self._hosted.values():
             if hosted.omega is not None:
                 hosted.omega.stop()
-                if hosted.omega.is_alive():
-                    hosted.omega.join(timeout=2)
+                if hosted.omega.thread.is_alive():
+                    hosted.omega.thread.join(timeout=2)
             for connection in hosted.connections:
                 connection.protocol.close()
                 if connection.pulse is not None:

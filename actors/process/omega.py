@@ -238,8 +238,8 @@ def _stat(pid: int) -> bytes:
     return b""
 
 
-class LiveOmega(threading.Thread):
-    """The failure detector of one process, as a thread. Its output is the attribute ``leader``.
+class LiveOmega:
+    """The failure detector of one process, which runs on its own thread. Its output is the attribute ``leader``.
 
     Args:
         process: the id of the process that runs this detector.
@@ -272,7 +272,7 @@ class LiveOmega(threading.Thread):
         timeout_steps: int = SUSPICION_TIMEOUT_STEPS,
         mutex: Callable[[int], RobustMutex | None] = lambda process: None,
     ) -> None:
-        super().__init__(name=f"omega-p{process}", daemon=True)
+        self.thread = threading.Thread(target=self._run, name=f"omega-p{process}", daemon=True)
         self.leader = 0
         self._process = process
         self._board = board
@@ -293,8 +293,11 @@ class LiveOmega(threading.Thread):
         self._new = RESTART_GRACE_STEPS if life > 1 else 0
         self._stopped = threading.Event()
 
-    def run(self) -> None:
+    def start(self) -> None:
         """Publish and read heartbeats until `stop` is called."""
+        self.thread.start()
+
+    def _run(self) -> None:
         if (own := self._mutex(self._process)) is not None:
             own.hold()
             self._held = own  # keep the mutex mapped after this thread exits, so that the kernel can release it

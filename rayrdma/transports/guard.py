@@ -20,19 +20,19 @@ SENDER = "User-Id"
 """The ZeroMQ message property that holds the authenticated sender's process number."""
 
 
-class _Guard(threading.Thread):
+class _Guard:
     """The thread that answers ZAP requests for all guarded sockets of this process.
 
     It starts at the first call of `admit`. Peers that connect before then wait.
     """
 
     def __init__(self) -> None:
-        super().__init__(name="guard", daemon=True)
+        self.thread = threading.Thread(target=self._run, name="guard", daemon=True)
         self.numbers: dict[bytes, bytes] = {}
         self._asked: Any = context().socket(zmq.REP)
         self._asked.bind("inproc://zeromq.zap.01")
 
-    def run(self) -> None:
+    def _run(self) -> None:
         while True:
             version, request, *_, key = self._asked.recv_multipart()
             number = self.numbers.get(z85.encode(key), b"")
@@ -52,5 +52,5 @@ def admit(addresses: Mapping[int, str]) -> None:
     """Allow the given processes to connect. Each is recognised by the public key in the address of its own inbox."""
     guard = _the_guard()
     guard.numbers |= {address.rpartition("|")[2].encode(): b"%d" % number for number, address in addresses.items()}
-    if not guard.is_alive():
-        guard.start()
+    if not guard.thread.is_alive():
+        guard.thread.start()

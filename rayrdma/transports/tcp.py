@@ -92,7 +92,7 @@ class _RemoteClient:
         self.requests: list[bytes] = []
 
 
-class TcpServer(threading.Thread):
+class TcpServer:
     """The server through which remote processes reach this node's memories and processes.
 
     One thread serves all connections, heartbeats included, so it must never block on a socket.
@@ -124,7 +124,6 @@ class TcpServer(threading.Thread):
         key: str = "",
         report: Callable[[str, Exception | None], None] = lambda job, error: None,
     ) -> None:
-        super().__init__(name="tcp", daemon=True)
         self._secret, self._memory, self._socket_path = secret, memory, socket_path
         self._key = key or new_key()
         host, port = host_and_port(endpoint)
@@ -146,9 +145,9 @@ class TcpServer(threading.Thread):
         self._failed_at: dict[str, float] = {}  # the time of each failing job's latest error
         self._events = select.epoll()
         self._events.register(self._listener, select.EPOLLIN)
-        self.start()
+        threading.Thread(target=self._run, name="tcp", daemon=True).start()
 
-    def run(self) -> None:
+    def _run(self) -> None:
         """Serve connections until this process exits."""
         retry_at = 0.0
         while True:

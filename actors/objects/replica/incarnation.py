@@ -365,12 +365,12 @@ class Incarnation:
         self.process.begin(None)
         self._protocol = cast(ReplicaProtocol, self.process.protocol)
         if self.wal_writer is not None:
-            self.wal_writer.start()
+            self.wal_writer.thread.start()
         # Register the pid before the first heartbeat. Otherwise other replicas would check the pid of an earlier
         # incarnation, and conclude that this one is dead.
         log_dir.membership.register(id)
         self.omega.start()
-        on_close(self.omega.join)
+        on_close(self.omega.thread.join)
         on_close(self.omega.stop)
 
     def fail(self, error: BaseException) -> None:

@@ -254,9 +254,9 @@ class ReplicaSupervisor:
 
     def _check_threads(self, incarnation: Incarnation) -> None:
         """Raise EnvironmentProblem if a thread that an incarnation needs has died."""
-        for thread in incarnation.omega, incarnation.wal_writer:
+        for part in incarnation.omega, incarnation.wal_writer:
             # The storage thread ends on purpose when another cluster takes the actor over.
-            if thread is not None and not thread.is_alive() and not self.log_dir.taken_over:
+            if part is not None and not (thread := part.thread).is_alive() and not self.log_dir.taken_over:
                 raise EnvironmentProblem(f"thread {thread.name!r} has died; its traceback is in the process's log")
 
     def _report(self, error: Exception) -> None:

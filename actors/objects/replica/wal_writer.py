@@ -13,7 +13,7 @@ The path of a response:
 If the actor sets ``flush_seconds``, a response does not wait unless a batch has been unstored for longer than that, or
 contains a command that must never be lost.
 
-Threads and locks: `WalWriter` is the storage thread. "The replica's thread" is whichever thread holds the replica's
+Threads and locks: `WalWriter` owns the storage thread. "The replica's thread" is whichever thread holds the replica's
 lock. `_journal_lock` protects the journal, and `_lock` protects the queue of batches and the held responses. The lock
 order is `_journal_lock`, the replica's lock (taken for a snapshot), `_lock`. A thread that already holds the replica's
 lock therefore only tries `_journal_lock` without blocking.
@@ -88,8 +88,8 @@ class UnstoredBatch(NamedTuple):
     since: float
 
 
-class WalWriter(threading.Thread):
-    """The storage thread of a replica. It holds the replica's responses back until their batches are stored.
+class WalWriter:
+    """The write-ahead log of a replica. It holds the replica's responses back until their batches are stored.
 
     Args:
         storage: where and how the actor is stored.
@@ -99,6 +99,7 @@ class WalWriter(threading.Thread):
         on_taken_over: called if another cluster has claimed the actor.
         actor_id: the id under which background failures are reported.
     Attributes:
+        thread: the storage thread, which the owner starts after `attach`.
         last_error: the storage error that calls are waiting on; empty if the storage works.
     """
 
@@ -111,7 +112,7 @@ class WalWriter(threading.Thread):
         on_taken_over: Callable[[], None],
         actor_id: str,
     ) -> None:
-        super().__init__(name="storage", daemon=True)
+        self.thread = threading.Thread(target=self._run, name="storage", daemon=True)
         self._files, self._epoch, self._outbox = open_storage_files(storage.place), storage.epoch, outbox
         self._flush_s, self._actor_id = storage.flush_seconds, actor_id
         self._take_snapshot, self._on_taken_over = snapshot, on_taken_over
@@ -267,7 +268,7 @@ class WalWriter(threading.Thread):
 
     # Methods that run on the storage thread
 
-    def run(self) -> None:
+    def _run(self) -> None:
         """Store batches and heartbeats until `close` is called."""
         clock = self._replica.state.clock
         while not self._closed:

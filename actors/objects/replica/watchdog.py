@@ -184,7 +184,7 @@ class SharedMarkers(ExecutionMarkers):
         add_strike(self._directory, f"strike-{origin}", ENCODE(Strike(origin, (origin, "", 0.0, 0), 2, why)))
 
 
-class PoolWatchdog(threading.Thread):
+class PoolWatchdog:
     """A thread that kills any other process of the pool on this node whose call exceeds its time limit.
 
     The thread starts at once, and runs until the pool's directory is removed.
@@ -199,7 +199,7 @@ class PoolWatchdog(threading.Thread):
     def __init__(
         self, directory: Path, forward_strike: Callable[[str, bytes], None] | None = None, actor_id: str = ""
     ) -> None:
-        super().__init__(name="watchdog", daemon=True)
+        self.thread = threading.Thread(target=self._run, name="watchdog", daemon=True)
         self._directory, self._forward_strike, self._actor_id = directory, forward_strike, actor_id
         self._interval_s = SINGLE_NODE_CHECK_INTERVAL_S if forward_strike is None else MULTI_NODE_CHECK_INTERVAL_S
         # By pid: the last marker seen, the seconds charged to it so far, and the last result of `_run_queue_waits_ns`.
@@ -207,9 +207,9 @@ class PoolWatchdog(threading.Thread):
         self._forwarded: set[Path] = set()
         # The sum of all markers' counters changes with every call, which shows whether the pool is idle.
         self._counter_sum, self._last_activity_at = 0, time.monotonic()
-        self.start()
+        self.thread.start()
 
-    def run(self) -> None:
+    def _run(self) -> None:
         """Check the markers periodically, until the pool's directory is removed."""
         while self._directory.exists():
             began = time.monotonic()

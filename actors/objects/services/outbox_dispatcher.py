@@ -115,7 +115,7 @@ class RetryState(NamedTuple):
     again: float = 0.0
 
 
-class OutboxDispatcher(threading.Thread):
+class OutboxDispatcher:
     """The outbox dispatcher thread of one replica. It starts itself, and is idle unless the replica is the leader.
 
     Args:
@@ -134,7 +134,7 @@ class OutboxDispatcher(threading.Thread):
         log_directory: LogDirectory,
         spec: ActorSpec,
     ) -> None:
-        super().__init__(name="outbox dispatcher", daemon=True)
+        self.thread = threading.Thread(target=self._run, name="outbox dispatcher", daemon=True)
         self._find_receiver, self._outboxes, self._spec = find_receiver, outboxes, spec
         self._local_sessions = SessionPool(spec.kind, LocalDialer(log_directory), calls)
         # By receiver and sender's namespace: the receiver's reference, and the monotonic time of its last probe.
@@ -154,7 +154,7 @@ class OutboxDispatcher(threading.Thread):
             )
             self._retry_states["", ITSELF] = RetryState(cause, 1, time.monotonic() + SUSPECT_MESSAGE_HOLD_S)
         self._wake_event = threading.Event()
-        self.start()
+        self.thread.start()
 
     def wake(self) -> None:
         """Make the dispatcher poll the outboxes now."""
@@ -172,7 +172,7 @@ class OutboxDispatcher(threading.Thread):
             else ""
         )
 
-    def run(self) -> None:
+    def _run(self) -> None:
         """Poll the outboxes and dispatch due messages until the replica has stopped."""
         while not self._outboxes.is_stopped:
             self._wake_event.clear()

@@ -84,7 +84,7 @@ logger = logging.getLogger(__name__)
 _decode_maintenance = msgspec.msgpack.Decoder(Chores).decode
 
 
-class PoolController(threading.Thread):
+class PoolController:
     """The controller thread of one pool. It starts itself.
 
     Args:
@@ -105,7 +105,7 @@ class PoolController(threading.Thread):
         stop_pool: Callable[[], None],
         is_active: Callable[[], bool],
     ) -> None:
-        super().__init__(name="pool controller", daemon=True)
+        self.thread = threading.Thread(target=self._run, name="pool controller", daemon=True)
         self._directory, self._stop_pool = directory, stop_pool
         self._pool = pool_of(ActorRef(name, spec, directory_name))
         self._is_active, self._close_at = is_active, time.monotonic() + NEW_POOL_LINGER_S
@@ -113,9 +113,9 @@ class PoolController(threading.Thread):
         self._move_retries: dict[str, tuple[float, float]] = {}
         self._move_thread: threading.Thread | None = None
         self._moved_checked_at = 0.0  # the monotonic time of the last check that moved actors are still running
-        self.start()
+        self.thread.start()
 
-    def run(self) -> None:
+    def _run(self) -> None:
         """Run maintenance rounds until the manager's process exits."""
         maintenance, due = None, 0.0
         while True:

@@ -264,4 +264,4 @@ def test_a_process_that_hangs_in_one_step_is_taken_for_dead_until_it_goes_on(mon
     steps[0] = 2
     wait_for(lambda: not is_quiet(), "it to beat again")
     omega.stop()
-    omega.join()
+    omega.thread.join()

@@ -76,7 +76,7 @@ def test_the_storage_thread_survives_a_response_that_cannot_be_sent(tmp_path: Pa
         send = incarnation.socket.send
 
         def fail_once(*arguments: Any) -> None:
-            if errors and threading.current_thread() is incarnation.wal_writer:
+            if errors and threading.current_thread() is incarnation.wal_writer.thread:
                 raise errors.pop()
             send(*arguments)
 

@@ -79,7 +79,7 @@ def test_the_watchdog_outlives_an_unexpected_error(tmp_path: Path) -> None:
     stray.unlink()
     wait_for(lambda: not background_failures.failures("pool"), "the watchdog to work again")
     directory.rmdir()
-    watchdog.join()
+    watchdog.thread.join()
 
 
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")  # SystemExit ends the thread
@@ -91,5 +91,5 @@ def test_the_pool_controller_outlives_an_unexpected_error(monkeypatch: pytest.Mo
     wait_for(lambda: call.call_count > 1, "a second attempt")
     assert background_failures.failures("pool") == {"pool maintenance": "KeyError: 'chores'"}
     call.side_effect = SystemExit
-    controller.join()
+    controller.thread.join()
     background_failures.forget("pool")

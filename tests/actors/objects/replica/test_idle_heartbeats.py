@@ -74,5 +74,5 @@ def test_a_process_says_that_it_is_calm_before_it_slows_down_and_a_request_wakes
     omega.wake()
     wait_for(lambda: any(count % 2 == 0 for count in board.counts[before:]), "a quick heartbeat")
     omega.stop()
-    omega.join()
+    omega.thread.join()
     assert board.counts == sorted(set(board.counts))

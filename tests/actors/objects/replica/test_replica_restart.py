@@ -178,7 +178,7 @@ def test_a_leader_callback_that_raises_is_reported_and_stops_no_heartbeat(cluste
     cluster.leader.leave()
     assert cluster.sell(1) == 2
     assert wait_for(cluster.failures, "the report") == {"on_leader_change callback": "KeyError: 'rank'"}
-    assert before.omega.is_alive()
+    assert before.omega.thread.is_alive()
 
 
 FULL_SHARED_MEMORY = """
