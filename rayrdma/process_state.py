@@ -7,9 +7,11 @@ of the state that is declared here. Outside a simulation, a declaration has no e
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
+from functools import lru_cache
+from typing import Any, TypeVar, cast
 
 T = TypeVar("T")
+Function = TypeVar("Function", bound=Callable[..., Any])
 
 DECLARED: list[tuple[object, Callable[[], object]]] = []
 """Each declared value, with the function that creates it."""
@@ -20,3 +22,8 @@ def per_process(create: Callable[[], T]) -> T:
     value = create()
     DECLARED.append((value, create))
     return value
+
+
+def per_process_cache(maxsize: int) -> Callable[[Function], Function]:
+    """Return an ``lru_cache`` decorator for a module-level function whose results belong to one process."""
+    return lambda function: cast(Function, per_process(lambda: lru_cache(maxsize)(function)))

@@ -12,7 +12,6 @@ import logging
 import math
 import socket
 import time
-from functools import lru_cache
 from typing import Any
 
 import ray
@@ -21,6 +20,7 @@ from ray.experimental.internal_kv import _internal_kv_get
 from ray.util.client import ray as client
 
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.process_state import per_process_cache
 from rayrdma.transports.endpoints import host_and_port
 
 HEAD_REFUSED_TIMEOUT_S, HEAD_SILENT_TIMEOUT_S = 2.0, 10.0
@@ -119,7 +119,7 @@ def head() -> Head:
     return _head(context.gcs_address, context.get_worker_id())
 
 
-@lru_cache(maxsize=2)
+@per_process_cache(maxsize=2)
 def _head(address: str, worker: str) -> Head:
     return Head(address)
 

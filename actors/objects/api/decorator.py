@@ -68,6 +68,7 @@ from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.actors.ray_support.ray_private import is_called_by_ray_remote
 from rayrdma.model.errors import UsageError, require_integer
 from rayrdma.model.regions import ENCODE
+from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.replication.pools.dry_run import MAX_MEMBER_BYTES
 from rayrdma.replication.pools.member_record import MemberRecord, PooledClass, pooled_class_key
@@ -85,7 +86,7 @@ STANDALONE_OPTIONS = "replicas", "memories", "machines", "resources", "labels"
 """The options that configure an actor's own processes. A pooled actor has none, so they conflict with ``pool=``."""
 SMALL_STATE_BYTES = 1 << 16
 """An initial state below this size is accepted without checking how much memory the node has free."""
-_warned_classes: set[type] = set()
+_warned_classes: set[type] = per_process(set)
 """The classes for which this process has already warned that an actor runs a different version."""
 
 

@@ -24,6 +24,7 @@ from ray.exceptions import GetTimeoutError
 
 from rayrdma.actors.objects.client.blocking import LogClient, noop_for
 from rayrdma.actors.ray_support.nodes import connection
+from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused
 
@@ -76,8 +77,8 @@ class AbandonedCommands:
         return seconds_until(deadline)
 
 
-_by_log: WeakValueDictionary[str, AbandonedCommands] = WeakValueDictionary()
-_with_pending: set[AbandonedCommands] = set()
+_by_log: WeakValueDictionary[str, AbandonedCommands] = per_process(WeakValueDictionary)
+_with_pending: set[AbandonedCommands] = per_process(set)
 """Strong references that keep pending commands alive after the handle that issued them is garbage-collected."""
 
 
@@ -140,7 +141,7 @@ class AbandonedRayCalls(threading.local):
         return None if call.sender is sender else call.result
 
 
-ray_calls = AbandonedRayCalls()
+ray_calls = per_process(AbandonedRayCalls)
 
 
 def seconds_until(deadline: float | None) -> float | None:

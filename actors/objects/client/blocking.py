@@ -24,6 +24,7 @@ from rayrdma.actors.objects.common.spin import BusyWait
 from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.actors.process.omega import is_process_dead
 from rayrdma.model.errors import RayrdmaError, UsageError
+from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.entries import Command, Configure, Open
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, UnknownSession
@@ -62,7 +63,7 @@ RESPONSE_SPIN_S = 0.0005
 """How long a thread spins for its response before it sleeps, if no other thread is waiting. This is long enough to
 cover a write to a fast disk.
 """
-_waiting_clients: set[LogClient] = set()
+_waiting_clients: set[LogClient] = per_process(set)
 """The clients in this process that are currently waiting for a response."""
 os.register_at_fork(after_in_child=_waiting_clients.clear)
 

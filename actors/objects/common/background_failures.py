@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from rayrdma.model.errors import RayrdmaError
+from rayrdma.process_state import per_process
 
 MAX_CAUSE_CHARS = 300
 MAX_CAUSES_PER_JOB = 16
@@ -24,7 +25,7 @@ logger = logging.getLogger(__name__)
 
 # The causes of each failing job, the latest last. Every update is a single dict operation, so no lock is needed, and a
 # fork cannot leave one held.
-_failing: dict[tuple[str, str], tuple[str, ...]] = {}
+_failing: dict[tuple[str, str], tuple[str, ...]] = per_process(dict)
 
 
 def report(actor_id: str, job: str, error: BaseException) -> None:

@@ -15,6 +15,7 @@ from weakref import WeakSet
 import ray
 
 from rayrdma.model.errors import UsageError
+from rayrdma.process_state import per_process
 
 
 class Forkable(Protocol):
@@ -62,4 +63,4 @@ class ForkHooks:
             forkable.forked()
 
 
-forks = ForkHooks()
+forks = per_process(ForkHooks)

@@ -16,11 +16,12 @@ from ray.experimental.internal_kv import _internal_kv_get, _internal_kv_put
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.ray_support.nodes import NAMESPACE, connection
+from rayrdma.process_state import per_process
 from rayrdma.storage.bucket import take_credentials
 from rayrdma.storage.credentials import Credentials, keyring, merge_credentials, split_credentials, storage_key
 
 _decode = msgspec.msgpack.Decoder(tuple[Credentials, ...]).decode
-_shared: dict[str, tuple[tuple[str, str] | None, frozenset[Credentials]]] = {}
+_shared: dict[str, tuple[tuple[str, str] | None, frozenset[Credentials]]] = per_process(dict)
 """The credentials that this process last published, by storage key, each with the connection to Ray that it used."""
 
 

@@ -45,6 +45,7 @@ from rayrdma.actors.objects.spec.limits import NO_LIMIT, POOL_SHAPE, shape_for
 from rayrdma.actors.objects.spec.settings import POOL_KIND, Settings
 from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.model.regions import ENCODE
+from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.interface import CodeUnavailable
 from rayrdma.replication.consensus.outages import downtime_ns
 from rayrdma.replication.lifecycle.replay import Replay
@@ -71,7 +72,7 @@ NAME_CACHE_TTL_S = 10.0
 _POOL_DIRECTORY = re.compile(r"(?m)^rayrdma-pool-([\w-]+)-[0-9a-f]{12}$")
 
 logger = logging.getLogger(__name__)
-_member_name_cache: dict[str, tuple[tuple[list[int], SignOfLife | None], float, dict[str, str]]] = {}
+_member_name_cache: dict[str, tuple[tuple[list[int], SignOfLife | None], float, dict[str, str]]] = per_process(dict)
 read_export = msgspec.msgpack.Decoder(tuple[MemberRecord, PooledClass]).decode
 
 

@@ -16,6 +16,7 @@ from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.actors.ray_support.nodes import NAMESPACE, connection, this_job
 from rayrdma.model.errors import UsageError
 from rayrdma.model.regions import ENCODE, Record
+from rayrdma.process_state import per_process
 from rayrdma.storage.paths import actor_path_of, is_bucket, normalize_storage_path, storage_path_of
 
 DEFAULT_BUCKET_FLUSH_S = 1.0
@@ -24,7 +25,7 @@ STORAGE_PATH_VARIABLE = "RAYRDMA_STORAGE_PATH"
 NOT_STORED_WARNING_KEY = "an object is not stored"
 """The key in Ray's key-value store that records that this cluster has already warned about an unstored actor."""
 
-_seen_warning_keys: set[tuple[str, tuple[str, str] | None]] = set()
+_seen_warning_keys: set[tuple[str, tuple[str, str] | None]] = per_process(set)
 logger = logging.getLogger(__name__)
 
 

@@ -46,6 +46,7 @@ from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.ray_calls import get_result, has_object_refs
 from rayrdma.actors.ray_support.ray_private import never_start_ray
 from rayrdma.model.errors import UsageError
+from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import Raised, error_in, load_error_type, may_import
@@ -60,7 +61,7 @@ RETRY_DELAY_S = 0.5
 POLL_INTERVAL_S = 0.001
 CLEANUP_JOB = "cleanup after an interrupted call"
 
-_unfinished: set[Cleanup] = set()
+_unfinished: set[Cleanup] = per_process(set)
 os.register_at_fork(after_in_child=_unfinished.clear)
 
 

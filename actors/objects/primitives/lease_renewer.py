@@ -12,12 +12,12 @@ import time
 from _thread import start_new_thread
 from collections import deque
 from collections.abc import Callable
-from functools import lru_cache
 from typing import NamedTuple
 
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.ray_support.ray_private import never_start_ray
+from rayrdma.process_state import per_process_cache
 
 RENEWAL_JOB = "lease renewal"
 RENEWALS_PER_LEASE = 3
@@ -44,7 +44,7 @@ class Renewal(NamedTuple):
     renew: Renew
 
 
-@lru_cache(maxsize=1024)
+@per_process_cache(maxsize=1024)
 def shared_lease_renewer(birth: str, kind: type) -> LeaseRenewer:
     """Return the renewer shared by all primitives with the state class ``kind`` in the log with instance id ``birth``.
 

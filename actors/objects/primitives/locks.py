@@ -16,7 +16,6 @@ import time
 import uuid
 from collections.abc import Iterator
 from datetime import datetime
-from functools import lru_cache
 from operator import itemgetter
 from pathlib import Path
 from typing import Any, NamedTuple, Unpack
@@ -34,6 +33,7 @@ from rayrdma.actors.objects.primitives.base import (
 from rayrdma.actors.objects.primitives.claims import Claim, Cleanup
 from rayrdma.actors.objects.primitives.lease_renewer import LeaseRenewer
 from rayrdma.model.errors import UsageError, require_integer
+from rayrdma.process_state import per_process_cache
 from rayrdma.replication.state_machine.context import forbid_in_method, lease_seconds_left, now
 
 
@@ -162,7 +162,7 @@ class Leases:
         self.held = {name: held for name, held in self.held.items() if lease_seconds_left(held.until, held.seconds) > 0}
 
 
-@lru_cache(maxsize=4096)
+@per_process_cache(maxsize=4096)
 def _highest_token(name: str) -> list[int]:
     """Return a mutable one-element list with the highest token that this process has received for an actor name."""
     return [0]

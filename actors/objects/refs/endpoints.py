@@ -22,6 +22,7 @@ from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector, find_gateways
 from rayrdma.actors.ray_support.head import get
 from rayrdma.actors.ray_support.nodes import connection
+from rayrdma.process_state import per_process
 from rayrdma.transports.tcp import TcpCaller
 
 MAX_CACHED_SESSION_POOLS = 256
@@ -124,7 +125,7 @@ class RelocatingDialer(LocalDialer):
         return RelocatingDialer(self.directory.reload(), self._name, self._instance_id)
 
 
-_session_pools: dict[str, SessionPool] = {}
+_session_pools: dict[str, SessionPool] = per_process(dict)
 """The session pools of local actors, by shared-memory directory name, with the least recently requested first."""
 
 

@@ -15,11 +15,12 @@ from ray.exceptions import RayError
 from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.ray_support.ray_private import owns_cluster
 from rayrdma.model.errors import RayrdmaError
+from rayrdma.process_state import per_process
 
 EXIT_SNAPSHOT_TIMEOUT_S = 10.0
 
 logger = logging.getLogger(__name__)
-_names: set[str] = set()
+_names: set[str] = per_process(set)
 
 
 def snapshot_at_exit(name: str) -> None:

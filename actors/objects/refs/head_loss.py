@@ -18,6 +18,7 @@ from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.ray_support.head import HEAD_PROBE_INTERVAL_S, Head, HeadLost, head
 from rayrdma.actors.ray_support.nodes import connection
+from rayrdma.process_state import per_process
 
 
 class HeadLossCanceller:
@@ -62,4 +63,4 @@ class HeadLossCanceller:
                 ray.cancel(call, recursive=False)
 
 
-head_loss_canceller = HeadLossCanceller()
+head_loss_canceller = per_process(HeadLossCanceller)

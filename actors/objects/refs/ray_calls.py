@@ -46,6 +46,7 @@ from rayrdma.actors.ray_support.nodes import connection
 from rayrdma.actors.ray_support.ray_private import never_start_ray
 from rayrdma.model.cached import cached_property
 from rayrdma.model.regions import ENCODE
+from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, UnknownSession
@@ -413,4 +414,4 @@ class InFlightMonitor:
                         self.add(calls)
 
 
-_monitor = InFlightMonitor()
+_monitor = per_process(InFlightMonitor)

@@ -41,7 +41,6 @@ from rayrdma.model.errors import ProtocolError, RayrdmaError
 from rayrdma.model.protocol import Protocol
 from rayrdma.model.regions import MALFORMED_DATA_ERRORS, Record, Region, Value
 from rayrdma.model.signatures import Identity, Signer, Verifier
-from rayrdma.model.tasks import Completion
 from rayrdma.model.waits import Change, Watch
 from rayrdma.replication.consensus.entries import LOG, Command, LogShape, MemorySet
 from rayrdma.replication.consensus.interface import NO_STATE, Call, CodeUnavailable, StateMachine
@@ -228,14 +227,6 @@ def on_main_thread() -> bool:
 def replay_call_digests(spec: ActorSpec, before: bytes, calls: Sequence[Call]) -> Sequence[int]:
     """Replay ``calls`` on the snapshot ``before`` in this process, and return a digest of each call's effect."""
     return retrace(cast(ActorMachine, build_machine(spec, BundleImporter())), before, calls)
-
-
-class CompletionEvent(threading.Event):
-    """An event that lets a thread, instead of a protocol task, wait for a memory operation or a task to complete."""
-
-    def wake(self, completion: Completion[Any]) -> None:
-        """Wake the waiting thread, because the operation has completed."""
-        self.set()
 
 
 class Incarnation:

@@ -8,12 +8,12 @@ and releases that lock before it waits for a remote memory or for the storage th
 
 from __future__ import annotations
 
+import threading
 import time
 from queue import Empty, SimpleQueue
 from typing import Any
 
 from rayrdma.actors.objects.client.session_pool import FOLLOWER_READ_TIMEOUT_S
-from rayrdma.actors.objects.replica.incarnation import CompletionEvent
 from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.model.tasks import Task
@@ -28,6 +28,18 @@ MEMORY_OPERATION_TIMEOUT_S = 5.0
 """How long a memory operation waits for a memory on another node, or for the replica to restart."""
 RESTART_POLL_S = 0.01
 """The interval at which a memory operation checks whether the replica has finished restarting."""
+
+
+class CompletionEvent:
+    """An event that lets a thread, instead of a protocol task, wait for a memory operation or a task to complete."""
+
+    def __init__(self) -> None:
+        self._event = threading.Event()
+        self.wait = self._event.wait
+
+    def wake(self, completion: object) -> None:
+        """Wake the waiting thread, because the operation has completed."""
+        self._event.set()
 
 
 class LocalCalls:

@@ -28,6 +28,7 @@ from ray.exceptions import (
 
 from rayrdma.actors.ray_support.ray_private import actor_entry
 from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.process_state import per_process
 from rayrdma.replication.serde.values import dump, load
 from rayrdma.replication.state_machine.outbox_records import Message, Receipt, failure_receipt
 
@@ -38,7 +39,7 @@ DEATH_NOTICE_TIMEOUT_S, DEATH_POLL_INTERVAL_S = 2.0, 0.05
 """After a call has lost its connection: how long, and at what interval, to poll Ray for the Ray actor's death."""
 
 # Cached, because Ray would treat each unpickled copy as a new function and export it again.
-_load_callee = lru_cache(maxsize=256)(cloudpickle.loads)
+_load_callee = per_process(lambda: lru_cache(maxsize=256)(cloudpickle.loads))
 
 
 class Undelivered(EnvironmentProblem):
