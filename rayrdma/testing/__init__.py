@@ -1,0 +1,1 @@
+"""Test replicated actors in a deterministic simulation, without Ray."""

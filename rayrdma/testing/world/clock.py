@@ -1,0 +1,68 @@
+"""Virtual clocks and seeded randomness."""
+
+from __future__ import annotations
+
+import os
+import random
+import secrets
+import time
+import uuid
+from collections.abc import Callable
+from functools import partial
+from threading import get_ident
+from typing import Any
+
+from rayrdma.actors.objects.replica import clock as replica_clock
+from rayrdma.testing.world.kernel import Kernel
+from rayrdma.testing.world.linker import Linker
+
+START_OF_TIME_NS = 1_893_456_000 * 10**9
+"""Every simulation begins at 2030-01-01 00:00 UTC."""
+YIELD_S = 0.0005
+"""How long ``sched_yield`` takes. This is as long as the longest busy wait, which therefore polls only twice."""
+
+
+def install(kernel: Kernel, linker: Linker) -> None:
+    """Replace the framework's clocks and random sources, and the clocks that the test itself reads."""
+
+    def monotonic_ns() -> int:
+        return kernel.read_clock() - kernel.current.process.node.boot_ns
+
+    def monotonic() -> float:
+        return (kernel.read_clock() - kernel.current.process.node.boot_ns) / 1e9
+
+    def time_ns() -> int:
+        return START_OF_TIME_NS + kernel.read_clock() + kernel.current.process.node.wall_offset_ns
+
+    def clock_gettime_ns(clock: int) -> int:
+        return time_ns() if clock == time.CLOCK_REALTIME else monotonic_ns()
+
+    def on_simulated_thread(real: Callable[..., Any], fake: Callable[..., Any], *args: Any) -> Any:
+        return (fake if get_ident() == kernel.real_thread and not kernel.closed else real)(*args)
+
+    for_everyone: dict[str, Callable[..., Any]] = {
+        "monotonic": monotonic,
+        "monotonic_ns": monotonic_ns,
+        "time": lambda: time_ns() / 1e9,
+        "time_ns": time_ns,
+        "sleep": kernel.sleep,
+    }
+    for name, fake in for_everyone.items():
+        linker.replace(time, name, fake)
+        linker.patch(time, name, partial(on_simulated_thread, getattr(time, name), fake))
+    linker.replace(time, "perf_counter", monotonic)
+    linker.replace(time, "perf_counter_ns", monotonic_ns)
+    linker.replace(time, "thread_time", lambda: kernel.now)
+    linker.replace(time, "clock_gettime_ns", clock_gettime_ns)
+    linker.replace(time, "clock_gettime", lambda clock: clock_gettime_ns(clock) / 1e9)
+    linker.allow(time, "strftime", "gmtime", "localtime")
+    linker.substitute(replica_clock.elapsed_ns, monotonic_ns)
+    linker.replace(os, "sched_yield", partial(kernel.sleep, YIELD_S))
+
+    entropy = random.Random(kernel.random.getrandbits(64))
+    linker.replace(os, "urandom", entropy.randbytes)
+    linker.replace(uuid, "uuid4", lambda: uuid.UUID(int=entropy.getrandbits(128), version=4))
+    linker.allow(uuid, "UUID")
+    linker.replace(secrets, "randbits", entropy.getrandbits)
+    linker.replace(secrets, "token_bytes", entropy.randbytes)
+    linker.replace(secrets, "token_hex", lambda size: entropy.randbytes(size).hex())
