@@ -21,7 +21,7 @@ import msgspec
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
-from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, is_final, relocate
+from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, is_final, resolve
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import MOVE_POLL_INTERVAL_S, require_here
 from rayrdma.actors.ray_support.ray_private import never_start_ray
@@ -140,7 +140,7 @@ class ChangeWatch:
             try:
                 return require_here(await ref.wait_async(call))
             except (NotHere, *ACTOR_GONE_ERRORS) as error:
-                self._info = await asyncio.to_thread(relocate, ref, error)
+                self._info = await asyncio.to_thread(resolve, ref, error)
             # The actor has not moved, but its pool's leader cannot load it yet. Pause before retrying.
             if self._info is ref:
                 await asyncio.sleep(MOVE_POLL_INTERVAL_S)

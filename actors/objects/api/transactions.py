@@ -13,7 +13,7 @@ from rayrdma.actors.objects.api.call_targets import resolve_call_target
 from rayrdma.actors.objects.api.handle import Handle, Method
 from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, can_restore
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
-from rayrdma.actors.objects.refs.pooled_ref import PooledRef
+from rayrdma.actors.objects.refs.pooled_ref import PooledRef, PoolRef
 from rayrdma.model.errors import UsageError
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import TRANSACTION
@@ -49,47 +49,43 @@ def transaction(*calls: Any, timeout: float | None = None) -> list[Any]:
     handles[0]._router.probe_if_idle(timeout)
     # If the handles seem to be in different pools, their pool may have been restored while some of them still refer to
     # its old processes. Refresh them before giving up.
-    if _first_outside_pool(handles) is not None:
+    if len({handle._info.spec.birth for handle in handles}) > 1:
         for handle in handles:
             if can_restore(handle._info):
                 handle._router.locate(timeout)
-    if (outsider := _first_outside_pool(handles)) is not None:
-        raise _outside_pool_error(outsider._info, handles[0]._info)
-    first, packed = handles[0]._info, []
-    assert isinstance(first, PooledRef)
-    for handle, method, args, kwargs in parts:
-        info = handle._info
-        packed.append((info.name, info.spec.origin, method, info.spec.pack(args, kwargs)))
+    refs = [handle._info for handle in handles]
+    pool, packed = _common_pool(refs), []
+    for ref, (_, method, args, kwargs) in zip(refs, parts, strict=True):
+        packed.append((ref.name, ref.spec.origin, method, ref.spec.pack(args, kwargs)))
     while True:
         try:
-            return [unpack(response) for response in first.pool.call(TRANSACTION, packed, timeout=timeout)]
+            return [unpack(response) for response in pool.call(TRANSACTION, packed, timeout=timeout)]
         # Instead of executing the transaction, the leader has moved or stopped one of the actors. Retry, to get an
         # error that names that actor.
         except NotHere:
             continue
         except ACTOR_GONE_ERRORS as error:
-            handles[0]._router.recover(first, error, repeatable=False)
+            handles[0]._router.recover(refs[0], error, repeatable=False)
 
 
 together = transaction
 """The former name of `transaction`."""
 
 
-def _first_outside_pool(handles: list[Handle]) -> Handle | None:
-    """Return the first handle whose actor is stand-alone or in another pool than the first; None if there is none."""
-    birth = handles[0]._info.spec.birth
-    return next((h for h in handles if not isinstance(h._info, PooledRef) or h._info.spec.birth != birth), None)
-
-
-def _outside_pool_error(outsider: ActorRef, first: ActorRef) -> UsageError:
-    """Return the error for an actor that is stand-alone, or in another pool than the transaction's first actor."""
-    if isinstance(outsider, PooledRef):
-        cause = f"{first.name!r} is in another pool. Create both with the same pool= and storage path"
-        cause += " (unnamed actors have none)"
-    else:
-        cause = "it is stand-alone. Create all the actors with the same pool= and storage path"
-        cause += " (if it was moved out of its pool, use rayrdma.send instead)"
-    return UsageError(f"{outsider.name!r} is not in the pool of this transaction: {cause}.")
+def _common_pool(refs: list[ActorRef]) -> PoolRef:
+    """Return the pool of a transaction's actors. Raise UsageError if one is stand-alone or in another pool."""
+    for ref in refs:
+        if not isinstance(ref, PooledRef):
+            cause = "it is stand-alone. Create all the actors with the same pool= and storage path"
+            cause += " (if it was moved out of its pool, use rayrdma.send instead)"
+        elif ref.spec.birth != refs[0].spec.birth:
+            cause = f"{refs[0].name!r} is in another pool. Create both with the same pool= and storage path"
+            cause += " (unnamed actors have none)"
+        else:
+            pool = ref.pool
+            continue
+        raise UsageError(f"{ref.name!r} is not in the pool of this transaction: {cause}.")
+    return pool
 
 
 def _parse_call(call: Any) -> tuple[Handle, str, tuple[Any, ...], dict[str, Any]]:

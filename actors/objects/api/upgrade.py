@@ -22,13 +22,12 @@ from rayrdma.actors.objects.directory.call_router import CallRouter
 from rayrdma.actors.objects.directory.recovery import RECOVERABLE_ERRORS
 from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.objects.node.errors import ActorStopped
-from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef, pool_of
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.consensus.interface import UPGRADE
 from rayrdma.replication.pools.member_record import PooledClass
-from rayrdma.replication.pools.pool_machine import LIST_MEMBERS, MAX_POOL_MEMBERS, read_member_list
+from rayrdma.replication.pools.pool_machine import MAX_POOL_MEMBERS
 from rayrdma.replication.serde.calls import unpack
 from rayrdma.replication.serde.values import load
 from rayrdma.version import VERSION
@@ -41,52 +40,47 @@ def upgrade_actor(router: CallRouter, cls: Any, timeout: float) -> None:
         cls: the new version, decorated or not. None restarts the actor's processes with this version of rayrdma.
         timeout: the maximum seconds for the dry run, or for each restart.
     """
-    if (current := router.locate()) is not router:
-        upgrade_actor(current, cls, timeout)
-        router.refresh_version()
-        return None
-    if isinstance(info := router.ref, PooledRef) and cls is None:
-        return rolling_restart(gateways_of(info.pool.ref.name), timeout)
-    if not isinstance(info, PooledRef):
-        info.require_gateways()
+    ref = (current := router.locate()).ref
+    ref.require_gateways()
     if cls is None:
-        return rolling_restart(gateways_of(info.name), timeout)
+        return rolling_restart(gateways_of(ref.log.name), timeout)
     cls = cls if isinstance(cls, type) else getattr(cls, "_kind", cls)
     if not isinstance(cls, type):
         raise UsageError(f"upgrade() takes the new version of the class, not {cls!r}")
     if not (methods := methods_of(cls)):
-        raise UsageError(
-            f"{cls.__name__} has no public method, so {router.ref.name!r} could no longer be called. Add one."
-        )
-    if info.spec.is_pool:
-        return _upgrade_members(info, cls, timeout)
+        raise UsageError(f"{cls.__name__} has no public method, so {ref.name!r} could no longer be called. Add one.")
+    if not ref.spec.is_pool:
+        _upgrade_class(current, cls, methods, timeout)
+        router.refresh_version()
+        return None
+    label = f"{cls.__module__}.{cls.__qualname__}"
+    members = [member for member in pool_of(ref).members(MAX_POOL_MEMBERS) if member.facts.kind == label]
+    if not members:
+        raise UsageError(f"pool {ref.name!r} has no actor of class {label}. Its status().objects lists its classes.")
+    for member in members:
+        with contextlib.suppress(ActorStopped):
+            _upgrade_class(CallRouter(member).locate(), cls, methods, timeout)
+
+
+def _upgrade_class(router: CallRouter, cls: type, methods: dict[str, bool], timeout: float) -> None:
+    """Upgrade one actor that ``router`` has just located, unless it already runs this version of its class."""
     running = router.refresh_version()
-    old_code = read_code(running) if running else router.ref.gateways.spec.code
-    code = bundle_upgrade(cls, methods, old_code)
+    ref = router.ref  # only now, because the read above follows a move
+    old_code = read_code(running) if running else ref.gateways.spec.code
+    if (code := bundle_upgrade(cls, methods, old_code)) is None:
+        return
     # For a pooled actor, the pool's leader does the dry run itself, on a separate copy of the actor's state.
-    if code is not None and isinstance(info, PooledRef):
+    if isinstance(ref, PooledRef):
         try:
             router.call_once(UPGRADE, (ENCODE(PooledClass(ENCODE(code), code.version, methods)),), {}, None, False)
         # Retrying is safe: the retry compares versions first, and does nothing if this attempt succeeded.
         except RECOVERABLE_ERRORS as error:
-            return upgrade_actor(router.recover(info, error, repeatable=True), cls, timeout)
-    elif code is not None:
-        version, gateways = ENCODE(code), gateways_of(info.name)
+            upgrade_actor(router.recover(ref, error, repeatable=True), cls, timeout)
+    else:
+        version, gateways = ENCODE(code), gateways_of(ref.name)
         state = next(filter(None, (ray.get(gateway.snapshot.remote()) for gateway in gateways.values())))
         dry_run_on_gateways(gateways, state, version, timeout)
         router.call(UPGRADE, (version,), {}, None, False)
-    router.refresh_version()
-
-
-def _upgrade_members(info: ActorRef, cls: type, timeout: float) -> None:
-    """Upgrade, one at a time, each actor of a pool whose class has the same module and name as ``cls``."""
-    pool, label = pool_of(info), f"{cls.__module__}.{cls.__qualname__}"
-    members = [facts for facts in read_member_list(pool.call(LIST_MEMBERS, MAX_POOL_MEMBERS)) if facts.kind == label]
-    if not members:
-        raise UsageError(f"pool {info.name!r} has no actor of class {label}. Its status().objects lists its classes.")
-    for facts in members:
-        with contextlib.suppress(ActorStopped):
-            upgrade_actor(CallRouter(PooledRef(facts, pool.packed)), cls, timeout)
 
 
 def dry_run_on_gateways(gateways: Mapping[str, Any], state: bytes, version: bytes, timeout: float) -> None:

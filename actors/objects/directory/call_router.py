@@ -1,7 +1,7 @@
 """Routes the calls of one handle, and follows its actor when the actor leaves its pool or is restored from storage.
 
 A call goes directly to the leader if this process can reach it, and otherwise through Ray. When a call fails because
-the actor is elsewhere, `relocate` finds the new location. The call is then repeated, unless it is a command that may
+the actor is elsewhere, `resolve` finds the new location. The call is then repeated, unless it is a command that may
 already have been executed.
 
 A *pool* is one log and one set of processes that many small actors share. An actor that leaves its pool gets its own.
@@ -33,17 +33,17 @@ from rayrdma.actors.objects.directory.recovery import (
     can_restore,
     outcome_unknown_error,
     probe,
-    relocate,
+    reraise_if_from_method,
+    resolve,
 )
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
-from rayrdma.actors.objects.refs.pooled_ref import PooledCalls, PooledRef, remote_calls_of
-from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, get_result, has_object_refs
+from rayrdma.actors.objects.refs.pooled_ref import PooledCalls, StandAloneCalls, remote_calls_of
+from rayrdma.actors.objects.refs.ray_calls import get_result, has_object_refs
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
 from rayrdma.replication.consensus.interface import CLASS_VERSION
-from rayrdma.replication.pools.dry_run import MISSING_IN_POOL_MARKER
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS, pack, unpack
+from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.context import call_within_pool, forbid_call_in_method, in_replicated_method
 
 T = TypeVar("T")
@@ -87,7 +87,7 @@ class CallRouter:
         self._last_used = -math.inf  # the monotonic time of the last probe of, or command to, a stored actor
 
     @cached_property
-    def remote_calls(self) -> RemoteCalls | PooledCalls:
+    def remote_calls(self) -> StandAloneCalls | PooledCalls:
         """The session for calls that go through Ray."""
         return remote_calls_of(self.ref)
 
@@ -106,28 +106,23 @@ class CallRouter:
     ) -> Any:
         """Call a method wherever the actor is, and return its result.
 
-        This is `with_recovery` around `call_once`, with the first attempt inlined for speed.
+        This is `with_recovery` around `call_once`, inlined for speed.
 
         Args:
             stale: whether any replica may serve the read, without checking that it is up to date.
             repeatable: whether the method is safe to execute twice even though it is a command.
         """
-        ref = self.ref
         if in_replicated_method():
-            return unpack(call_within_pool(ref.name, ref.method_suffix[1:], method, pack(args, kwargs)))
-        if ref.spec.storage is not None and not (repeatable or ref.spec.is_read_only(method)):
-            self.probe_if_idle(timeout)
-            ref = self.ref
-        try:
-            return self.call_once(method, args, kwargs, timeout, stale)
-        except RECOVERABLE_ERRORS as error:
-            repeatable = repeatable or ref.spec.is_read_only(method)
-            router = self.recover(ref, error, repeatable, timeout)
-
-        def retry(current: CallRouter) -> Any:
-            return current.call_once(method, args, kwargs, timeout, stale, isinstance(current.ref, PooledRef))
-
-        return router.with_recovery(retry, repeatable, timeout)
+            return unpack(call_within_pool(self.ref.name, self.ref.method_suffix[1:], method, pack(args, kwargs)))
+        router, failed = self, None
+        while True:
+            if (spec := router.ref.spec).storage is not None and not (repeatable or spec.is_read_only(method)):
+                router.probe_if_idle(timeout)
+            ref = router.ref
+            try:
+                return router.call_once(method, args, kwargs, timeout, stale, ref is failed)
+            except RECOVERABLE_ERRORS as error:
+                router, failed = router.recover(ref, error, repeatable or spec.is_read_only(method), timeout), ref
 
     def call_once(
         self,
@@ -144,7 +139,8 @@ class CallRouter:
         Ray are still in flight. A direct call could overtake those.
 
         Args:
-            logged: whether to send even a read as a command, so that a pool's leader does a dry run of it.
+            logged: whether to send even a read as a command. A second attempt at the same location needs this: the
+                pool's leader could not load the actor, and only a command loads it or raises the reason.
         """
         ref = self.ref
         callers, spec = ref.callers, ref.spec
@@ -197,9 +193,8 @@ class CallRouter:
             ray_calls.wait(self.ref.spec.origin, sender=self)
 
         def attempt(router: CallRouter) -> ray.ObjectRef:
-            if isinstance(calls := router.remote_calls, PooledCalls) and calls.has_moved():
-                # Switch to the new location if possible. If the router has to keep the old one, the pool forwards the
-                # call.
+            if router.remote_calls.has_moved():
+                # Switch to the new location if possible. Otherwise the pool forwards the call.
                 router.recover(router.ref, NotHere(), repeatable=True)
             if can_restore(router.ref):
                 router.probe_if_idle()
@@ -213,8 +208,7 @@ class CallRouter:
         """Wait for this thread's abandoned call through Ray and, if the actor is pooled, for all calls through Ray."""
         if ray_calls.pending:
             ray_calls.wait(self.ref.spec.origin)
-        if isinstance(calls := self.remote_calls, PooledCalls):
-            calls.wait_until_idle()
+        self.remote_calls.wait_for_pool()
 
     def _abandon(self, method: str, call: ray.ObjectRef) -> None:
         """Make this thread's later calls, through any handle, wait for an abandoned Ray call that may be in flight."""
@@ -257,37 +251,32 @@ class CallRouter:
                 router = router.recover(ref, error, repeatable, timeout)
 
     async def with_recovery_async(
-        self,
-        attempt: Callable[[CallRouter, bool], Awaitable[T]],
-        repeatable: bool = False,
-        retried_in_pool: bool = False,
+        self, attempt: Callable[[CallRouter, bool], Awaitable[T]], repeatable: bool = False, again: bool = False
     ) -> T:
         """Await ``attempt``, and repeat it at the new location whenever the actor has moved.
 
         Recovery does not block the event loop, and calls keep their order through it.
 
         Args:
-            attempt: takes the router that reaches the actor now, and ``retried_in_pool``.
+            attempt: takes the router that reaches the actor now, and ``again``.
             repeatable: whether ``attempt`` may run again if the actor was lost while it ran.
-            retried_in_pool: whether an earlier attempt has failed although the actor is still in a pool.
+            again: whether the previous attempt has failed at the same location.
         """
         if self.ref.spec.storage is not None:
             await self._probe_if_idle_async(repeatable)
         ref = self.ref
         ref.async_calls_in_flight += 1
         try:
-            return await attempt(self, retried_in_pool)
+            return await attempt(self, again)
         except RECOVERABLE_ERRORS as error:
-            # The actor's own method raised this error, so there is nothing to recover from.
-            if isinstance(error, MISSING_CODE_ERRORS) and not hasattr(error, MISSING_IN_POOL_MARKER):
-                raise
+            reraise_if_from_method(error)
             async with self._order.lock():
                 router = await in_new_thread(self.recover, ref, error, repeatable)
         finally:
             ref.async_calls_in_flight -= 1
         if router is not self and not (ref.async_calls_in_flight or self.remote_calls.any_in_flight):
             self.switch_to(router.ref)
-        return await router.with_recovery_async(attempt, repeatable, isinstance(router.ref, PooledRef))
+        return await router.with_recovery_async(attempt, repeatable, router.ref is ref)
 
     def recover(self, ref: ActorRef, error: Exception, repeatable: bool, timeout: float | None = None) -> CallRouter:
         """Return the router with which to repeat a call through ``ref`` that has raised one of `RECOVERABLE_ERRORS`.
@@ -295,9 +284,10 @@ class CallRouter:
         Raises:
             ActorStopped: the actor was lost during a call that is not ``repeatable``, so its outcome is unknown.
         """
+        reraise_if_from_method(error)
         router = self
-        if self.ref is ref:
-            found = relocate(ref, error, timeout)
+        if self.ref is ref:  # otherwise another thread has already switched the location
+            found = resolve(ref, error, timeout)
             if found is not ref and isinstance(error, NOT_IN_POOL_ERRORS) and self._has_calls_in_flight():
                 # This router keeps the old location, because otherwise its next calls would overtake those in flight.
                 router = CallRouter(found)
@@ -306,10 +296,6 @@ class CallRouter:
                 router = vars(self).setdefault("_successor", router)
             elif self.ref is ref:
                 self.switch_to(found)
-        elif not isinstance(error, (NotHere, *ACTOR_GONE_ERRORS)) and not vars(error).pop(
-            MISSING_IN_POOL_MARKER, False
-        ):
-            raise error  # another thread has switched the location, but this error came from the actor's own method
         if isinstance(error, ACTOR_GONE_ERRORS) and not repeatable:
             raise outcome_unknown_error(ref.name) from None
         return router
@@ -327,9 +313,7 @@ class CallRouter:
         """Return the router that reaches the actor now, even if this one has not noticed a move or a loss."""
 
         def check(router: CallRouter) -> CallRouter:
-            if not isinstance(ref := router.ref, PooledRef):
-                ref.check_alive()
-            elif ref.follow(timeout) is not ref:
+            if (ref := router.ref).follow(timeout) is not ref:
                 raise NotHere
             return router
 

@@ -15,22 +15,21 @@ import time
 from typing import NamedTuple
 
 import ray
-from ray.exceptions import GetTimeoutError, RayActorError
+from ray.exceptions import RayActorError
 
 from rayrdma.actors.objects.directory.lookup import DIRECTORY, find_pooled, open_pool
 from rayrdma.actors.objects.directory.name_lock import NameLock, NameLockLost
 from rayrdma.actors.objects.directory.pool_registry import (
-    FIRST_ROUND_TIMEOUT_S,
     LOOKUP_RETRY_TIMEOUT_S,
     POOL_GONE_ERRORS,
-    cached_pool,
+    find_in_cached_pool,
     pool_ray_name,
     prepare_retry,
 )
 from rayrdma.actors.objects.persistence.pool_replay import POOL_NAME_PATTERN, POOL_NAME_PREFIX
 from rayrdma.actors.objects.persistence.storage_config import warn_if_storage_differs, warn_not_stored
 from rayrdma.actors.objects.refs.actor_ref import ActorRef, create_actor, name_taken_error, require_class
-from rayrdma.actors.objects.refs.pooled_ref import PooledRef, PoolRef
+from rayrdma.actors.objects.refs.pooled_ref import PooledRef, PoolRef, pool_of
 from rayrdma.actors.objects.services.pool_controller import MISSING_MODULE_REASON, convert_to_stand_alone, move_out
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.actors.objects.spec.names import full_name
@@ -81,10 +80,7 @@ def find_in_known_pool(pool: str, name: str, storage: Storage | None) -> PooledR
 
     This shortcut costs one read and takes no name lock. None means that a full lookup is needed.
     """
-    if (running := cached_pool(pool_ray_name(pool, storage))) is not None:
-        with contextlib.suppress(GetTimeoutError, *POOL_GONE_ERRORS):  # the caller falls back to `create_pooled`
-            return _touch_member(running.find(name, timeout=FIRST_ROUND_TIMEOUT_S))
-    return None
+    return _touch_member(find_in_cached_pool(pool_ray_name(pool, storage), name))
 
 
 def _touch_member(found: ActorRef | bool | None) -> PooledRef | None:
@@ -120,6 +116,7 @@ def create_pooled(name: str, request: NewMember, get_if_exists: bool, meant_to_e
             found = False if record.namespace is None else find_pooled(record.name, name, request.storage, request.pool)
             if found is True:
                 return None
+            ref = None
             try:
                 ref = (
                     _touch_member(found)
@@ -130,21 +127,19 @@ def create_pooled(name: str, request: NewMember, get_if_exists: bool, meant_to_e
             except MISSING_CODE_ERRORS:
                 return None
             except NameLockLost:
-                ref = None
+                pass
             except PoolFull as full:
                 if time.monotonic() + full.seconds > deadline:
                     raise
-                ref = None
             except (NotHere, *POOL_GONE_ERRORS) as error:  # the pool has just ended, so retry with a new one
                 prepare_retry(pool_ray_name(request.pool, request.storage), error, deadline)
-                ref = None
         if ref is not None:
             break
         time.sleep(CREATE_RETRY_DELAY_S)
     if ref.facts.origin != record.origin:
         return accept_existing(ref, record.kind, request.storage, get_if_exists)
     if request.storage is not None:
-        warn_if_storage_differs(ref.pool.ref.name, ref.spec.storage, request.storage)
+        warn_if_storage_differs(ref.log.name, ref.spec.storage, request.storage)
     elif record.namespace is not None and not meant_to_end:
         warn_not_stored(record.name)
     return ref
@@ -196,22 +191,22 @@ def create_stand_alone(name: str, spec: ActorSpec, get_if_exists: bool, meant_to
             return create_actor(name, spec, DIRECTORY, get_if_exists, meant_to_end)
 
 
-def leave_pool(ref: PooledRef, reason: str) -> ActorRef:
+def leave_pool(ref: ActorRef, reason: str) -> ActorRef:
     """Move a pooled actor out of its pool, and return the reference to the stand-alone actor that it becomes."""
-    move_out(DIRECTORY, ref.pool, ref.facts.origin, reason)
+    move_out(DIRECTORY, pool_of(ref.log), ref.spec.origin, reason)
     return ref.follow()
 
 
-def leave_pool_for_modules(ref: PooledRef) -> ActorRef | None:
+def leave_pool_for_modules(ref: ActorRef) -> ActorRef | None:
     """Move an actor out of a pool whose processes lack a module that it needs, and return its new reference.
 
     Return None, without moving the actor, if processes of the current job could not load it either.
     """
-    if not ray.is_initialized() or ref.pool.ref.spec.job == this_job():
+    if not ray.is_initialized() or ref.log.spec.job == this_job():
         return None
     try:
-        if (export := ref.pool.call(EXPORT_MEMBER, ref.facts.origin)) is not None:
-            convert_to_stand_alone(ref.pool, export)
+        if (export := (pool := pool_of(ref.log)).call(EXPORT_MEMBER, ref.spec.origin)) is not None:
+            convert_to_stand_alone(pool, export)
     except EnvironmentProblem:
         return None
     return leave_pool(ref, MISSING_MODULE_REASON)

@@ -33,7 +33,6 @@ from rayrdma.actors.objects.replica.wal_writer import WAL_JOB
 from rayrdma.actors.objects.spec.actor_spec import NotRestored, Storage
 from rayrdma.actors.ray_support.nodes import NAMESPACE, actor_names, connection
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.pools.pool_machine import LIST_MEMBERS, read_member_list
 from rayrdma.storage.journal import Moved
 from rayrdma.storage.paths import storage_path_of
 
@@ -190,14 +189,18 @@ def _storage_failure(pool: str) -> str:
     return next((failure.cause for failure in failures if failure.job == WAL_JOB), "")
 
 
-def find_cached_member(name: str, actor_id: str) -> PooledRef | None:
-    """Return the pooled actor with this name and actor id from the cached pools, or None. No Ray lookup is needed."""
-    for pool in filter(None, map(cached_pool, list(_pool_cache))):
-        with contextlib.suppress(GetTimeoutError, *POOL_GONE_ERRORS):  # the caller falls back to `find_member`
-            found = pool.find(name, timeout=FIRST_ROUND_TIMEOUT_S)
-            if isinstance(found, PooledRef) and found.facts.origin == actor_id:
-                return found
+def find_in_cached_pool(pool: str, name: str) -> PooledRef | None:
+    """Return a cached pool's member of this name, without a Ray lookup. None means that `find_member` is needed."""
+    with contextlib.suppress(GetTimeoutError, *POOL_GONE_ERRORS):
+        found = (known := cached_pool(pool)) and known.find(name, timeout=FIRST_ROUND_TIMEOUT_S)
+        return found if isinstance(found, PooledRef) else None
     return None
+
+
+def find_cached_member(name: str, actor_id: str) -> PooledRef | None:
+    """Return the pooled actor with this name and actor id from any cached pool, or None."""
+    members = (find_in_cached_pool(pool, name) for pool in list(_pool_cache))
+    return next((member for member in members if member and member.facts.origin == actor_id), None)
 
 
 def filter_pool_names(running: Iterable[str]) -> list[str]:
@@ -210,8 +213,6 @@ def describe_running_actors() -> str:
     found = {name for name in running_actor_names() if not name.startswith(POOL_NAME_PREFIX)}
     for pool in filter_pool_names(actor_names()):
         with contextlib.suppress(ValueError, GetTimeoutError, *POOL_GONE_ERRORS):
-            members = read_member_list(
-                pool_of(find_running_actor(pool)).call(LIST_MEMBERS, MAX_LISTED_NAMES + 1, timeout=SLOW_LOOKUP_S)
-            )
-            found |= {facts.name for facts in members}
+            members = pool_of(find_running_actor(pool)).members(MAX_LISTED_NAMES + 1, SLOW_LOOKUP_S)
+            found |= {member.name for member in members}
     return format_name_list(found)

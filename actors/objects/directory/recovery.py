@@ -3,7 +3,7 @@
 A *pool* is one log and one set of processes that many small actors share. An actor that leaves its pool gets its own,
 and is then *stand-alone*.
 
-`relocate` is the single recovery step behind every feature of a handle. Sessions do not survive a restore, so a command
+`resolve` is the single recovery step behind every feature of a handle. Sessions do not survive a restore, so a command
 that was in flight when the actor was lost raises an error: whether it was executed is unknown.
 
 The functions block the calling thread and take no locks.
@@ -28,7 +28,7 @@ from rayrdma.actors.objects.persistence.records import read_description
 from rayrdma.actors.objects.persistence.storage_config import was_taken_over
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.endpoints import close_sessions_of_stopped_actors
-from rayrdma.actors.objects.refs.pooled_ref import MoveFailed, PooledRef, pool_of, require_here
+from rayrdma.actors.objects.refs.pooled_ref import MoveFailed, pool_of, require_here
 from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, get_result
 from rayrdma.actors.objects.spec.arguments import PACKED_NO_ARGUMENTS
 from rayrdma.actors.objects.spec.names import NAMESPACE_SEPARATOR
@@ -37,7 +37,6 @@ from rayrdma.model.errors import EnvironmentProblem, RayrdmaError
 from rayrdma.replication.consensus.interface import CLASS_VERSION
 from rayrdma.replication.pools.dry_run import MISSING_IN_POOL_MARKER
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.pool_machine import LIST_MEMBERS, read_member_list
 from rayrdma.replication.serde.calls import MISSING_CODE_ERRORS
 from rayrdma.storage.journal import Moved
 from rayrdma.storage.paths import display_path, list_actor_paths
@@ -55,6 +54,10 @@ PROBE_TIMEOUT_S = 2.0
 
 class ActorLost(ActorStopped):
     """A stored actor has lost its processes. It is not known to have been stopped, so a later call may succeed."""
+
+    def __init__(self, message: str = "") -> None:
+        super().__init__()
+        self.error_msg = message
 
 
 def can_restore(ref: ActorRef) -> bool:
@@ -82,21 +85,26 @@ def probe(ref: ActorRef, timeout: float | None) -> None:
     method = CLASS_VERSION + ref.method_suffix
     try:
         if (callers := ref.callers) is None:
-            host = ref.pool.ref if isinstance(ref, PooledRef) else ref
-            get_result(RemoteCalls(host).call(method, (), {}), timeout)
+            get_result(RemoteCalls(ref.log).call(method, (), {}), timeout)
         else:
             require_here(callers.call(method, PACKED_NO_ARGUMENTS, True, timeout))
     except NotHere:
         with contextlib.suppress(MoveFailed):  # the call that follows the probe will raise MoveFailed itself
-            if isinstance(ref, PooledRef) and ref.follow(timeout) is not ref:
+            if ref.follow(timeout) is not ref:
                 raise
 
 
-def relocate(ref: ActorRef, error: Exception, timeout: float | None = None) -> ActorRef:
+def reraise_if_from_method(error: Exception) -> None:
+    """Raise one of `RECOVERABLE_ERRORS` again if the actor's own method raised it, so there is nothing to recover."""
+    if isinstance(error, MISSING_CODE_ERRORS) and not hasattr(error, MISSING_IN_POOL_MARKER):
+        raise error
+
+
+def resolve(ref: ActorRef, error: Exception, timeout: float | None = None) -> ActorRef:
     """Return the actor's current reference, after a call through ``ref`` has raised one of `RECOVERABLE_ERRORS`.
 
     The result is ``ref`` itself if the actor is still in its pool, whose leader has to load it first. The error is
-    raised again if the actor's own method raised it, or if the actor is lost and cannot be restored.
+    raised again if the actor can be neither moved nor restored.
 
     Raises:
         ActorStopped: the actor was stopped.
@@ -105,18 +113,15 @@ def relocate(ref: ActorRef, error: Exception, timeout: float | None = None) -> A
     """
     if isinstance(error, ACTOR_GONE_ERRORS):
         return _restore(ref, error)
-    if not isinstance(ref, PooledRef):
-        raise error
     try:
         if isinstance(error, NotHere):
             return ref.follow(timeout)
-        found = leave_pool_for_modules(ref) if vars(error).pop(MISSING_IN_POOL_MARKER, False) else None
+        if vars(error).pop(MISSING_IN_POOL_MARKER, False) and (moved := leave_pool_for_modules(ref)):
+            return moved
     # The pool is lost, or it has forgotten this actor because the actor was lost after moving out.
     except ACTOR_GONE_ERRORS as gone:
         return _restore(ref, gone)
-    if found is None:
-        raise error
-    return found
+    raise error
 
 
 def _restore(ref: ActorRef, error: Exception) -> ActorRef:
@@ -143,7 +148,7 @@ def _restore(ref: ActorRef, error: Exception) -> ActorRef:
         time.sleep(TEARDOWN_POLL_INTERVAL_S)
     else:
         if not isinstance(error, MajorityLost):
-            raise _actor_lost_error(f"{ref.name!r} is lost, and its processes are still ending; call it again")
+            raise ActorLost(f"{ref.name!r} is lost, and its processes are still ending; call it again")
     raise error
 
 
@@ -151,7 +156,7 @@ def _require_ray(ref: ActorRef, error: Exception) -> None:
     if not can_restore(ref):
         if isinstance(error, MajorityLost):
             raise error
-        raise _actor_lost_error(
+        raise ActorLost(
             f"{ref.name!r} was stopped, or its Ray has ended; only a process connected to Ray can restore it"
         )
 
@@ -167,15 +172,9 @@ def _is_being_torn_down(ref: ActorRef) -> bool:
 
 def outcome_unknown_error(name: str) -> ActorStopped:
     """Return the error for a command that was in flight when its actor was lost."""
-    return _actor_lost_error(
+    return ActorLost(
         f"{name!r} was lost during this call and has been restored from storage; check whether the call was executed"
     )
-
-
-def _actor_lost_error(message: str) -> ActorLost:
-    error = ActorLost()
-    error.error_msg = message
-    return error
 
 
 def restore_all(storage_path: str, take_over: bool = False) -> Iterator[tuple[bool, str]]:
@@ -196,8 +195,7 @@ def restore_all(storage_path: str, take_over: bool = False) -> Iterator[tuple[bo
             ref = find_or_restore(name, None if NAMESPACE_SEPARATOR in name else "", storage_path, take_over)
             members = ""
             if ref.spec.is_pool:
-                listed = read_member_list(pool_of(ref).call(LIST_MEMBERS, MAX_LISTED_NAMES + 1))
-                members = f", with {format_name_list(facts.name for facts in listed)}"
+                members = f", with {format_name_list(each.name for each in pool_of(ref).members(MAX_LISTED_NAMES + 1))}"
         except (RayrdmaError, RayActorError, ValueError) as error:
             yield False, f"{name!r} is not running: {error}"
         else:

@@ -1,8 +1,8 @@
-"""The reference to a stand-alone replicated actor, and the functions that create one or find one by name.
+"""The reference to a replicated actor, and the functions that create a stand-alone one or find it by name.
 
-A reference (`ActorRef`) knows two routes to its actor: direct sessions with the replicas, and the gateways, which are
-Ray actors. It refers to one *instance* of the actor, that is, to one log. A restore from storage or a move out of a
-pool creates a new instance, and following the actor there is the job of ``directory/call_router.py``.
+A reference (`ActorRef`) is a log and an actor id. It knows two routes to the log: direct sessions with the replicas,
+and the gateways, which are Ray actors. A restore from storage or a move out of a pool gives the actor a new log, and
+``resolve`` in ``directory/recovery.py`` then returns the new reference.
 
 A *pool* is one log and one set of processes that many small actors share. A *stand-alone* actor has its own.
 
@@ -18,6 +18,7 @@ from collections.abc import Collection
 from dataclasses import replace
 from typing import Any
 
+import msgspec
 import ray
 from ray.exceptions import ActorDiedError, ActorUnschedulableError, GetTimeoutError, RayActorError, RayTaskError
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
@@ -66,7 +67,7 @@ class ActorRef:
     """A picklable reference to one replicated actor. On the actor's own node it works without any request to Ray.
 
     Nothing is looked up until the reference is used. It may be part of another actor's state, and unpickling that state
-    must give the same result on every replica.
+    must give the same result on every replica. The subclass for pooled actors has the same interface.
 
     Args:
         name: the actor's full name.
@@ -92,6 +93,11 @@ class ActorRef:
     def __reduce__(self) -> Any:
         spec = replace(self.spec, first=b"", code=NO_CODE, present=NO_CODE, regions=())
         return ActorRef, (self.name, spec, vars(self).get("_home", self._given_home))
+
+    @property
+    def log(self) -> ActorRef:
+        """The reference to the owner of the actor's log and processes: the actor itself, or its pool."""
+        return self
 
     @cached_property
     def _home(self) -> str:
@@ -162,12 +168,16 @@ class ActorRef:
             raise ActorStopped from None
         return gateways
 
-    def check_alive(self) -> None:
-        """Raise ActorStopped, MajorityLost or Moved if the actor is known to be gone. Do not wait for a response."""
+    def follow(self, timeout: float | None = None) -> ActorRef:
+        """Return the actor's reference after any move, or raise ActorStopped, MajorityLost or Moved if it is gone.
+
+        A stand-alone actor never moves, so this checks only what is known without waiting for a response.
+        """
         gateways = self.gateways
         gateways.check_alive()
         if gateways.is_local:
             LogDirectory(self._home).check_available()
+        return self
 
     def fetch_full_spec(self) -> ActorSpec:
         """Fetch the actor's full spec, including the initial state that a new replica needs.
@@ -179,8 +189,8 @@ class ActorRef:
         return spec_from_response(self.name, description)
 
     def addressed(self, call: WaitCall) -> WaitCall:
-        """Return a wait request with its method name addressed to this actor. Only a pooled actor needs a change."""
-        return call
+        """Return a wait request with its method name addressed to this actor."""
+        return msgspec.structs.replace(call, method=call.method + self.method_suffix)
 
     def wait(self, call: WaitCall, timeout: float) -> Any:
         """Block until the result of a read differs from the one that ``call`` has already seen, and return it.
@@ -218,7 +228,7 @@ class ActorRef:
     def status(self) -> Status:
         """Return the actor's current status from a gateway. Raise ActorStopped if the actor was stopped."""
         try:
-            return get(self.gateways.current().status.remote())  # type: ignore[no-any-return]
+            return get(self.gateways.current().status.remote(self.method_suffix[1:]))  # type: ignore[no-any-return]
         except ActorDiedError:
             raise ActorStopped from None
 

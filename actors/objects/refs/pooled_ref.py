@@ -20,7 +20,7 @@ from typing import Any
 import cloudpickle
 import msgspec
 import ray
-from ray.exceptions import ActorDiedError, GetTimeoutError
+from ray.exceptions import GetTimeoutError
 
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import SessionPool
@@ -31,12 +31,10 @@ from rayrdma.actors.objects.refs.gateway_selector import GatewaySelector
 from rayrdma.actors.objects.refs.ray_calls import RemoteCalls, get_result, has_object_refs
 from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
-from rayrdma.actors.ray_support.head import get
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
-from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.pools.member_table import NotHere
-from rayrdma.replication.pools.pool_machine import FIND_MEMBER, LOCATE_MEMBER, STOP_MEMBER, MemberFacts
+from rayrdma.replication.pools.pool_machine import FIND_MEMBER, LIST_MEMBERS, LOCATE_MEMBER, STOP_MEMBER, MemberFacts
 from rayrdma.replication.serde.calls import pack, raised_in
 from rayrdma.replication.state_machine.context import forbid_call_in_method
 
@@ -52,6 +50,7 @@ LOCATION_CACHE_S = 1.0
 """How long a handle assumes that its member is still in the pool before it checks again."""
 
 _decode_facts = msgspec.msgpack.Decoder(MemberFacts).decode
+_decode_member_list = msgspec.msgpack.Decoder(list[MemberFacts]).decode
 
 
 class MoveFailed(EnvironmentProblem):
@@ -94,6 +93,11 @@ class PoolRef:
     def member(self, facts: bytes) -> PooledRef:
         """Return a reference to the member that these encoded `MemberFacts` describe."""
         return PooledRef(_decode_facts(facts), self.packed)
+
+    def members(self, limit: int, timeout: float | None = None) -> list[PooledRef]:
+        """Return references to at most ``limit`` of the pool's members."""
+        listed = _decode_member_list(self.call(LIST_MEMBERS, limit, timeout=timeout))
+        return [PooledRef(facts, self.packed) for facts in listed]
 
     def remote_calls(self) -> RemoteCalls:
         """Return the session for calls through Ray. Members' handles share it, because a log limits its sessions."""
@@ -139,23 +143,24 @@ class PooledRef(ActorRef):
         """The pool that contains the actor, or contained it before the actor moved out."""
         return _pool_of(self._pool)
 
+    @property
+    def log(self) -> ActorRef:
+        return self.pool.ref
+
     @cached_property
     def spec(self) -> ActorSpec:
         """The actor's spec, derived from its pool's spec."""
-        return self.pool.ref.spec.for_pooled_actor(self.facts)
+        return self.log.spec.for_pooled_actor(self.facts)
 
     @cached_property
     def callers(self) -> SessionPool | None:
         """The pool's sessions for direct calls, or None if only calls through Ray reach the pool."""
-        return self.pool.ref.callers
+        return self.log.callers
 
     @property
     def gateways(self) -> GatewaySelector:
         """The selector for the pool's gateways."""
-        return self.pool.ref.gateways
-
-    def addressed(self, call: WaitCall) -> WaitCall:
-        return msgspec.structs.replace(call, method=call.method + self.method_suffix)
+        return self.log.gateways
 
     def follow(self, timeout: float | None = None) -> ActorRef:
         """Return ``self`` if the actor is still in its pool. Otherwise wait for its move and return the new reference.
@@ -188,15 +193,10 @@ class PooledRef(ActorRef):
 
     def status(self) -> Status:
         """Return the actor's status, which includes its pool's health. Follow the actor if it has left the pool."""
-        while True:
-            try:
-                pool: Status = get(self.gateways.current().status.remote(self.facts.origin))
-            except ActorDiedError:
-                raise ActorStopped from None
-            if members := pool.members():
-                return members[0]
+        while not (members := super().status().members()):
             if (current := self.follow()) is not self:
                 return current.status()
+        return members[0]
 
     def stop(self) -> None:
         """Stop the actor permanently, for all of its callers, whether it is in its pool or has moved out."""
@@ -210,6 +210,17 @@ class PooledRef(ActorRef):
                     return
                 except EnvironmentProblem:  # the move has failed, so the actor is still in the pool
                     self.pool.call(STOP_MEMBER, self.facts.origin)
+
+
+class StandAloneCalls(RemoteCalls):
+    """Sends the ``.remote()`` calls of one stand-alone actor's handle, through a session of its own."""
+
+    def wait_for_pool(self) -> None:
+        """Return at once, because none of the calls goes to a pool."""
+
+    def has_moved(self) -> bool:
+        """Return False, because a stand-alone actor never moves."""
+        return False
 
 
 class PooledCalls:
@@ -251,8 +262,8 @@ class PooledCalls:
             self._last_call = None
         return self._last_call is not None
 
-    def wait_until_idle(self) -> None:
-        """Block until this handle has no call in flight."""
+    def wait_for_pool(self) -> None:
+        """Block until this handle has no call in flight, so that a transaction or a move cannot overtake one."""
         if self.any_in_flight and (last := self._last_call) is not None:
             ray.wait([last[1]])
 
@@ -280,6 +291,6 @@ def require_here(response: bytes) -> bytes:
     return response
 
 
-def remote_calls_of(ref: ActorRef) -> RemoteCalls | PooledCalls:
+def remote_calls_of(ref: ActorRef) -> StandAloneCalls | PooledCalls:
     """Return a new sender of ``.remote()`` calls for one handle of a stand-alone or pooled actor."""
-    return PooledCalls(ref) if isinstance(ref, PooledRef) else RemoteCalls(ref)
+    return PooledCalls(ref) if isinstance(ref, PooledRef) else StandAloneCalls(ref)

@@ -386,7 +386,6 @@ class Pool(MemberTable):
         self._no_expiry_before_ns = 0.0
 
 
-read_member_list: Callable[[bytes], list[MemberFacts]] = msgspec.msgpack.Decoder(list[MemberFacts]).decode
 EMPTY_POOL_SNAPSHOT = ENCODE(([], {}, {}, {}, "", False))
 """The snapshot of a new, empty pool."""
 _decode = msgspec.msgpack.Decoder(

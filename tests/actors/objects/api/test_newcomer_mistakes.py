@@ -13,7 +13,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.api.handle import Method
-from rayrdma.actors.objects.api.transactions import _outside_pool_error
+from rayrdma.actors.objects.api.transactions import _common_pool
 from rayrdma.actors.objects.code.class_inspection import RESERVED_NAMES, methods_of
 from rayrdma.actors.objects.refs.pooled_ref import PooledRef
 from rayrdma.actors.objects.spec.arguments import RAY_OPTION_FIXES
@@ -138,7 +138,9 @@ def test_read_with_parentheses() -> None:
 def test_a_transaction_over_an_actor_outside_the_pool(ref_class: type, cause: str) -> None:
     first, outsider = Mock(PooledRef), Mock(ref_class)
     first.name, outsider.name = "a", "b"
-    message = str(_outside_pool_error(outsider, first))
+    with pytest.raises(rayrdma.UsageError) as raised:
+        _common_pool([first, outsider])
+    message = str(raised.value)
     assert message.startswith(f"'b' is not in the pool of this transaction: {cause}. Create ")
     assert "with the same pool= and storage path" in message
 
