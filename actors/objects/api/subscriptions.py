@@ -25,6 +25,7 @@ from rayrdma.actors.objects.directory.recovery import ACTOR_GONE_ERRORS, is_fina
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.objects.refs.pooled_ref import MOVE_POLL_INTERVAL_S, require_here
 from rayrdma.actors.ray_support.ray_private import never_start_ray
+from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.waits import WaitCall, digest_of
 from rayrdma.replication.pools.member_table import NotHere
 
@@ -55,7 +56,7 @@ class LoopThread:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop)
 
 
-_thread = LoopThread()
+_thread = per_process(LoopThread)
 
 
 def read_now(info: ActorRef, call: WaitCall) -> bytes:

@@ -33,6 +33,7 @@ from rayrdma.actors.objects.replica.wal_writer import WAL_JOB
 from rayrdma.actors.objects.spec.actor_spec import NotRestored, Storage
 from rayrdma.actors.ray_support.nodes import NAMESPACE, actor_names, connection
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.process_state import per_process
 from rayrdma.storage.journal import Moved
 from rayrdma.storage.paths import storage_path_of
 
@@ -49,7 +50,7 @@ SLOW_LOOKUP_S = 7.0
 
 logger = logging.getLogger(__name__)
 
-_pool_cache: dict[str, tuple[tuple[str, str] | None, PoolRef]] = {}
+_pool_cache: dict[str, tuple[tuple[str, str] | None, PoolRef]] = per_process(dict)
 """The pools that this process has found, by name, each with the connection to Ray through which it was found."""
 
 

@@ -14,7 +14,6 @@ import contextlib
 import math
 import pickle
 import time
-from functools import lru_cache
 from typing import Any
 
 import cloudpickle
@@ -33,6 +32,7 @@ from rayrdma.actors.objects.replica.status import Status
 from rayrdma.actors.objects.spec.actor_spec import ActorSpec
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.process_state import per_process_cache
 from rayrdma.replication.pools.member_table import NotHere
 from rayrdma.replication.pools.pool_machine import FIND_MEMBER, LIST_MEMBERS, LOCATE_MEMBER, STOP_MEMBER, MemberFacts
 from rayrdma.replication.serde.calls import pack, raised_in
@@ -120,7 +120,7 @@ class PoolRef:
             self._shared_calls = None
 
 
-_pool_of = lru_cache(maxsize=256)(PoolRef)
+_pool_of = per_process_cache(256)(PoolRef)
 
 
 def pool_of(ref: ActorRef) -> PoolRef:
