@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import _thread
 import concurrent.futures
+import os
 import queue
 import threading
 from collections import deque
@@ -322,4 +323,5 @@ def install(kernel: Kernel, linker: Linker) -> None:
     linker.replace(queue, "SimpleQueue", partial(SimpleQueue, kernel))
     linker.replace(concurrent.futures, "Future", partial(Future, kernel))
     linker.replace(concurrent.futures, "ThreadPoolExecutor", partial(ThreadPoolExecutor, kernel))
+    linker.replace(os, "register_at_fork", lambda **hooks: None)  # a simulated process never forks
     linker.adapt_state = per_fiber
