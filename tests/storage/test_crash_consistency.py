@@ -24,9 +24,9 @@ from rayrdma.storage import folder as storage_folder
 from rayrdma.storage.files import StorageProblem, run_storage_steps
 from rayrdma.storage.journal import StoredState
 from rayrdma.storage.operations import Epochs, Get, Put
+from rayrdma.testing.world.volatile_disk import ALLOCATING, SYNCS, Killed, Survives, VolatileDisk, os_error
 from tests.merged_modules import merged, merged_mutant
 from tests.schedules import schedules
-from tests.storage.volatile_disk import ALLOCATING, SYNCS, Killed, Survives, VolatileDisk, os_error
 
 JOURNAL_MODULES = journal_reader, epochs, journal_writer
 ACTOR, BACKUPS = Path("/storage/actor"), Path("/backups")

@@ -16,8 +16,8 @@ from rayrdma.storage.file_format import LEGACY_MAGIC, MAGIC, decode_pieces, enco
 from rayrdma.storage.files import Folder, StorageProblem, open_storage_files, run_storage_steps
 from rayrdma.storage.operations import Append, Get, Put
 from rayrdma.storage.paths import is_bucket
+from rayrdma.testing.world.volatile_disk import os_error
 from tests.storage.test_bucket_requests import store_calls
-from tests.storage.volatile_disk import os_error
 
 STREAM = "00000001/1.batches"
 
