@@ -1,0 +1,120 @@
+"""Each simulated process's own view of the user's code.
+
+A replica imports the modules that are bundled with its actor, under their usual names, and cloudpickle keeps a registry
+of the classes that it has loaded by value. Both are global to the interpreter, so they are swapped whenever another
+process runs. Processes that run no replica, such as the test itself, keep the user's own modules and classes.
+"""
+
+from __future__ import annotations
+
+import sys
+from functools import lru_cache
+from types import CodeType, ModuleType
+from typing import Any
+from weakref import WeakKeyDictionary, WeakValueDictionary
+
+import cloudpickle
+import ray.cloudpickle
+
+from rayrdma.actors.objects.code import bundle
+from rayrdma.actors.objects.code.bundle import ClassCode
+from rayrdma.actors.objects.code.importer import BundleImporter, SourceLoader
+from rayrdma.testing.world.kernel import Kernel, Process
+from rayrdma.testing.world.linker import Linker
+
+_STARTED_AT = bundle._process_start_time()
+"""When the real process started. It is compared with the times of real files, so it must not come from virtual time."""
+_PICKLERS = vars(cloudpickle.cloudpickle), vars(ray.cloudpickle.cloudpickle)
+_REGISTRIES = {
+    "_DYNAMIC_CLASS_TRACKER_BY_CLASS": WeakKeyDictionary,
+    "_DYNAMIC_CLASS_TRACKER_BY_ID": WeakValueDictionary,
+}
+
+
+class _View:
+    """The modules, import hooks and class registries of one process.
+
+    While the view is in effect, it holds the user's values instead of its own, so `swap` both applies and undoes it.
+    """
+
+    def __init__(self) -> None:
+        self._modules: dict[str, ModuleType | None] = {}
+        self._registries: list[tuple[dict[str, Any], str, object]] = [
+            (pickler, name, create()) for pickler in _PICKLERS for name, create in _REGISTRIES.items()
+        ]
+        self._finders: list[BundleImporter] = []
+        self._bundles: set[bytes] = set()
+
+    def add(self, importer: BundleImporter, code: ClassCode) -> None:
+        """Hide the user's modules that a bundle replaces, and add its importer. The view must be in effect."""
+        if importer not in self._finders:
+            self._finders.insert(0, importer)
+            sys.meta_path.insert(0, importer)
+        if code.packed not in self._bundles:
+            self._bundles.add(code.packed)
+            for name in code.modules.keys() - self._modules.keys():
+                self._modules[name] = sys.modules.pop(name, None)
+
+    def swap(self, entering: bool) -> None:
+        for name, module in self._modules.items():
+            self._modules[name] = sys.modules.pop(name, None)
+            if module is not None:
+                sys.modules[name] = module
+        for index, (pickler, name, registry) in enumerate(self._registries):
+            self._registries[index] = pickler, name, pickler[name]
+            pickler[name] = registry
+        if entering:
+            sys.meta_path[:0] = self._finders
+        else:
+            for finder in self._finders:
+                sys.meta_path.remove(finder)
+
+
+class Modules:
+    """Keeps the view of the running process in effect."""
+
+    def __init__(self, kernel: Kernel) -> None:
+        self._kernel = kernel
+        self._view: _View | None = None
+
+    def install(self, linker: Linker) -> None:
+        """Give a process its own view from the moment at which it first loads a bundle."""
+        use = BundleImporter.use
+
+        def use_in_view(importer: BundleImporter, code: ClassCode, alone: bool = True) -> None:
+            self._own_view().add(importer, code)
+            use(importer, code, alone)
+
+        linker.patch(BundleImporter, "use", use_in_view)
+        linker.patch(SourceLoader, "get_code", lambda loader, name: _compile(loader.get_source(name), loader.path))
+        linker.substitute(bundle._process_start_time, lambda: _STARTED_AT)
+        self._kernel.on_switch.append(self._switch_to)
+        linker.on_unlink(lambda: self._enter(None))
+
+    def _own_view(self) -> _View:
+        state = self._kernel.process.state
+        if _View not in state:
+            state[_View] = _View()
+            self._enter(state[_View])
+        view: _View = state[_View]
+        return view
+
+    def _switch_to(self, process: Process) -> None:
+        self._enter(process.state.get(_View))
+
+    def _enter(self, view: _View | None) -> None:
+        if self._view is not None:
+            self._view.swap(entering=False)
+        self._view = view
+        if view is not None:
+            view.swap(entering=True)
+
+
+def install(kernel: Kernel, linker: Linker) -> None:
+    """Give each process that loads a bundle its own view of the user's code."""
+    Modules(kernel).install(linker)
+
+
+@lru_cache(maxsize=256)
+def _compile(text: str, path: str) -> CodeType:
+    return compile(text, path, "exec", dont_inherit=True)
