@@ -11,13 +11,16 @@ from functools import partial
 from itertools import count
 from select import POLLIN, POLLOUT
 from threading import get_ident
-from typing import Any
+from typing import Any, TypeVar, TypeVarTuple
 
 from rayrdma.model.errors import UsageError
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.linker import Linker
 from rayrdma.testing.world.polling import Epoll, Events, HasDescriptor, descriptor_of, find
 from rayrdma.testing.world.threads import Future, ThreadPoolExecutor
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
 
 
 class Task(asyncio.Task[Any]):
@@ -37,7 +40,7 @@ class EventLoop(asyncio.BaseEventLoop):
     def __init__(self, kernel: Kernel) -> None:
         super().__init__()
         self.set_debug(False)  # debug mode reads the clock more often, which would change the schedule
-        self.set_task_factory(partial(Task, count()))  # type: ignore[arg-type]
+        self.set_task_factory(partial(Task, count()))
         self._kernel, self._process = kernel, kernel.process
         self._epoll, self._selector = Epoll(kernel), self
         self._handles: dict[tuple[int, int], asyncio.Handle] = {}  # by descriptor, and POLLIN or POLLOUT
@@ -47,10 +50,10 @@ class EventLoop(asyncio.BaseEventLoop):
     def time(self) -> float:
         return (self._kernel.read_clock() - self._process.node.boot_ns) / 1e9
 
-    def add_reader(self, fd: int | HasDescriptor, callback: Callable[..., object], *args: Any) -> None:
+    def add_reader(self, fd: int | HasDescriptor, callback: Callable[[*Ts], object], *args: *Ts) -> None:
         self._set_handle(fd, POLLIN, asyncio.Handle(callback, args, self))
 
-    def add_writer(self, fd: int | HasDescriptor, callback: Callable[..., object], *args: Any) -> None:
+    def add_writer(self, fd: int | HasDescriptor, callback: Callable[[*Ts], object], *args: *Ts) -> None:
         self._set_handle(fd, POLLOUT, asyncio.Handle(callback, args, self))
 
     def remove_reader(self, fd: int | HasDescriptor) -> bool:
@@ -59,7 +62,7 @@ class EventLoop(asyncio.BaseEventLoop):
     def remove_writer(self, fd: int | HasDescriptor) -> bool:
         return self._set_handle(fd, POLLOUT, None)
 
-    def run_in_executor(self, executor: Executor | None, func: Callable[..., Any], *args: Any) -> asyncio.Future[Any]:
+    def run_in_executor(self, executor: Executor | None, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:
         if executor is None:
             executor = self._executor = self._executor or ThreadPoolExecutor(self._kernel, None, "asyncio")
         elif not isinstance(executor, ThreadPoolExecutor):
@@ -140,7 +143,7 @@ class EventLoop(asyncio.BaseEventLoop):
         """Unwind the pending coroutines at the end of the simulation, before the real modules are back."""
         for task in asyncio.all_tasks(self):
             with contextlib.suppress(BaseException):  # a `finally` block may try to wait
-                task.get_coro().close()  # type: ignore[union-attr]
+                task.get_coro().close()
 
 
 def install(kernel: Kernel, linker: Linker) -> None:
