@@ -1,0 +1,210 @@
+"""The functions of the simulated Ray, and their installation for the framework and for the user's code.
+
+Each function finds its cluster through the current process, so several clusters can share a kernel.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from threading import get_ident
+from types import SimpleNamespace
+from typing import Any, NoReturn
+
+import ray
+from ray.actor import ActorClass
+from ray.experimental import internal_kv
+from ray.util import metrics
+from ray.util.client import ray as ray_client
+
+from rayrdma.actors.objects.code.ray_guard import install_ray_guard
+from rayrdma.actors.ray_support import ray_private
+from rayrdma.model.errors import UsageError
+from rayrdma.replication.state_machine.context import forbid_call_in_method
+from rayrdma.testing.world import ray_handles, ray_objects
+from rayrdma.testing.world.kernel import Kernel
+from rayrdma.testing.world.linker import Linker, framework_modules
+from rayrdma.testing.world.ray_actors import Actor
+from rayrdma.testing.world.ray_control_store import Worker, current_worker, is_connected
+from rayrdma.testing.world.ray_handles import SimulatedActorClass, SimulatedActorHandle
+from rayrdma.testing.world.ray_objects import SimulatedObjectRef
+
+RAYLET_PORT = 6380
+REFUSED_FUNCTIONS = (
+    *("init", "shutdown", "get_actor", "kill", "nodes", "cluster_resources", "available_resources"),
+    "get_runtime_context",
+)
+"""The functions of Ray that the user's code cannot call. Those that would start Ray implicitly are refused as well."""
+NO_REAL_RAY = (
+    "Ray itself cannot be used in a simulated cluster, except for ray.get, ray.wait, ray.put and ray.cancel, called by "
+    "these full names. Remove this call, or run the test on a real cluster."
+)
+
+
+class RuntimeContext:
+    """``ray.get_runtime_context()``."""
+
+    def __init__(self, worker: Worker) -> None:
+        self._worker = worker
+        self.namespace, self.gcs_address = worker.job.namespace, worker.store.address
+        self.was_current_actor_reconstructed = worker.restarted
+        self.runtime_env: dict[str, Any] = {}
+
+    @property
+    def worker(self) -> SimpleNamespace:
+        return SimpleNamespace(mode=ray.SCRIPT_MODE if self._worker.actor is None else ray.WORKER_MODE)
+
+    @property
+    def current_actor(self) -> SimulatedActorHandle:
+        if not isinstance(self._worker.actor, Actor):
+            raise RuntimeError("This method is only available in an actor.")
+        return SimulatedActorHandle(self._worker.actor)
+
+    def get_node_id(self) -> str:
+        return self._worker.ray_node.id
+
+    def get_job_id(self) -> str:
+        return self._worker.job.id
+
+    def get_worker_id(self) -> str:
+        return self._worker.id
+
+    def get_actor_id(self) -> str | None:
+        return None if self._worker.actor is None else self._worker.actor.id
+
+
+class Metric:
+    """A ``Counter``, ``Gauge`` or ``Histogram`` of ``ray.util.metrics`` that discards its values."""
+
+    def __init__(self, *args: object, **kwargs: object) -> None:
+        pass
+
+    def _discard(self, *args: object, **kwargs: object) -> None:
+        pass
+
+    set_default_tags = inc = set = observe = _discard
+
+
+def install(kernel: Kernel, linker: Linker) -> None:
+    """Give the framework the simulated Ray, and keep the user's code from reaching the real one."""
+    _install_for_framework(kernel, linker)
+    _install_key_value_store(kernel, linker)
+    _install_for_user(kernel, linker)
+
+
+def _install_for_framework(kernel: Kernel, linker: Linker) -> None:
+    def nodes() -> list[dict[str, Any]]:
+        return [
+            {
+                "NodeID": node.id,
+                "Alive": node.alive,
+                "NodeManagerAddress": node.node.address,
+                "NodeManagerPort": RAYLET_PORT,
+                "Resources": {"CPU": 1.0},
+                "Labels": {},
+            }
+            for node in current_worker(kernel).request().nodes
+        ]
+
+    def draining_nodes() -> dict[str, int]:
+        return {node.id: 0 for node in current_worker(kernel).request().nodes if node.alive and node.draining}
+
+    def list_named_actors(all_namespaces: bool) -> list[dict[str, str]]:
+        return [{"namespace": namespace, "name": name} for namespace, name in current_worker(kernel).request().actors]
+
+    for name, function in _guarded_functions(kernel).items():
+        linker.replace(ray, name, function)
+    linker.replace(ray, "is_initialized", partial(is_connected, kernel))
+    linker.replace(ray, "get_runtime_context", lambda: RuntimeContext(current_worker(kernel)))
+    linker.replace(ray, "nodes", nodes)
+    linker.allow(ray, "ObjectRef")
+    linker.replace(ray.util, "get_node_ip_address", lambda: kernel.process.node.address)
+    linker.replace(ray.util, "list_named_actors", list_named_actors)
+    linker.substitute(ray_client, SimpleNamespace(is_connected=lambda: False))
+    for metric in metrics.Counter, metrics.Gauge, metrics.Histogram:
+        linker.substitute(metric, Metric)
+    for module in framework_modules():
+        for value in vars(module).values():
+            if issubclass(type(value), ActorClass):
+                linker.substitute(value, SimulatedActorClass(kernel, value.__ray_actor_class__, value._default_options))
+
+    private_names = {
+        ray_private.DRAINING_NODES: draining_nodes,
+        ray_private.ACTOR_TABLE: _refuse,
+        ray_private.REMOTE_DECORATOR: ray_private.find(ray_private.REMOTE_DECORATOR),
+    }
+    linker.substitute(ray_private.find, private_names.get)
+    # These two patch the real Ray once per interpreter, so they must not run now. The simulated functions have their
+    # own guard, and never start a cluster.
+    linker.substitute(install_ray_guard, lambda: None)
+    linker.substitute(ray_private.never_start_ray, lambda: None)
+    linker.patch(ray_objects, "pickled", {})
+
+
+def _install_key_value_store(kernel: Kernel, linker: Linker) -> None:
+    def locate(key: str | bytes, namespace: str | bytes) -> tuple[dict[tuple[bytes, bytes], bytes], Any]:
+        return current_worker(kernel).request().values, (_as_bytes(namespace), _as_bytes(key))
+
+    def put(key: str | bytes, value: str | bytes, overwrite: bool = True, *, namespace: str | bytes) -> bool:
+        values, full_key = locate(key, namespace)
+        existed = full_key in values
+        if overwrite or not existed:
+            values[full_key] = _as_bytes(value)
+        return existed
+
+    def get(key: str | bytes, *, namespace: str | bytes) -> bytes | None:
+        values, full_key = locate(key, namespace)
+        return values.get(full_key)
+
+    def delete(key: str | bytes, *, namespace: str | bytes) -> int:
+        values, full_key = locate(key, namespace)
+        return int(values.pop(full_key, None) is not None)
+
+    linker.substitute(internal_kv._internal_kv_put, put)
+    linker.substitute(internal_kv._internal_kv_get, get)
+    linker.substitute(internal_kv._internal_kv_del, delete)
+
+
+def _install_for_user(kernel: Kernel, linker: Linker) -> None:
+    for name, function in _guarded_functions(kernel).items():
+        linker.patch(ray, name, function)
+    for name in REFUSED_FUNCTIONS:
+        linker.patch(ray, name, _refuse)
+    # The threads of a real Ray in this interpreter keep getting the real answer.
+    is_initialized = ray.is_initialized
+    linker.patch(
+        ray, "is_initialized", lambda: is_connected(kernel) if get_ident() == kernel.real_thread else is_initialized()
+    )
+    for path in (*ray_private.SUBMITTERS, *ray_private.AUTO_INIT):
+        if ray_private.find(path) is not None:
+            owner, _, name = path.rpartition(".")
+            linker.patch(ray_private.find(owner), name, _refuse)
+
+
+def _guarded_functions(kernel: Kernel) -> dict[str, Callable[..., Any]]:
+    """Return the simulated functions that a replicated method must not call, by their names in Ray."""
+
+    def guarded(function: Callable[..., Any], *args: Any, **kwargs: Any) -> Any:
+        forbid_call_in_method("Ray")
+        return function(kernel, *args, **kwargs)
+
+    functions = ray_objects.get, ray_objects.put, ray_objects.wait, ray_handles.get_actor, ray_handles.kill, cancel
+    return {function.__name__: partial(guarded, function) for function in functions}
+
+
+def cancel(kernel: Kernel, ray_waitable: SimulatedObjectRef, *, force: bool = False, recursive: bool = True) -> None:
+    """Simulate ``ray.cancel``."""
+    ray_objects.check_simulated(kernel, ray_waitable)
+    if force:
+        raise ValueError("force=True is not supported for actor tasks.")
+    if ray_waitable.cancel is not None:
+        ray_waitable.cancel()
+
+
+def _refuse(*args: object, **kwargs: object) -> NoReturn:
+    forbid_call_in_method("Ray")
+    raise UsageError(NO_REAL_RAY)
+
+
+def _as_bytes(text: str | bytes) -> bytes:
+    return text.encode() if isinstance(text, str) else bytes(text)

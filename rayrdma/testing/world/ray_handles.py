@@ -1,0 +1,120 @@
+"""The simulated Ray's actor classes, handles and methods."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from rayrdma.replication.state_machine.context import forbid_call_in_method
+from rayrdma.testing.world import ray_objects
+from rayrdma.testing.world.kernel import Kernel
+from rayrdma.testing.world.linker import NotSimulated
+from rayrdma.testing.world.ray_actors import Actor, ActorDefinition
+from rayrdma.testing.world.ray_control_store import Worker, current_worker
+from rayrdma.testing.world.ray_objects import SimulatedObjectRef
+from rayrdma.testing.world.ray_tasks import DEFAULT_GROUP, Arguments, Task
+
+SIMULATED_OPTIONS = frozenset(
+    {"name", "namespace", "lifetime", "get_if_exists", "scheduling_strategy", "max_restarts", "max_task_retries"}
+    | {"concurrency_groups", "allow_out_of_order_execution", "num_cpus", "memory", "enable_task_events"}
+)
+"""The actor options that are implemented, or that have no effect because simulated nodes never run out of resources."""
+
+
+class SimulatedActorClass:
+    """``ray.remote(**options)(cls)``, for named and detached actors."""
+
+    def __init__(self, kernel: Kernel, cls: type, options: Mapping[str, Any]) -> None:
+        self._kernel, self._cls, self._options = kernel, cls, options
+
+    def options(self, **options: Any) -> SimulatedActorClass:
+        return SimulatedActorClass(self._kernel, self._cls, {**self._options, **options})
+
+    def remote(self, *args: Any, **kwargs: Any) -> SimulatedActorHandle:
+        forbid_call_in_method("Ray")
+        options, worker = self._options, current_worker(self._kernel)
+        if options.keys() - SIMULATED_OPTIONS or options.get("lifetime") != "detached" or not options.get("name"):
+            raise NotSimulated(f"a Ray actor with the options {options} is not simulated; see {__name__}")
+        arguments = Arguments(self._kernel, args, kwargs)
+        store = worker.request()
+        if (existing := _find(worker, options["name"], options.get("namespace"))) is None:
+            return SimulatedActorHandle(Actor(store, ActorDefinition(self._cls, options, arguments, worker.job)))
+        if not options.get("get_if_exists"):
+            raise ValueError(f"The name {options['name']} (namespace={options.get('namespace')}) is already taken.")
+        return existing
+
+
+class SimulatedActorHandle:
+    """``ray.actor.ActorHandle``."""
+
+    def __init__(self, actor: Actor) -> None:
+        self._actor = actor
+
+    def __getattr__(self, name: str) -> SimulatedActorMethod:
+        if name.startswith("_") or not callable(getattr(self._actor.definition.cls, name, None)):
+            raise AttributeError(f"'ActorHandle' object has no attribute {name!r}")
+        return SimulatedActorMethod(self._actor, name)
+
+    def __eq__(self, other: object) -> bool:
+        return isinstance(other, SimulatedActorHandle) and other._actor is self._actor
+
+    def __hash__(self) -> int:
+        return int(self._actor.id, 16)
+
+    def __repr__(self) -> str:
+        return f"Actor({self._actor.definition.cls.__name__}, {self._actor.id})"
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        ray_objects.pickled[key := self._actor.id.encode()] = self
+        return ray_objects.find_pickled, (key,)
+
+
+class SimulatedActorMethod:
+    """``ray.actor.ActorMethod``. It honours the options that ``@ray.method`` has left on the function."""
+
+    def __init__(self, actor: Actor, name: str, max_task_retries: int | None = None) -> None:
+        self._actor, self._name, self._max_task_retries = actor, name, max_task_retries
+
+    def options(self, *, max_task_retries: int) -> SimulatedActorMethod:
+        return SimulatedActorMethod(self._actor, self._name, max_task_retries)
+
+    def remote(self, *args: Any, **kwargs: Any) -> SimulatedObjectRef:
+        forbid_call_in_method("Ray")
+        actor, kernel = self._actor, self._actor.store.kernel
+        kernel.checkpoint()
+        current_worker(kernel)
+        function, retries = getattr(actor.definition.cls, self._name), self._max_task_retries
+        if retries is None:
+            retries = getattr(function, "__ray_max_task_retries__", actor.definition.options.get("max_task_retries", 0))
+        retried = getattr(function, "__ray_retry_exceptions__", None) or ()
+        task = Task(
+            caller=kernel.process,
+            method=self._name,
+            arguments=Arguments(kernel, args, kwargs),
+            group=getattr(function, "__ray_concurrency_group__", DEFAULT_GROUP),
+            retries=retries,
+            retried_errors=(Exception,) if retried is True else tuple(retried),
+            result=SimulatedObjectRef(kernel, f"{actor.name}.{self._name}"),
+        )
+        actor.submit(task)
+        return task.result
+
+
+def get_actor(kernel: Kernel, name: str, namespace: str | None = None) -> SimulatedActorHandle:
+    """Simulate ``ray.get_actor``."""
+    worker = current_worker(kernel)
+    worker.request()
+    if (handle := _find(worker, name, namespace)) is None:
+        raise ValueError(f"Failed to look up actor with name '{name}'.")
+    return handle
+
+
+def kill(kernel: Kernel, actor: SimulatedActorHandle, *, no_restart: bool = True) -> None:
+    """Simulate ``ray.kill``."""
+    if current_worker(kernel).request() is actor._actor.store:
+        actor._actor.kill(no_restart)
+
+
+def _find(worker: Worker, name: str, namespace: str | None) -> SimulatedActorHandle | None:
+    actor = worker.store.actors.get((namespace or worker.job.namespace, name))
+    return SimulatedActorHandle(actor) if isinstance(actor, Actor) else None

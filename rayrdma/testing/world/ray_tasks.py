@@ -1,0 +1,153 @@
+"""Calls to simulated Ray actors, and their execution in an actor's process."""
+
+from __future__ import annotations
+
+import traceback
+from collections import deque
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Any
+
+import cloudpickle
+from ray.exceptions import RaySystemError, RayTaskError
+
+from rayrdma.testing.world.kernel import Kernel, Process, WaitQueue
+from rayrdma.testing.world.ray_objects import SimulatedObjectRef, check_simulated
+
+DEFAULT_GROUP = "default"
+
+
+class Arguments:
+    """The arguments of a call, which are pickled when it is submitted.
+
+    Attributes:
+        dependencies: the ObjectRefs among the arguments, by position or keyword. The callee receives their values.
+    """
+
+    def __init__(self, kernel: Kernel, args: tuple[Any, ...], kwargs: Mapping[str, Any]) -> None:
+        values: dict[int | str, Any] = dict((*enumerate(args), *kwargs.items()))
+        self.dependencies = {key: value for key, value in values.items() if isinstance(value, SimulatedObjectRef)}
+        for ref in self.dependencies.values():
+            check_simulated(kernel, ref)
+        self._data = cloudpickle.dumps(values | dict.fromkeys(self.dependencies))
+
+    def call(self, function: Callable[..., Any]) -> Any:
+        """Call `function` with a new copy of the arguments."""
+        try:
+            values = cloudpickle.loads(self._data)
+        except Exception as error:
+            raise RaySystemError(error, traceback.format_exc()) from None
+        values |= {key: ref.load() for key, ref in self.dependencies.items()}
+        args = [values.pop(key) for key in list(values) if isinstance(key, int)]
+        return function(*args, **values)
+
+
+@dataclass(eq=False)
+class Task:
+    """A call of an actor's method, across its retries.
+
+    Attributes:
+        retries: how many retries are left, or a negative number if they are unlimited.
+        retried_errors: the exceptions of the method that lead to a retry.
+        sent_to: the executor to which the current attempt was sent, if any.
+        running: whether the current attempt has begun.
+    """
+
+    caller: Process
+    method: str
+    arguments: Arguments
+    group: str
+    retries: int
+    retried_errors: tuple[type[BaseException], ...]
+    result: SimulatedObjectRef
+    sent_to: Executor | None = None
+    running: bool = False
+    cancelled: bool = False
+
+    def take_retry(self) -> bool:
+        """Use up one retry, and return whether there was one."""
+        if self.cancelled or not self.retries:
+            return False
+        self.retries -= 1
+        return True
+
+
+@dataclass
+class _Group:
+    """A concurrency group: its queue, how many more threads it may start, and the threads that are idle."""
+
+    spare_threads: int
+    queue: deque[Task] = field(default_factory=deque)
+    idle: list[WaitQueue] = field(default_factory=list)
+
+
+class Executor:
+    """Runs one incarnation of an actor. Threads start on demand and then stay, because they hold thread-local state.
+
+    Args:
+        groups: the number of threads of each concurrency group besides the default one.
+        respond: receives a task with its pickled outcome and whether that is an exception. The outcome is None if the
+            method has raised an exception that leads to a retry.
+    """
+
+    def __init__(
+        self,
+        kernel: Kernel,
+        process: Process,
+        groups: Mapping[str, int],
+        respond: Callable[[Executor, Task, bytes | None, bool], object],
+    ) -> None:
+        self._kernel, self.process, self._respond = kernel, process, respond
+        self._groups = {DEFAULT_GROUP: _Group(0)} | {name: _Group(threads) for name, threads in groups.items()}
+        self._instance: object = None
+
+    def run(self, cls: type, arguments: Arguments, created: Callable[[RayTaskError | None], object]) -> None:
+        """Create the instance, report the outcome to `created`, and then serve the default group. Call on a fiber."""
+        try:
+            self._instance = arguments.call(cls)
+        except Exception as error:
+            created(self._wrap(f"{cls.__name__}.__init__", error))
+        else:
+            created(None)
+            self._serve(self._groups[DEFAULT_GROUP])
+
+    def enqueue(self, task: Task) -> None:
+        """Accept a task that has arrived."""
+        if self.process.alive:
+            group = self._groups[task.group]
+            group.queue.append(task)
+            if group.idle:
+                group.idle.pop().wake_all()
+            elif group.spare_threads:
+                group.spare_threads -= 1
+                self._kernel.spawn(self.process, partial(self._serve, group), task.group)
+
+    def _serve(self, group: _Group) -> None:
+        work = WaitQueue()
+        while True:
+            if group.queue:
+                self._execute(group.queue.popleft())
+            else:
+                group.idle.append(work)
+                self._kernel.wait((work,), None, "a call through Ray")
+
+    def _execute(self, task: Task) -> None:
+        if task.cancelled and task.result.done:
+            return
+        task.running = task.sent_to is self or task.running
+        try:
+            data = cloudpickle.dumps(task.arguments.call(getattr(self._instance, task.method)))
+        except Exception as error:
+            is_retried = isinstance(error, task.retried_errors) and task.sent_to is self and task.take_retry()
+            failure = None if is_retried else cloudpickle.dumps(self._wrap(task.result.description, error))
+            self._respond(self, task, failure, True)
+        else:
+            self._respond(self, task, data, False)
+
+    def _wrap(self, function: str, error: Exception) -> RayTaskError:
+        """Return the error that Ray reports for the exception that is being handled."""
+        cause, process = error.cause if isinstance(error, RayTaskError) else error, self.process
+        return RayTaskError(
+            function, traceback.format_exc(), cause, f"ray::{function}", process.pid, process.node.address
+        )

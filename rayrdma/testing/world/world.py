@@ -1,0 +1,112 @@
+"""The parts of the simulated world, assembled, and the faults that involve several of them."""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack
+from types import ModuleType
+from typing import ClassVar, Self
+
+import ray
+
+from rayrdma.model.errors import UsageError
+from rayrdma.testing.world import clock, threads
+from rayrdma.testing.world.disk import Disk
+from rayrdma.testing.world.host import Host
+from rayrdma.testing.world.kernel import Kernel, Node, Process
+from rayrdma.testing.world.linker import Linker
+from rayrdma.testing.world.modules import Modules
+from rayrdma.testing.world.network import Network
+from rayrdma.testing.world.ray_cluster import SimulatedRay
+
+
+class World:
+    """A context manager inside which the framework runs on simulated nodes. The entering code is a driver on node 0.
+
+    Args:
+        seed: decides every latency, schedule and random id.
+        nodes: the number of nodes in the first Ray cluster.
+        modules: further modules whose ``time``, ``threading`` and so on are simulated, as the framework's are.
+        environ: the environment variables of the driver and of every client.
+    """
+
+    _active: ClassVar[bool] = False
+
+    def __init__(
+        self, seed: int, nodes: int = 1, modules: Sequence[ModuleType] = (), environ: dict[str, str] | None = None
+    ) -> None:
+        self._seed, self._node_count, self._modules, self._environ = seed, nodes, modules, environ or {}
+
+    def __enter__(self) -> Self:
+        if World._active:
+            raise UsageError("a simulated cluster is already running; leave its `with` block before entering another")
+        if ray.is_initialized():
+            raise UsageError("a simulated cluster cannot run while Ray is connected; call ray.shutdown() first")
+        with ExitStack() as stack:
+            World._active = True
+            stack.callback(setattr, World, "_active", False)
+            if gc.isenabled():  # the collector's timing depends on earlier tests, and finalizers close connections
+                gc.disable()
+                stack.callback(gc.enable)
+            self.kernel = kernel = Kernel(self._seed)
+            kernel.process.environ.update(self._environ)
+            for _ in range(self._node_count - 1):
+                kernel.add_node()
+            self.linker = linker = Linker(kernel)
+            self.host = Host(kernel)
+            stack.callback(self.host.close)
+            stack.callback(linker.unlink)
+            stack.callback(kernel.close)
+            self.network, self.disk = Network(kernel), Disk(kernel)
+            self.ray = SimulatedRay(kernel, self.network)
+            threads.install(kernel, linker)
+            clock.install(kernel, linker)
+            for part in (self.host, self.disk, Modules(kernel), self.network, self.ray):
+                part.install(linker)
+            linker.link(self._modules)
+            self.start_cluster()
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._stack.close()
+
+    def start_cluster(self) -> None:
+        """Start an empty Ray on the nodes that are up, and connect the driver to it."""
+        self.ray.start()
+        self.ray.connect(self.kernel.main.process)
+
+    def add_node(self) -> Node:
+        """Add a new node to the running Ray."""
+        self.ray.node_joined(node := self.kernel.add_node())
+        return node
+
+    def start_client(self, node: Node, name: str, function: Callable[[], object]) -> Process:
+        """Start another driver process that calls `function`."""
+        process = self.kernel.spawn_process(node, name, self._environ)
+        self.ray.connect(process)
+        self.kernel.spawn(process, function, "main")
+        return process
+
+    def lose_node(self, node: Node) -> None:
+        """Switch a node off for good. Its peers get no response, not even a reset."""
+        self.kernel.trace(f"lose {node}")
+        node.up = False
+        self._kill_processes([node])
+        self.host.wipe(node)
+        self.network.notify_change()
+
+    def lose_power(self) -> None:
+        """Lose every process except the driver, all shared memory, and whatever the disk has not synced."""
+        self.kernel.trace("lose power")
+        self.ray.shutdown()
+        self._kill_processes(self.kernel.nodes)
+        for node in self.kernel.nodes:
+            self.host.wipe(node)
+        self.disk.lose_power()
+
+    def _kill_processes(self, nodes: Sequence[Node]) -> None:
+        for process in list(self.kernel.processes.values()):
+            if process.node in nodes and process is not self.kernel.main.process:
+                self.kernel.kill(process)
