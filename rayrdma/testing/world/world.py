@@ -37,6 +37,7 @@ class World:
         self, seed: int, nodes: int = 1, modules: Sequence[ModuleType] = (), environ: dict[str, str] | None = None
     ) -> None:
         self._seed, self._node_count, self._modules, self._environ = seed, nodes, modules, environ or {}
+        self._earlier_clusters: list[SimulatedRay] = []
 
     def __enter__(self) -> Self:
         if World._active:
@@ -72,10 +73,17 @@ class World:
     def __exit__(self, *_: object) -> None:
         self._stack.close()
 
-    def start_cluster(self) -> None:
-        """Start an empty Ray on the nodes that are up, and connect the driver to it."""
-        self.ray.start()
-        self.ray.connect(self.kernel.main.process)
+    def start_cluster(self, nodes: Sequence[Node] | None = None) -> None:
+        """Start an empty Ray on these nodes, by default on all that are up. The driver connects if its node is one."""
+        self.ray.start(nodes)
+        if self.ray.has_member(self.kernel.main.process.node):
+            self.ray.connect(self.kernel.main.process)
+
+    def start_another_cluster(self, nodes: Sequence[Node]) -> None:
+        """Start a Ray on new nodes, while the current one keeps running. New clients and nodes join the new one."""
+        self._earlier_clusters.append(self.ray)
+        self.ray = SimulatedRay(self.kernel, self.network)
+        self.start_cluster(nodes)
 
     def add_node(self) -> Node:
         """Add a new node to the running Ray."""
@@ -100,7 +108,8 @@ class World:
     def lose_power(self) -> None:
         """Lose every process except the driver, all shared memory, and whatever the disk has not synced."""
         self.kernel.trace("lose power")
-        self.ray.shutdown()
+        for cluster in (*self._earlier_clusters, self.ray):
+            cluster.shutdown()
         self._kill_processes(self.kernel.nodes)
         for node in self.kernel.nodes:
             self.host.wipe(node)
