@@ -18,6 +18,7 @@ import ray
 import rayrdma
 from rayrdma.actors.objects.code.bundle import bundle_class
 from rayrdma.actors.objects.code.upgrade_dry_run import dry_run_upgrade
+from rayrdma.actors.objects.directory.create import leave_pool
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -148,6 +149,25 @@ def test_a_captured_value_is_upgraded_and_a_waiting_timer_must_fit(on_ray: str, 
         assert till.fee("card") == 3
     finally:
         till.stop()
+
+
+@pytest.mark.live
+def test_an_actor_may_leave_its_pool_just_after_an_upgrade_has_located_it(on_ray: str) -> None:
+    """A pool and a stand-alone actor take different encodings of the new class."""
+    tally = rayrdma.replicated(pool="tallies")(Counts).remote()
+    router = tally._router
+
+    def move_first() -> bytes:
+        del router.refresh_version
+        leave_pool(router.ref, "a test")
+        return router.refresh_version()
+
+    router.refresh_version = move_first
+    try:
+        tally.upgrade(Pairs)
+        assert (tally.status().pool, tally.upgraded()) == ("", 1)
+    finally:
+        tally.stop()
 
 
 class Renewing(Counts):
