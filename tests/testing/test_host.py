@@ -25,11 +25,12 @@ from rayrdma.model.errors import UsageError
 from rayrdma.storage import paths
 from rayrdma.storage.files import Folder, StorageProblem
 from rayrdma.storage.operations import Append, Get, Put
-from rayrdma.testing.world import clock, modules, threads
+from rayrdma.testing.world import clock, threads
 from rayrdma.testing.world.disk import Disk
 from rayrdma.testing.world.host import Host
 from rayrdma.testing.world.kernel import Kernel
 from rayrdma.testing.world.linker import Linker
+from rayrdma.testing.world.modules import Modules
 from rayrdma.transports.shm.segment import NoRoom
 
 
@@ -37,10 +38,10 @@ from rayrdma.transports.shm.segment import NoRoom
 def simulated(seed=0):
     kernel = Kernel(seed)
     linker, host, disk = Linker(kernel), Host(kernel), Disk(kernel)
-    for part in threads, clock, modules:
+    for part in threads, clock:
         part.install(kernel, linker)
-    host.install(linker)
-    disk.install(linker)
+    for part in host, disk, Modules(kernel):
+        part.install(linker)
     linker.link()
 
     def run(function, process=None):

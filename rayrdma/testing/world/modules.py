@@ -7,6 +7,8 @@ process runs. Processes that run no replica, such as the test itself, keep the u
 
 from __future__ import annotations
 
+import ast
+import linecache
 import sys
 from functools import lru_cache
 from types import CodeType, ModuleType
@@ -17,15 +19,17 @@ import cloudpickle
 import ray.cloudpickle
 
 from rayrdma.actors.objects.code import bundle
-from rayrdma.actors.objects.code.bundle import ClassCode
+from rayrdma.actors.objects.code.bundle import ClassCode, ModuleSource
 from rayrdma.actors.objects.code.importer import BundleImporter, SourceLoader
 from rayrdma.testing.world.kernel import Kernel, Process
 from rayrdma.testing.world.linker import Linker
 
 _STARTED_AT = bundle._process_start_time()
 """When the real process started. It is compared with the times of real files, so it must not come from virtual time."""
+_find_imports, _read_from_loader = bundle._imports, bundle._read_source
 _PICKLERS = vars(cloudpickle.cloudpickle), vars(ray.cloudpickle.cloudpickle)
 _REGISTRIES = {
+    "_PICKLE_BY_VALUE_MODULES": set,
     "_DYNAMIC_CLASS_TRACKER_BY_CLASS": WeakKeyDictionary,
     "_DYNAMIC_CLASS_TRACKER_BY_ID": WeakValueDictionary,
 }
@@ -88,6 +92,8 @@ class Modules:
         linker.patch(BundleImporter, "use", use_in_view)
         linker.patch(SourceLoader, "get_code", lambda loader, name: _compile(loader.get_source(name), loader.path))
         linker.substitute(bundle._process_start_time, lambda: _STARTED_AT)
+        linker.substitute(bundle._read_source, _read_source)
+        linker.substitute(bundle._imports, _imports)
         self._kernel.on_switch.append(self._switch_to)
         linker.on_unlink(lambda: self._enter(None))
 
@@ -110,9 +116,23 @@ class Modules:
             view.swap(entering=True)
 
 
-def install(kernel: Kernel, linker: Linker) -> None:
-    """Give each process that loads a bundle its own view of the user's code."""
-    Modules(kernel).install(linker)
+def _read_source(name: str) -> ModuleSource | None:
+    """Read a module's source even if pytest has imported it, whose loader provides none.
+
+    A test module is then bundled as any other. Pickled by value, each of its classes would exist twice in a replica.
+    """
+    if (source := _read_from_loader(name)) is not None:
+        return source
+    spec = getattr(sys.modules.get(name), "__spec__", None)
+    if spec is None or not str(spec.origin).endswith(".py") or not (lines := linecache.getlines(spec.origin)):
+        return None
+    folders = spec.submodule_search_locations
+    return ModuleSource("".join(lines), spec.origin, None if folders is None else tuple(folders))
+
+
+@lru_cache(maxsize=1024)
+def _imports(tree: ast.AST, module: str, is_package: bool) -> tuple[str, ...]:
+    return tuple(_find_imports(tree, module, is_package))
 
 
 @lru_cache(maxsize=256)

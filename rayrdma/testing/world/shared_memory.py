@@ -194,7 +194,7 @@ class _OpenFile:
 class _Mapping(mmap.mmap):
     """A mapping that ignores the advice to fault its pages in."""
 
-    def madvise(self, *advice: object) -> None:  # type: ignore[override]
+    def madvise(self, *advice: object) -> None:
         return None
 
 

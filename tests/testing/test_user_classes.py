@@ -1,0 +1,131 @@
+"""Stored actors, pools and upgrades in the simulated world, for each place where a user may define a class."""
+
+import importlib
+import subprocess
+import sys
+from dataclasses import dataclass
+
+import pytest
+
+import rayrdma
+from rayrdma.testing.world.world import World
+
+ENVIRONMENT = {"RAYRDMA_STORAGE_PATH": "/simulated/storage"}
+POOLS = pytest.mark.parametrize("pool", [None, "pool"], ids=["alone", "pooled"])
+SHOP = """
+import rayrdma
+
+def price():
+    return {price}
+
+@rayrdma.replicated
+class Shop:
+    def __init__(self):
+        self.total = 0
+
+    def sell(self):
+        self.total += price()
+        return self.total
+"""
+SCRIPT = """
+from rayrdma.testing.world.world import World
+
+with World(0, environ={"RAYRDMA_STORAGE_PATH": "/storage"}) as world:
+    shops = [Shop.options(name=f"shop-{pool}", pool=pool).remote() for pool in (None, "pool")]
+    assert [shop.sell() for shop in shops] == [1, 1]
+    world.lose_power()
+    world.kernel.sleep(10)
+    world.start_cluster()
+    assert [shop.sell() for shop in shops] == [2, 2]
+"""
+
+
+@dataclass
+class Entry:
+    amount: int
+
+
+@rayrdma.replicated
+class Ledger:
+    def __init__(self):
+        self.entries = []
+
+    def add(self, entry):
+        assert isinstance(entry, Entry)
+        self.entries.append(entry)
+        return self.entries
+
+
+def restart(world):
+    world.lose_power()
+    world.kernel.sleep(10)
+    world.start_cluster()
+
+
+@POOLS
+@pytest.mark.parametrize("nodes", [1, 3])
+def test_a_class_of_the_test_module_survives_a_power_loss(pool, nodes):
+    module, finders = sys.modules[__name__], list(sys.meta_path)
+    with World(0, nodes, environ=ENVIRONMENT) as world:
+        ledger = Ledger.options(name="ledger", pool=pool).remote()
+        assert ledger.add(Entry(1)) == [Entry(1)]
+        restart(world)
+        assert ledger.add(Entry(2)) == [Entry(1), Entry(2)]
+        restart(world)
+        assert rayrdma.get_actor("ledger").add(Entry(3)) == [Entry(1), Entry(2), Entry(3)]
+        assert (sys.modules[__name__], sys.meta_path) == (module, finders)
+        assert not world.kernel.crashes
+    assert (sys.modules[__name__], sys.meta_path) == (module, finders)
+
+
+@POOLS
+def test_a_local_class_is_upgraded_and_restored(pool):
+    def version(step):
+        @rayrdma.replicated
+        class Tally:
+            def __init__(self):
+                self.count = 0
+
+            def add(self):
+                self.count += step
+                return self.count
+
+        return Tally
+
+    with World(0, environ=ENVIRONMENT) as world:
+        tally = version(1).options(name="tally", pool=pool).remote()
+        assert tally.add() == 1
+        tally.upgrade(version(10))
+        assert tally.add() == 11
+        restart(world)
+        assert tally.add() == 21
+        assert not world.kernel.crashes
+
+
+@POOLS
+def test_replicas_keep_their_version_of_a_module_until_an_upgrade(pool, tmp_path, monkeypatch):
+    def deploy(price):
+        (folder := tmp_path / str(price)).mkdir()
+        (folder / "simulated_shop.py").write_text(SHOP.format(price=price))
+        monkeypatch.syspath_prepend(folder)
+        sys.modules.pop("simulated_shop", None)
+        return importlib.import_module("simulated_shop").Shop
+
+    try:
+        with World(0, environ=ENVIRONMENT) as world:
+            shop = deploy(1).options(name="shop", pool=pool).remote()
+            assert shop.sell() == 1
+            new = deploy(10)
+            restart(world)
+            assert shop.sell() == 2
+            shop.upgrade(new)
+            assert shop.sell() == 12
+            assert not world.kernel.crashes
+        assert sys.modules["simulated_shop"].Shop is new
+    finally:
+        del sys.modules["simulated_shop"]
+
+
+def test_a_class_of_a_script_survives_a_power_loss(tmp_path):
+    (script := tmp_path / "script.py").write_text(SHOP.format(price=1) + SCRIPT)
+    subprocess.run([sys.executable, "-W", "error", script], check=True)
