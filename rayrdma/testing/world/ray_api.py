@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable
 from functools import partial
-from threading import get_ident
 from types import SimpleNamespace
 from typing import Any, NoReturn
 
@@ -170,11 +169,7 @@ def _install_for_user(kernel: Kernel, linker: Linker) -> None:
         linker.patch(ray, name, function)
     for name in REFUSED_FUNCTIONS:
         linker.patch(ray, name, _refuse)
-    # The threads of a real Ray in this interpreter keep getting the real answer.
-    is_initialized = ray.is_initialized
-    linker.patch(
-        ray, "is_initialized", lambda: is_connected(kernel) if get_ident() == kernel.real_thread else is_initialized()
-    )
+    linker.patch(ray, "is_initialized", partial(is_connected, kernel))
     for path in (*ray_private.SUBMITTERS, *ray_private.AUTO_INIT):
         if ray_private.find(path) is not None:
             owner, _, name = path.rpartition(".")
