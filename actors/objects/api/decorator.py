@@ -332,6 +332,11 @@ class ReplicatedClass:
         self._reads = methods_of(kind)
         self.label = f"{kind.__module__}.{kind.__qualname__}"
 
+    @property
+    def __wrapped__(self) -> type:
+        """The undecorated class, for unit tests that need no cluster."""
+        return self._kind
+
     def __repr__(self) -> str:
         return f"ReplicatedClass({self._kind.__qualname__})"
 
