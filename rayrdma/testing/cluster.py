@@ -1,0 +1,160 @@
+"""`SimulatedCluster`, the public interface of the simulation."""
+
+from __future__ import annotations
+
+import inspect
+import weakref
+from collections.abc import Callable, Coroutine
+from contextlib import ExitStack
+from types import TracebackType
+from typing import Any, NoReturn, Self
+
+from rayrdma.actors.objects.api.handle import Handle
+from rayrdma.actors.objects.directory.call_router import CallRouter
+from rayrdma.actors.objects.persistence.storage_config import STORAGE_PATH_VARIABLE
+from rayrdma.actors.objects.primitives.base import Primitive
+from rayrdma.model.errors import EnvironmentProblem, UsageError, require_integer
+from rayrdma.testing.deadlock import DeadlockDetector
+from rayrdma.testing.faults import FaultInjector
+from rayrdma.testing.interleaving import run_interleaved
+from rayrdma.testing.world.kernel import ENDED
+from rayrdma.testing.world.world import World
+
+LEADER_TIMEOUT_S, LEADER_POLL_S = 20.0, 0.05
+POWER_OUTAGE_S = 5.0
+
+
+class SimulatedCluster:
+    """A Ray cluster in this process, on virtual time, for testing replicated actors and the code that calls them.
+
+    Inside the ``with`` block, ``Class.remote()``, handles, primitives, ``get_actor``, ``send`` and ``transaction`` work
+    as they do on Ray, because the same code runs. Only Ray, the network, the disk and the clock are simulated. The same
+    seed gives the same run. A test that deadlocks raises `Deadlock`.
+
+    Args:
+        seed: decides the order of concurrent events, and the faults.
+        faults: whether to kill and pause replicas while the test calls them. Callers must not notice these faults.
+        nodes: the number of nodes. The test runs on the first.
+        storage: whether named actors are stored by default, as if ``RAYRDMA_STORAGE_PATH`` were set. Every storage
+            path refers to a simulated disk.
+    Raises:
+        UsageError: on entering, if Ray is connected or another simulated cluster is running.
+    """
+
+    def __init__(self, seed: int = 0, faults: bool = False, *, nodes: int = 1, storage: bool = True) -> None:
+        self.seed, self._faults = require_integer(seed, "seed", 0), faults
+        self._nodes, self._storage = require_integer(nodes, "nodes", 1), storage
+        self._running: World | None = None
+
+    def __repr__(self) -> str:
+        return (
+            f"SimulatedCluster(seed={self.seed}, faults={self._faults}, nodes={self._nodes}, storage={self._storage})"
+        )
+
+    def __enter__(self) -> Self:
+        with ExitStack() as stack:
+            routers: weakref.WeakSet[CallRouter] = weakref.WeakSet()
+            stack.callback(_invalidate, routers)
+            self._running = world = stack.enter_context(World(self.seed, self._nodes))
+            stack.callback(setattr, self, "_running", None)
+            if self._storage:
+                world.kernel.process.environ[STORAGE_PATH_VARIABLE] = str(world.disk.path)
+            world.linker.patch(CallRouter, "__init__", _recording(CallRouter.__init__, routers))
+            self._deadlocks = DeadlockDetector(world.kernel)
+            if self._faults:
+                FaultInjector(world)
+            self._stack = stack.pop_all()
+        return self
+
+    def __exit__(self, kind: type | None, error: BaseException | None, traceback: TracebackType | None) -> None:
+        crashes = self._world.kernel.crashes
+        self._stack.close()
+        if error is not None:
+            error.add_note(f"to replay this run, use {self!r}")
+        for name, crash in crashes[:1]:
+            raise EnvironmentProblem(f"{name} failed with {crash!r} in {self!r}; report this as a bug") from crash
+
+    @property
+    def _world(self) -> World:
+        if self._running is None:
+            raise UsageError("this simulated cluster is not running; call its methods inside `with cluster:`")
+        return self._running
+
+    @property
+    def now(self) -> float:
+        """The virtual seconds since the cluster was entered."""
+        return self._world.kernel.now
+
+    def advance(self, seconds: float) -> None:
+        """Let virtual time pass. Timers fire, messages are delivered, and leases and ttls run out."""
+        if not isinstance(seconds, int | float) or not 0 <= seconds < float("inf"):
+            raise UsageError(f"advance needs a finite, non-negative number of seconds, not {seconds!r}")
+        self._world.kernel.sleep(seconds)
+
+    def run(self, *callers: Coroutine[Any, Any, Any] | Callable[[], Any]) -> list[Any]:
+        """Run callers concurrently, interleaved by the seed, and return their results in order.
+
+        Args:
+            callers: coroutines, which share one event loop and use ``call_async``; or functions without arguments,
+                which get a simulated thread each and may make blocking calls.
+        Raises:
+            Deadlock: all the unfinished callers wait for something that cannot happen.
+            Exception: the first exception that a caller raises. The other callers are cancelled.
+        """
+        try:
+            for caller in callers:
+                if inspect.iscoroutinefunction(caller):
+                    raise UsageError(f"cluster.run needs a coroutine; pass {getattr(caller, '__name__', 'function')}()")
+                if not (inspect.iscoroutine(caller) or callable(caller)):
+                    raise UsageError(f"cluster.run needs coroutines or functions, not {type(caller).__name__}")
+            kernel = self._world.kernel
+        except UsageError:
+            for coroutine in filter(inspect.iscoroutine, callers):
+                coroutine.close()
+            raise
+        return run_interleaved(kernel, self._deadlocks, callers)
+
+    def kill_leader(self, actor: Handle | Primitive) -> None:
+        """Kill the process of an actor's leader, as ``kill -9`` would. Another replica takes over.
+
+        For a pooled actor or a primitive, this is the leader of its pool.
+        """
+        kernel, handle = self._world.kernel, actor._actor if isinstance(actor, Primitive) else actor
+        if not isinstance(handle, Handle):
+            raise UsageError(f"kill_leader needs an actor's handle or a primitive, not {type(actor).__name__}")
+        deadline = kernel.now + LEADER_TIMEOUT_S
+        while kernel.now < deadline:
+            if (leader := handle.status().leader) is not None and leader.pid in kernel.processes:
+                return kernel.kill(kernel.processes[leader.pid])
+            kernel.sleep(LEADER_POLL_S)
+        raise UsageError(f"{handle!r} has no leader outside the test's own process; leave the joined replica first")
+
+    def restart(self) -> None:
+        """Cut the power of all nodes for five seconds, then start a new cluster on the same storage.
+
+        The disk loses whatever was not synced. Stored actors are restored when they are next used, also through
+        existing handles. Other actors are lost. The test's own process survives.
+        """
+        self._world.lose_power()
+        self._world.kernel.sleep(POWER_OUTAGE_S)
+        self._world.start_cluster()
+
+
+def _recording(initialize: Callable[..., None], routers: weakref.WeakSet[CallRouter]) -> Callable[..., None]:
+    def record(router: CallRouter, *args: Any) -> None:
+        initialize(router, *args)
+        routers.add(router)
+
+    return record
+
+
+class _EndedRouter(CallRouter):
+    """The router of a handle whose simulation has ended. Without it, the handle would start a real Ray."""
+
+    def __getattribute__(self, name: str) -> NoReturn:
+        raise UsageError(ENDED)
+
+
+def _invalidate(routers: weakref.WeakSet[CallRouter]) -> None:
+    for router in list(routers):
+        router.__class__ = _EndedRouter

@@ -1,0 +1,141 @@
+"""Detecting a test that waits for something that cannot happen.
+
+Heartbeats keep a simulation busy for ever, so a deadlock does not show as an idle scheduler. Instead, the detector
+samples the stacks of the test's callers. They are deadlocked if each stays in one call, without a timeout, between two
+samples, and no actor has a message or a timer that could end the wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+from collections.abc import Iterator, Sequence
+from itertools import takewhile
+from pathlib import Path
+from types import FrameType
+from typing import Any, NamedTuple
+
+from rayrdma.actors.objects.api.cluster_status import collect_statuses
+from rayrdma.model.errors import RayrdmaError
+from rayrdma.testing.world.kernel import Fiber, Kernel
+
+SAMPLE_INTERVAL_S = 30.0
+MAX_WAIT_FOR_TIMERS_S = 3600.0
+"""A periodic timer never ends, so a wait is reported after this long even if an actor has timers."""
+LIBRARIES = ("rayrdma", "asyncio", "concurrent", "contextlib", "selectors", "ray")
+
+
+class Deadlock(BaseException):
+    """The test's callers wait for something that cannot happen. The message says who waits for what.
+
+    Like a failure in pytest, this is not an `Exception`, so that a retry loop under test cannot swallow it.
+    """
+
+
+class Wait(NamedTuple):
+    """The test's innermost frame, and the frame of the library call in which it is blocked, if there is one."""
+
+    caller: FrameType
+    line: int
+    call: FrameType | None
+
+    @property
+    def has_timeout(self) -> bool:
+        """Whether the call ends by itself, because it is a sleep or was given a timeout."""
+        variables = {} if self.call is None else self.call.f_locals
+        timeout = variables.get("timeout", getattr(variables.get("self"), "__dict__", {}).get("_timeout"))
+        is_sleep = self.call is not None and self.call.f_code.co_name in ("sleep", "advance", "on_simulated_thread")
+        return is_sleep or (isinstance(timeout, int | float) and 0 <= timeout < math.inf)
+
+    def describe(self) -> str:
+        """Return who waits for what. The description of a primitive calls its actor."""
+        code = self.caller.f_code
+        who = f"{code.co_name} ({Path(code.co_filename).name}:{self.line})"
+        if self.call is None:
+            return f"{who} waits for a future"
+        target = self.call.f_locals.get("self")
+        if type(target).__module__.startswith("rayrdma.actors.objects."):
+            return f"{who} waits in {type(target).__name__}.{self.call.f_code.co_name} of {target!r}"
+        return f"{who} waits in {self.call.f_code.co_qualname}"
+
+
+class DeadlockDetector:
+    """Raises `Deadlock` in the test's main fiber when none of its callers can continue."""
+
+    def __init__(self, kernel: Kernel) -> None:
+        self._kernel = kernel
+        self._fibers, self._coroutines = [kernel.main], list[Any]()
+        kernel.spawn(kernel.main.process, self._run, "deadlock detector")
+
+    @contextlib.contextmanager
+    def watching(self, fibers: Sequence[Fiber], coroutines: Sequence[Any]) -> Iterator[None]:
+        """Watch these callers in place of the current fiber, which only waits for them."""
+        waiting = self._kernel.current
+        self._fibers = [*(fiber for fiber in self._fibers if fiber is not waiting), *fibers]
+        self._coroutines += coroutines
+        try:
+            yield
+        finally:
+            self._fibers = [*(fiber for fiber in self._fibers if fiber not in fibers), waiting]
+            self._coroutines = [coroutine for coroutine in self._coroutines if coroutine not in coroutines]
+
+    def _run(self) -> None:
+        kernel, previous, blocked_s = self._kernel, self._sample(), 0.0
+        while True:
+            kernel.sleep(SAMPLE_INTERVAL_S)
+            sample = waits, timers = self._sample()
+            is_blocked = waits == previous[0] and not timers & previous[1] and not any(w.has_timeout for w in waits)
+            blocked_s, previous = blocked_s + SAMPLE_INTERVAL_S if waits and is_blocked else 0.0, sample
+            if blocked_s and (blocked_s >= MAX_WAIT_FOR_TIMERS_S or not _actors_have_work()):
+                message = f"deadlock: {'; '.join(wait.describe() for wait in waits)}"
+                if blocked_s >= MAX_WAIT_FOR_TIMERS_S:
+                    message += "; if a later timer ends the wait, call cluster.advance(seconds) first"
+                if self._sample()[0] == waits:
+                    kernel.interrupt(kernel.main, Deadlock(message))
+                blocked_s = 0.0
+
+    def _sample(self) -> tuple[list[Wait], set[int]]:
+        """Return the callers' waits, and the deadlines in nanoseconds of their event loops' pending timers."""
+        stacks = [_fiber_stack(fiber) for fiber in self._fibers if not fiber.done]
+        loops = [frame.f_locals["self"] for stack in stacks for frame in stack if frame.f_code.co_name == "run_forever"]
+        stacks += (_coroutine_stack(each) for each in self._coroutines if not each.cr_running)
+        for loop in loops:  # tasks that the test created itself
+            tasks = sorted(asyncio.all_tasks(loop), key=lambda task: (len(task.get_name()), task.get_name()))
+            stacks += (_coroutine_stack(task.get_coro()) for task in tasks)
+        waits = dict.fromkeys(wait for stack in stacks if (wait := _wait_of(stack)) is not None)
+        timers = {int(timer.when() * 1e9) for loop in loops for timer in loop._scheduled if not timer.cancelled()}
+        return list(waits), timers
+
+
+def _actors_have_work() -> bool:
+    """Return whether any actor has an undelivered message or a timer."""
+    try:
+        return any(status.messages.due or status.messages.timers for status in collect_statuses(None))
+    except RayrdmaError:
+        return False
+
+
+def _fiber_stack(fiber: Fiber) -> list[FrameType]:
+    frame, stack = fiber.greenlet.gr_frame, []
+    while frame is not None:
+        stack.append(frame)
+        frame = frame.f_back
+    return stack
+
+
+def _coroutine_stack(coroutine: Any) -> list[FrameType]:
+    stack: list[FrameType] = []
+    while (frame := getattr(coroutine, "cr_frame", None)) is not None:
+        stack.insert(0, frame)
+        coroutine = coroutine.cr_await
+    return stack
+
+
+def _wait_of(stack: list[FrameType]) -> Wait | None:
+    """Return the wait of a stack that starts with its innermost frame, or None if no frame belongs to the test."""
+    library = list(takewhile(lambda frame: frame.f_globals.get("__name__", "").partition(".")[0] in LIBRARIES, stack))
+    if len(library) == len(stack) or any(frame.f_code.co_name == "run_forever" for frame in library):
+        return None
+    caller = stack[len(library)]
+    return Wait(caller, caller.f_lineno, library[-1] if library else None)
