@@ -1,20 +1,19 @@
 """A cluster-wide lock per actor name, because a name may be taken in any pool or by a stand-alone actor.
 
-The lock is a lease in Ray's key-value store. A background thread of the holder renews it for as long as needed, which
+The lock is a lease in Ray's key-value store. A background job of the holder renews it for as long as needed, which
 may include the restore of a pool. A waiter takes the lock over once the renewals have stopped. The holder may only have
 been paused, so it calls `NameLock.check` immediately before it takes the name.
 """
 
 from __future__ import annotations
 
-import threading
 import time
 import uuid
 from hashlib import blake2b
 
 from ray.experimental.internal_kv import _internal_kv_del, _internal_kv_get, _internal_kv_put
 
-from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.common.scheduler import Job
 from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.ray_support.nodes import NAMESPACE
 from rayrdma.model.errors import EnvironmentProblem
@@ -36,20 +35,22 @@ class NameLock:
         self._name = name
         self._key = b"name " + blake2b(name.encode(), digest_size=16).digest()
         self._token = uuid.uuid4().bytes
-        self._released = threading.Event()
+        self._released, self._renewals = False, 0
+        self._renewer = Job(name, "name lock renewal", self._renew, LEASE_S / RENEWALS_PER_LEASE)
         # The monotonic time just before the lock was acquired; the lease cannot have begun earlier.
         self._requested_at = 0.0
 
     def __enter__(self) -> NameLock:
         head().wait_until_reachable()
         self._acquire()
-        threading.Thread(target=self._renew, name="name lock", daemon=True).start()
+        self._renewer.run_in(LEASE_S / RENEWALS_PER_LEASE)
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._released.set()
+        self._released = True
         if self._is_held():
             _internal_kv_del(self._key, namespace=NAMESPACE)
+        self._renewer.run_in(0)
 
     def check(self) -> None:
         """Raise NameLockLost if the lock was taken over."""
@@ -92,14 +93,13 @@ class NameLock:
         return True
 
     def _renew(self) -> None:
-        key, renewals = _renewal_key(self._token), 0
-        while not self._released.wait(LEASE_S / RENEWALS_PER_LEASE):
-            renewals += 1
-            with background_failures.attempt(self._name, "name lock renewal"):
-                _internal_kv_put(key, b"%d" % renewals, namespace=NAMESPACE)
-        if renewals:
-            with background_failures.attempt(self._name, "name lock renewal"):
-                _internal_kv_del(key, namespace=NAMESPACE)
+        if not self._released:
+            self._renewals += 1
+            _internal_kv_put(_renewal_key(self._token), b"%d" % self._renewals, namespace=NAMESPACE)
+            return
+        self._renewer.cancel()
+        if self._renewals:
+            _internal_kv_del(_renewal_key(self._token), namespace=NAMESPACE)
 
 
 def _renewal_key(token: bytes) -> bytes:

@@ -1,7 +1,7 @@
 """Detects recent activity in a replicated actor, so that maintenance jobs can leave an idle actor alone.
 
 Every request wakes the actor's processes, so the manager's jobs poll often only while something is happening. A monitor
-has no lock: each polling thread creates its own.
+has no lock: each polling job creates its own.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ ACTIVITY_WINDOW_S = 6.0
 
 
 class ActivityMonitor:
-    """Tracks, for one polling thread, whether an actor has changed recently.
+    """Tracks, for one polling job, whether an actor has changed recently.
 
     Args:
         read_counter: returns a value that changes whenever the actor does. If it returns None, the value is unknown and

@@ -10,10 +10,8 @@ Creating an actor with `Inventory.remote()` takes these steps:
 
 A *pool* is one log and one set of processes that many small actors share. It has a manager like any other actor.
 
-Besides the threads of its `Gateway` and its replica, the manager runs one daemon thread each for health checks, node
-replacement (on several nodes), the ttl (if set) and the pool controller (for a pool). Temporary threads retry a failed
-restart or shutdown. The ``_stopped`` event ends the loops. The manager's only lock keeps two threads from both starting
-its replica.
+The manager's background jobs check the actor's health, replace nodes (on several nodes), enforce the ttl (if set), and
+retry a failed restart or shutdown. The manager's only lock keeps two jobs from both starting its replica.
 """
 
 from __future__ import annotations
@@ -30,6 +28,7 @@ import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
 from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.common.scheduler import NEVER, Job
 from rayrdma.actors.objects.hosting.activity import ActivityMonitor
 from rayrdma.actors.objects.hosting.gateway import (
     GATEWAY_RAY_OPTIONS,
@@ -41,7 +40,7 @@ from rayrdma.actors.objects.hosting.gateway import (
 from rayrdma.actors.objects.hosting.placement import MemoryPlacement, stop_helper_actors
 from rayrdma.actors.objects.hosting.replica_actor import assign_replicas, release_free_heap, start_replica_actors
 from rayrdma.actors.objects.hosting.spec_store import SpecKey, delete_spec, load_spec
-from rayrdma.actors.objects.hosting.ttl import stop_after_ttl
+from rayrdma.actors.objects.hosting.ttl import TTL_RETRY_DELAY_S, check_ttl
 from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost, SharedMemoryFull, explain_full_shared_memory
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
@@ -65,7 +64,7 @@ SIZE_CHECK_INTERVAL_S = 0.5
 """The interval between checks of the state's size. It is short because a state may grow by 100 MB a second."""
 REFUSAL_LINGER_S = 5.0
 """How long a manager that could not create its actor keeps the name after it has reported the error."""
-MANAGER_RESTART_JOB = "manager restart"
+MANAGER_RESTART_JOB, SHUTDOWN_JOB = "manager restart", "shutdown"
 
 logger = logging.getLogger(__name__)
 
@@ -83,14 +82,14 @@ class ActorManager(Gateway):
         spec = load_spec(spec_or_key)
         super().__init__(name, spec, LogDirectory(spec.shared_memory_name(name, this_node_id())), directory)
         self._restarted, self._has_epoch = was_restarted(), False
-        self._stopped, self._replica_lock = threading.Event(), threading.Lock()
+        self._stopped, self._replica_lock = False, threading.Lock()
         # The nodes on which installing the actor's runtime_env has been requested.
         self._prepared_nodes: set[str] = set()
         if not self._restarted:
             self._create()
-        # Retry on a thread, because Ray never restarts a Ray actor whose constructor raised.
-        elif self._is_lost() or not self._try_restart():
-            _spawn("manager restart", self._retry_restart)
+        # Retry in the background, because Ray never restarts a Ray actor whose constructor raised.
+        elif self._try_restart() != NEVER:
+            self._start_job("retry of the manager's restart", self._try_restart, RESTART_DELAY_S, RESTART_DELAY_S)
 
     def _create(self) -> None:
         """Create the actor, or restore it from storage.
@@ -123,36 +122,31 @@ class ActorManager(Gateway):
             return
         self._start_background_jobs()
 
-    def _try_restart(self) -> bool:
-        """Resume managing the actor after Ray has restarted this process. Return False if this must be retried."""
+    def _try_restart(self) -> float:
+        """Resume managing the actor after Ray has restarted this process. Return the seconds until a retry."""
+        if self._is_lost():
+            self._release_lost_actor()
+            return NEVER
         try:
             with explain_full_shared_memory():
                 self._open_storage()
                 self._create_memories()
             self._start_replica_actors()
         except MajorityLost:
-            self._lookup_error = ActorStopped()
-            _spawn("shutdown", self._release_lost_actor)
-            return True
+            self._release_lost_actor()
+            return NEVER
         except Exception as error:
             background_failures.report(self._spec.origin, MANAGER_RESTART_JOB, error)
             cause = background_failures.describe(error)
             self._lookup_error = ManagerUnavailable(
                 f"the manager of {self._name!r} cannot restart yet, and keeps trying: {cause}"
             )
-            return False
+            return RESTART_DELAY_S
         background_failures.resolve(self._spec.origin, MANAGER_RESTART_JOB)
         self._try_start_own_replica()
         self._start_background_jobs()
         self._lookup_error = None
-        return True
-
-    def _retry_restart(self) -> None:
-        while not self._stopped.is_set():
-            if self._is_lost():
-                return self._release_lost_actor()
-            if self._stopped.wait(RESTART_DELAY_S) or self._try_restart():
-                return None
+        return NEVER
 
     def _open_storage(self) -> None:
         """Begin this cluster's epoch in the actor's storage or, after a restart, reopen that epoch.
@@ -169,39 +163,60 @@ class ActorManager(Gateway):
                 write_first_heartbeat(self._spec)
 
     def _start_background_jobs(self) -> None:
-        """Start the background threads that monitor and repair the actor."""
+        """Start the background jobs that monitor and repair the actor."""
         # The latest memory set whose nodes have been given replicas.
         self._staffed_memories = self._log_directory.segments.active_set
-        _spawn("health check", self._health_check_loop)
+        self._activity = self._activity_monitor()
+        self._metrics: StatusMetrics | None = None
+        self._last_status: Status | None = None
+        self._status_due_at = 0.0
+        self._plan_health_check()
+        self._start_job("monitoring", self._monitor, SIZE_CHECK_INTERVAL_S, SIZE_CHECK_INTERVAL_S)
         if self._placement is not None:
-            _spawn("placement", partial(self._placement_loop, self._placement))
+            self._start_job(
+                "node replacement", partial(self._repair_placement, self._placement), HEALTH_CHECK_INTERVAL_S
+            )
         if self._spec.ttl:
-            _spawn("ttl", partial(stop_after_ttl, self._spec, self._client, self._stopped, self._stop_and_exit))
+            step = partial(check_ttl, self._spec.ttl, self._client, self._stop_and_exit)
+            self._start_job("ttl check", step, TTL_RETRY_DELAY_S)
         if self._spec.is_pool:
             directory_name = self._log_directory.path.name
             self._directory.start_pool_controller(
                 self._name, self._spec, directory_name, self._stop_and_exit, self._activity_monitor().is_active
             )
 
+    def _start_job(self, name: str, step: Callable[[], float | None], interval_s: float, delay_s: float = 0) -> None:
+        """Run a `Job` after a delay, and repeat it until the actor stops."""
+
+        def run() -> float | None:
+            with self._unless_ended():
+                return NEVER if self._stopped else step()
+            return None
+
+        Job(self._spec.origin, name, run, interval_s).run_in(delay_s)
+
     def _check_lookup(self) -> EnvironmentProblem | None:
-        # After a failed creation, the creator normally kills this process to free the name. The timer does so if the
+        # After a failed creation, the creator normally kills this process to free the name. A job does so if the
         # creator has died.
         if isinstance(self._lookup_error, NotRestored):
-            threading.Timer(REFUSAL_LINGER_S, self._exit).start()
+            Job(self._spec.origin, SHUTDOWN_JOB, self._exit, RESTART_DELAY_S).run_in(REFUSAL_LINGER_S)
         return super()._check_lookup()
 
     @contextlib.contextmanager
     def _attempt(self, job: str) -> Iterator[None]:
         """Run one attempt of a background job, and report its error unless the actor or Ray on this node has ended."""
-        with background_failures.attempt(self._spec.origin, job):
-            try:
-                yield
-            except Exception as error:
-                # A removed shared-memory directory is no failure of this job: `_wait_for_next_check` and
-                # `_repair_placement` handle it.
-                is_removed = isinstance(error, FileNotFoundError) and self._log_directory.removed
-                if not (self._stopped.is_set() or is_removed or _is_orphaned()):
-                    raise
+        with background_failures.attempt(self._spec.origin, job), self._unless_ended():
+            yield
+
+    @contextlib.contextmanager
+    def _unless_ended(self) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            # A removed shared-memory directory is no failure of this job: `_monitor` and `_repair_placement` handle it.
+            is_removed = isinstance(error, FileNotFoundError) and self._log_directory.removed
+            if not (self._stopped or is_removed or _is_orphaned()):
+                raise
 
     def _create_memories(self) -> None:
         """Create the log's memories, on this node or on several, unless they already exist."""
@@ -249,31 +264,40 @@ class ActorManager(Gateway):
         self._replica_assignment = assign_replicas(self._name, self._spec, nodes, this_node_id())
         start_replica_actors(self._name, self._replica_assignment, self._directory)
 
-    def _health_check_loop(self) -> None:
-        """Until the actor stops, check its health every few seconds, adjust its replicas and export its metrics."""
-        metrics, activity = StatusMetrics(), self._activity_monitor()
-        status, next_status = None, 0.0
-        while not self._wait_for_next_check():
-            self._try_start_own_replica()
-            with self._attempt("health check"):
-                if (
-                    activity.is_active()
-                    or not status
-                    or not status.whole
-                    or status.failures
-                    or time.monotonic() > next_status
-                ):
-                    next_status = 0.0  # if this check fails, the next round repeats it
-                    status = self.status()
-                    if self._placement is None:
-                        self._scale_replicas_to_state(status)
-                    else:
-                        self._rebalance_replicas(status)
-                    next_status = time.monotonic() + IDLE_HEALTH_CHECK_INTERVAL_S
-            if status is not None:
-                with self._attempt("metrics export"):
-                    # Export even an unchanged status, because Ray may drop a gauge that is not set.
-                    metrics.update(status)
+    def _monitor(self) -> None:
+        """Release the actor if it is lost. Check its health if a check is due, or if the state has become large."""
+        with self._attempt("shared memory check"):
+            if self._is_lost():
+                return self._release_lost_actor()
+        if time.monotonic() >= self._check_due_at or (self._is_large() and not self._was_large):
+            self._check_health()
+            self._plan_health_check()
+
+    def _plan_health_check(self) -> None:
+        self._check_due_at, self._was_large = time.monotonic() + HEALTH_CHECK_INTERVAL_S, self._is_large()
+
+    def _is_large(self) -> bool:
+        # The 25% margin gives the followers time to see a size above `LARGE_STATE_BYTES` too.
+        return (replica := self._replica) is not None and replica.size > 1.25 * LARGE_STATE_BYTES
+
+    def _check_health(self) -> None:
+        """Fetch the status unless the actor is healthy and idle, adjust the replicas, and export the metrics."""
+        self._try_start_own_replica()
+        with self._attempt("health check"):
+            is_healthy = (status := self._last_status) is not None and status.whole and not status.failures
+            if self._activity.is_active() or not is_healthy or time.monotonic() > self._status_due_at:
+                self._status_due_at = 0.0  # if this check fails, the next round repeats it
+                self._last_status = status = self.status()
+                if self._placement is None:
+                    self._scale_replicas_to_state(status)
+                else:
+                    self._rebalance_replicas(status)
+                self._status_due_at = time.monotonic() + IDLE_HEALTH_CHECK_INTERVAL_S
+        if self._last_status is not None:
+            with self._attempt("metrics export"):
+                self._metrics = self._metrics or StatusMetrics()
+                # Export even an unchanged status, because Ray may drop a gauge that is not set.
+                self._metrics.update(self._last_status)
 
     def _try_start_own_replica(self) -> None:
         # An existing replica restarts itself, and reports its failures under the same job name.
@@ -283,33 +307,6 @@ class ActorManager(Gateway):
 
     def _activity_monitor(self) -> ActivityMonitor:
         return ActivityMonitor(lambda: None if (replica := self._replica) is None else replica.change_token)
-
-    def _placement_loop(self, placement: MemoryPlacement) -> None:
-        """Keep replacing lost and draining nodes. This has its own thread, because a move can be slow."""
-        while True:
-            with self._attempt("node replacement"):
-                self._repair_placement(placement)
-            if self._stopped.wait(HEALTH_CHECK_INTERVAL_S):
-                return
-
-    def _wait_for_next_check(self) -> bool:
-        """Sleep until the next health check is due or the state has become large. Return True if the actor stopped.
-
-        While it waits, this also releases an actor that is lost.
-        """
-        deadline = time.monotonic() + HEALTH_CHECK_INTERVAL_S
-        # The 25% margin gives the followers time to see a size above `LARGE_STATE_BYTES` too.
-        was_small = self._state_bytes() <= 1.25 * LARGE_STATE_BYTES
-        while time.monotonic() < deadline and not (was_small and self._state_bytes() > 1.25 * LARGE_STATE_BYTES):
-            if self._stopped.wait(SIZE_CHECK_INTERVAL_S):
-                return True
-            with self._attempt("shared memory check"):
-                if self._is_lost():
-                    self._release_lost_actor()
-        return False
-
-    def _state_bytes(self) -> int:
-        return 0 if self._replica is None else self._replica.size
 
     def _scale_replicas_to_state(self, status: Status) -> None:
         """Adjust the number of replicas of a single-node actor to the size of its state.
@@ -350,7 +347,7 @@ class ActorManager(Gateway):
         if _is_orphaned():
             return
         placement.find_emptied()
-        if self._stopped.is_set():  # the memories may be missing only because the actor was stopped
+        if self._stopped:  # the memories may be missing only because the actor was stopped
             return
         if placement.live_memory_count() < majority(self._spec.memories):
             if not removed:
@@ -393,7 +390,7 @@ class ActorManager(Gateway):
 
     def _release_lost_actor(self) -> None:
         """Stop a lost actor's processes and free its name. Its storage stays, so the next caller can restore it."""
-        if not self._stopped.is_set() and self._has_lost_memories():
+        if not self._stopped and self._has_lost_memories():
             outcome = "its state is lost" if self._spec.storage is None else "its next caller restores it from storage"
             logger.error(
                 "%s of %r was removed, so %s. If systemd removes it at logout, set RemoveIPC=no in logind.conf.",
@@ -401,7 +398,6 @@ class ActorManager(Gateway):
                 self._name,
                 outcome,
             )
-        self._stopped.set()
         self._lookup_error = ActorStopped()
         self._clean_up_and_exit(self._release_resources)
 
@@ -414,21 +410,25 @@ class ActorManager(Gateway):
 
     def _stop_and_exit(self) -> None:
         """Stop the actor permanently, including its storage, and then exit this process."""
-        self._stopped.set()
         self._clean_up_and_exit(self._delete)
 
     def _clean_up_and_exit(self, step: Callable[[], None]) -> None:
-        """Retry a cleanup step until it succeeds, and then exit this process."""
-        while True:
+        """End the other jobs, retry a cleanup step in the background until it succeeds, and then exit this process."""
+
+        def clean_up() -> float:
             try:
                 step()
-                return self._exit()
+                self._exit()
             except Exception as error:
                 self._report_shutdown(error)
-            time.sleep(RESTART_DELAY_S)
+                raise
+            return NEVER
+
+        self._stopped = True
+        Job(self._spec.origin, SHUTDOWN_JOB, clean_up, RESTART_DELAY_S).run_in(0)
 
     def _report_shutdown(self, error: Exception) -> ManagerUnavailable:
-        background_failures.report(self._spec.origin, "shutdown", error)
+        background_failures.report(self._spec.origin, SHUTDOWN_JOB, error)
         cause = background_failures.describe(error)
         refusal = ManagerUnavailable(
             f"{self._name!r} no longer accepts calls, and will finish stopping when it can: {cause}"
@@ -455,22 +455,18 @@ class ActorManager(Gateway):
         """
         if self._lookup_error is not None and self._spec.storage is not None and not self._has_epoch:
             raise self._lookup_error
-        self._stopped.set()
+        self._stopped = True
         try:
             self._delete()
         except Exception as error:
             refusal = self._report_shutdown(error)
-            _spawn("shutdown", self._stop_and_exit)
+            self._stop_and_exit()
             raise refusal from None
 
 
 def _is_orphaned() -> bool:
     """Return whether Ray has ended on this node. A manager that outlives it must not interfere with its successor."""
     return is_process_dead(raylet())
-
-
-def _spawn(name: str, job: Callable[[], None]) -> None:
-    threading.Thread(target=job, name=name, daemon=True).start()
 
 
 ObjectManagerActor = actor_class_by_name(

@@ -1,8 +1,7 @@
 """The Ray actors that host a replicated actor's replicas, apart from the replica in its manager.
 
-Each is also a `Gateway`, so on several nodes it serves the calls made on its own node. Besides the gateway's threads
-and the replica's, one background thread restarts a missing replica. One lock serializes starting and removing the
-replica.
+Each is also a `Gateway`, so on several nodes it serves the calls made on its own node. A background job restarts a
+missing replica. One lock serializes starting and removing the replica.
 """
 
 from __future__ import annotations
@@ -17,6 +16,7 @@ from collections.abc import Mapping
 import ray
 
 from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.common.scheduler import Job
 from rayrdma.actors.objects.hosting.gateway import (
     CALLS_GROUP,
     CRASH_LOOP_WINDOW_S,
@@ -64,17 +64,13 @@ class ReplicaHost(Gateway):
         with background_failures.attempt(spec.origin, RESTART_JOB), explain_full_shared_memory():
             if self._may_start_replica():
                 self._start_replica(log_directory.membership.claim_id)
-        threading.Thread(target=self._replica_restart_loop, name="replica start", daemon=True).start()
+        # The constructor must not raise to get a retry, because Ray would then never restart this Ray actor. The
+        # interval also spaces out the crashes of a crash loop.
+        Job(spec.origin, "replica check", self._check_replica, CRASH_LOOP_WINDOW_S).run_in(CRASH_LOOP_WINDOW_S)
 
-    def _replica_restart_loop(self) -> None:
-        """Start the replica whenever it is wanted but missing.
-
-        The constructor must not raise to get a retry, because Ray never restarts a Ray actor whose constructor raised.
-        """
-        while True:
-            time.sleep(CRASH_LOOP_WINDOW_S)  # this also spaces out the crashes of a crash loop
-            with self._replica_lock:
-                self._start_if_wanted()
+    def _check_replica(self) -> None:
+        with self._replica_lock:
+            self._start_if_wanted()
 
     def _start_if_wanted(self) -> None:
         if self._replica is None and not self._exclusion_reason:

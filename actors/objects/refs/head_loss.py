@@ -4,18 +4,18 @@ Ray retries such a call until the head declares the Ray actor dead. Without a he
 would block until Ray kills the process. So these calls are cancelled instead, and the cause is logged. A call that was
 already sent to an unresponsive node ends only when its connection does, as with any Ray actor.
 
-One daemon thread per connection to Ray polls the head. A reentrant lock guards the list of calls.
+One background job per connection to Ray polls the head. A reentrant lock guards the list of calls.
 """
 
 from __future__ import annotations
 
 import threading
-import time
+from functools import partial
 
 import ray
 
-from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
+from rayrdma.actors.objects.common.scheduler import NEVER, Job
 from rayrdma.actors.ray_support.head import HEAD_PROBE_INTERVAL_S, Head, HeadLost, head
 from rayrdma.actors.ray_support.nodes import connection
 from rayrdma.process_state import per_process
@@ -40,20 +40,17 @@ class HeadLossCanceller:
         with self._lock:
             if self._connection != ray_connection:
                 self._connection, self._calls = ray_connection, []
-                threading.Thread(target=self._run, args=(ray_connection, head()), name="head", daemon=True).start()
+                # The empty actor id means that a failure is only logged, and appears in no actor's status.
+                check = partial(self._check, ray_connection, head())
+                Job("", "check of Ray's head", check, HEAD_PROBE_INTERVAL_S).run_in(0)
             elif len(self._calls) > self._prune_threshold:
                 self._calls = ray.wait(self._calls, num_returns=len(self._calls), timeout=0, fetch_local=False)[1]
                 self._prune_threshold = 2 * len(self._calls)
             self._calls.append(call)
 
-    def _run(self, ray_connection: tuple[str, str] | None, ray_head: Head) -> None:
-        while ray.is_initialized() and self._connection == ray_connection:
-            # The empty actor id means that a failure is only logged, and appears in no actor's status.
-            with background_failures.attempt("", "check of Ray's head"):
-                self._check(ray_connection, ray_head)
-            time.sleep(HEAD_PROBE_INTERVAL_S)
-
-    def _check(self, ray_connection: tuple[str, str] | None, ray_head: Head) -> None:
+    def _check(self, ray_connection: tuple[str, str] | None, ray_head: Head) -> float:
+        if not ray.is_initialized() or self._connection != ray_connection:
+            return NEVER
         try:
             ray_head.check()  # this check avoids Ray's API, because another thread may be shutting Ray down
         except HeadLost:
@@ -61,6 +58,7 @@ class HeadLossCanceller:
                 calls, self._calls = self._calls if connection() == ray_connection else [], []
             for call in calls:
                 ray.cancel(call, recursive=False)
+        return HEAD_PROBE_INTERVAL_S
 
 
 head_loss_canceller = per_process(HeadLossCanceller)

@@ -14,9 +14,9 @@ order (`Gateway.call_in_turn`).
 
 A *pool* is one log and one set of processes that many small actors share.
 
-Calls are sent on the caller's thread, under a reentrant lock per `RemoteCalls`. One daemon thread per process
+Calls are sent on the caller's thread, under a reentrant lock per `RemoteCalls`. One background job for each
 (`InFlightMonitor`) resends overdue commands and fills the gaps that failed calls leave in a session. It takes the same
-locks, one at a time, and releases them before it waits for the log.
+lock, and releases it before it waits for the log.
 """
 
 from __future__ import annotations
@@ -26,10 +26,10 @@ import math
 import threading
 import time
 import uuid
+import weakref
 from collections import deque
 from functools import partial
 from typing import Any, NamedTuple
-from weakref import WeakSet
 
 import msgspec
 import ray
@@ -37,16 +37,14 @@ from ray.exceptions import ActorDiedError, ActorUnschedulableError, GetTimeoutEr
 
 from rayrdma.actors.objects.client.blocking import held_by_this_thread
 from rayrdma.actors.objects.client.session_pool import SessionPool
-from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.common.fork_hooks import forks
+from rayrdma.actors.objects.common.scheduler import NEVER, Job
 from rayrdma.actors.objects.node.errors import MajorityLost
 from rayrdma.actors.objects.refs.actor_ref import ActorRef
 from rayrdma.actors.ray_support.head import HeadLost, get, head
 from rayrdma.actors.ray_support.nodes import connection
-from rayrdma.actors.ray_support.ray_private import never_start_ray
 from rayrdma.model.cached import cached_property
 from rayrdma.model.regions import ENCODE
-from rayrdma.process_state import per_process
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, UnknownSession
@@ -67,7 +65,7 @@ SESSION_CHECK_AFTER_S = 1.0
 OVERDUE_AFTER_S = 0.02
 """The time after which an unfinished call is overdue: it may be waiting for a command that never reached the log."""
 MONITOR_INTERVAL_S = 0.02
-"""The interval between the background thread's checks for overdue calls."""
+"""The interval between the background job's checks for overdue calls."""
 RESEND_TIMEOUT_S = 0.5
 """How long to wait for the response to a command that was resent to the leader."""
 GAP_FILL_INTERVAL_S = 0.5
@@ -99,6 +97,7 @@ class RemoteCalls:
     def __init__(self, ref: ActorRef) -> None:
         self._ref = ref
         self.actor_id = ref.spec.origin
+        self._monitor = InFlightMonitor(self)
         self.forked()
         forks.register(self)
 
@@ -114,7 +113,6 @@ class RemoteCalls:
         self._prune_threshold = MIN_PRUNE_THRESHOLD
         self._last_fill_at = 0.0
         self._last_logged = 0  # the sequence number of the last call that is known to be in the log
-        self.is_monitored = False  # whether this session is registered for the background thread's next check
         self._last_unordered = 0  # the sequence number of the last call that may reach the log late or never
         self._last_with_references = 0  # the sequence number of the last call with an ObjectRef among its arguments
 
@@ -180,8 +178,7 @@ class RemoteCalls:
             except BaseException:
                 self._last_unordered = number
                 raise
-            if has_references or not self.is_monitored:
-                _monitor.add(self)
+            self._monitor.watch(self)
             return gateways.cancel_on_head_loss(result_ref)
 
     def _resume_session(self) -> None:
@@ -362,56 +359,33 @@ def has_object_refs(args: tuple[Any, ...], kwargs: dict[str, Any]) -> bool:
 
 
 class InFlightMonitor:
-    """The background thread that checks this process's calls in flight, so that none waits for a lost command."""
+    """The background job that checks one session's calls in flight, so that none waits for a lost command.
 
-    def __init__(self) -> None:
-        # A wake-up signal, locked while there is no work. Unlike an Event, a Lock is safe to interrupt with Ctrl-C.
-        self._wake_signal = threading.Lock()
-        self._wake_signal.acquire()
-        self._calls: WeakSet[RemoteCalls] = WeakSet()
-        # Strong references to the sessions with an unresolved ObjectRef argument. They must stay monitored even if
-        # their handle is garbage-collected.
-        self._pinned: set[RemoteCalls] = set()
-        self._thread: threading.Thread | None = None
+    It refers to the session weakly. Otherwise a worker thread could free the session's ObjectRefs at a later time, and
+    Ray kills the process if that coincides with a shutdown.
+    """
 
-    def add(self, calls: RemoteCalls) -> None:
-        """Monitor a session until its calls have finished, and start the thread if it is not running."""
-        calls.is_monitored = True
-        self._calls.add(calls)
+    def __init__(self, calls: RemoteCalls) -> None:
+        self._calls = weakref.ref(calls)
+        # A session with an unresolved ObjectRef argument must stay monitored even if its handle is garbage-collected.
+        self._pinned: RemoteCalls | None = None
+        self._job = Job(calls.actor_id, "resending of .remote() calls", self._check, MONITOR_INTERVAL_S)
+
+    def watch(self, calls: RemoteCalls) -> None:
+        """Check the session periodically, until its calls have finished."""
         if calls.awaits_argument:
-            self._pinned.add(calls)
-        with contextlib.suppress(RuntimeError):  # the lock is already released, so the thread will wake anyway
-            self._wake_signal.release()
-        if self._thread is None or not self._thread.is_alive():
-            self._thread = threading.Thread(target=self._run, name="in-flight call monitor", daemon=True)
-            self._thread.start()
+            self._pinned = calls
+        self._job.run_in(MONITOR_INTERVAL_S)
 
-    def _run(self) -> None:
-        never_start_ray()
-        while self._wake_signal.acquire():
-            time.sleep(MONITOR_INTERVAL_S)
-            self._check_all()
-
-    def _check_all(self) -> None:
-        """Check each registered session once, and keep no local reference to any of them afterwards.
-
-        Otherwise this thread could free their ObjectRefs at a later time, and Ray kills the process if that coincides
-        with a shutdown.
-        """
-        for calls in list(self._calls):
-            self._calls.discard(calls)
-            self._pinned.discard(calls)
-            # Clear the flag before the check: the check covers earlier calls, and a later call registers again.
-            calls.is_monitored = False
-            with background_failures.attempt(calls.actor_id, "resending of .remote() calls"):
-                in_flight = True
-                try:
-                    in_flight = calls.resend_overdue()
-                except (ActorDiedError, ActorUnschedulableError, MajorityLost, Moved, HeadLost):
-                    in_flight = False  # the calls themselves fail with this error
-                finally:
-                    if in_flight:
-                        self.add(calls)
-
-
-_monitor = per_process(InFlightMonitor)
+    def _check(self) -> float:
+        if (calls := self._calls()) is None:
+            return NEVER
+        self._pinned, in_flight = None, True
+        try:
+            in_flight = calls.resend_overdue()
+        except (ActorDiedError, ActorUnschedulableError, MajorityLost, Moved, HeadLost):
+            in_flight = False  # the calls themselves fail with this error
+        finally:
+            if in_flight and calls.awaits_argument:
+                self._pinned = calls
+        return MONITOR_INTERVAL_S if in_flight else NEVER

@@ -9,19 +9,20 @@ A snapshot limits how many calls a restore has to replay. A snapshot is stored:
 
 A *batch* is the group of commands in one slot of the log.
 
-Threads and locks: the storage thread calls `Checkpoints.poll`, which starts the work on a short-lived "checkpoint"
-thread. Neither calls nor heartbeats wait for that thread's writes, and its failures stop neither. At most one such
-thread runs at a time. This module has no lock, but the ``snapshot`` callback takes the replica's lock.
+Threads and locks: the storage thread calls `Checkpoints.poll`, which starts the work as a background job. Neither
+calls nor heartbeats wait for that job's writes, and its failures stop neither. At most one such job runs at a time.
+This module has no lock, but the ``snapshot`` callback takes the replica's lock.
 """
 
 from __future__ import annotations
 
 import math
-import threading
 import time
 from collections.abc import Callable
+from functools import partial
 
 from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.common.scheduler import Job
 from rayrdma.actors.objects.spec.actor_spec import Storage
 from rayrdma.storage.files import open_storage_files, run_storage_steps
 from rayrdma.storage.journal_writer import JournalWriter, write_snapshot
@@ -76,7 +77,7 @@ class Checkpoints:
         self._take_snapshot, self._is_preferred = snapshot, is_preferred
         self._files = open_storage_files(storage.place)
         self._bytes_per_write = BUCKET_WRITE_BYTES if is_bucket(storage.place) else 0
-        self._thread: threading.Thread | None = None
+        self._job: Job | None = None
         # The last applied slot, and the last slot in this replica's stored snapshot.
         self._applied_slot = self._snapshot_slot = 0
         self._applied_at = 0.0
@@ -105,13 +106,13 @@ class Checkpoints:
             state_bytes: the current size of the actor's state.
         """
         now = time.monotonic()
-        if self._thread is not None and self._thread.is_alive():
+        if self._job is not None and not self._job.runs:
             return
         if journal is None:  # only the leader collects garbage, so a follower clears its earlier failure
             background_failures.resolve(self._actor_id, COLLECTION_JOB)
         if journal is not None and (now >= self._collect_after or self._written_bytes > MIN_BYTES_BETWEEN):
             self._written_bytes = 0
-            self._start(self._collect_garbage, journal.collect_garbage(time.time(), self._storage.keep))
+            self._start(partial(self._collect_garbage, journal.collect_garbage(time.time(), self._storage.keep)))
         elif self._is_due(journal, state_bytes, now):
             if now >= self._store_after:
                 self._start(self._store)
@@ -130,9 +131,9 @@ class Checkpoints:
         is_rested = now - self._stored_at >= max(MIN_IDLE_INTERVAL_S, self._snapshot_bytes / IDLE_BYTES_PER_S)
         return is_idle and is_rested and journal.stored >= self._applied_slot
 
-    def _start(self, work: Callable[..., None], *args: object) -> None:
-        self._thread = threading.Thread(target=work, args=args, name="checkpoint", daemon=True)
-        self._thread.start()
+    def _start(self, work: Callable[[], None]) -> None:
+        (job := Job(self._actor_id, "checkpoint", work)).run_in(0)
+        self._job = job
 
     def store_if_outdated(self) -> None:
         """Store a snapshot on the calling thread, unless the last snapshot already covers every applied slot."""

@@ -2,21 +2,21 @@
 
 Log time must continue smoothly across failovers, even if a node's wall clock is changed or differs from that of other
 nodes. Replicas on one node share their offset of log time through a file. On a multi-node log, each new replica also
-requests the log time from the leader, on a short-lived "clock sync" thread. This module takes no locks.
+requests the log time from the leader, in a background job. This module takes no locks.
 """
 
 from __future__ import annotations
 
 import contextlib
 import os
-import threading
 import time
 import weakref
 from functools import partial
 from pathlib import Path
 
 from rayrdma.actors.objects.client.blocking import LogClient
-from rayrdma.actors.objects.common.background_failures import attempt, report, resolve
+from rayrdma.actors.objects.common.background_failures import attempt
+from rayrdma.actors.objects.common.scheduler import NEVER, Job
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.replication.consensus.log_clock import LogClock
@@ -45,33 +45,30 @@ def log_clock(directory: Path, actor_id: str) -> LogClock:
         offset_ns = None
     clock = LogClock(time.time_ns, elapsed_ns, offset_ns, partial(_save_offset, path, actor_id))
     if not (log_dir := LogDirectory(directory.name)).segments.single_node:
-        arguments = weakref.ref(clock), log_dir, actor_id
-        threading.Thread(target=synchronize, args=arguments, name="clock sync", daemon=True).start()
+        Job(actor_id, SYNC_JOB, partial(synchronize, weakref.ref(clock), log_dir), SYNC_RETRY_DELAY_S).run_in(0)
     return clock
 
 
-def synchronize(clock: weakref.ref[LogClock], log_dir: LogDirectory, actor_id: str) -> None:
-    """Set the clock from the leader's log time. Retry until that succeeds, or until the replica or the actor is gone.
+def synchronize(clock: weakref.ref[LogClock], log_dir: LogDirectory) -> float:
+    """Set the clock from the leader's log time, unless the replica or the actor is gone.
 
     The timestamps of old batches are not enough, because a log that has been idle looks the same as a local clock that
     runs ahead.
     """
-    # Synchronize twice. The second request is faster, and so more precise, because the leader is known by then.
-    request, pending = ReadCall(LOG_TIME, NO_ARGUMENTS), 2
     with contextlib.closing(LogClient(LocalDialer(log_dir))) as client:
-        while pending and clock() is not None and not (log_dir.removed or log_dir.vacated):
+        for _ in range(2):  # the second request is faster, and so more precise, because the leader is known by then
+            if clock() is None or log_dir.removed or log_dir.vacated:
+                break
             sent_at = elapsed_ns()
             try:
-                log_time = unpack(client.ask(request, SYNC_TIMEOUT_S))
-            except Exception as error:
-                if not log_dir.removed:
-                    report(actor_id, SYNC_JOB, error)
-                    time.sleep(SYNC_RETRY_DELAY_S)
-            else:
-                pending -= 1
-                if (live := clock()) is not None:
-                    live.synchronize(log_time, sent_at)
-    resolve(actor_id, SYNC_JOB)
+                log_time = unpack(client.ask(ReadCall(LOG_TIME, NO_ARGUMENTS), SYNC_TIMEOUT_S))
+            except Exception:
+                if log_dir.removed:
+                    break
+                raise
+            if (live := clock()) is not None:
+                live.synchronize(log_time, sent_at)
+    return NEVER
 
 
 def _save_offset(path: Path, actor_id: str, offset_ns: int) -> None:

@@ -23,7 +23,7 @@ from rayrdma.replication.state_machine.outbox_records import Receiver
 
 
 class Dispatcher(Protocol):
-    """The background thread that delivers an actor's messages and fires its timers while its replica leads."""
+    """The background job that delivers an actor's messages and fires its timers while its replica leads."""
 
     def wake(self) -> None:
         """Make the dispatcher check the outboxes now."""

@@ -1,4 +1,4 @@
-"""Gives the outbox dispatcher's thread read access to a replica's pending messages and timers.
+"""Gives the outbox dispatcher read access to a replica's pending messages and timers.
 
 Only `OutboxView.due` takes the replica's lock. The other methods read the live state without it.
 

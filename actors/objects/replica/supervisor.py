@@ -11,7 +11,7 @@ for example because /dev/shm is full, is retried every second, and the status sh
 
 Threads and locks: `ReplicaSupervisor.lock` protects the incarnation and its state, and is not reentrant. The
 supervisor's thread ("replica") holds it while it steps, ends or replaces the incarnation, but not while it sleeps.
-Callers in this process take it to execute their calls, and the storage and checkpoint threads take it to copy the
+Callers in this process take it to execute their calls, and the storage thread and checkpoints take it to copy the
 state. The heartbeat thread does not need it, so a slow method does not delay heartbeats.
 """
 

@@ -13,8 +13,8 @@ These steps enforce rule N1 in ``pool_machine.py``: a member that hangs or kills
 
 Markers (``note-PID``) and strikes (``strike-*``) are files in the pool's shared-memory directory.
 
-Threads and locks: a marker is written by the thread that holds the replica's lock, and each `PoolWatchdog` is a thread
-of its own. Processes share no lock: a marker's flag is set last, and a strike file appears atomically.
+Threads and locks: a marker is written by the thread that holds the replica's lock, and each `PoolWatchdog` is a
+background job. Processes share no lock: a marker's flag is set last, and a strike file appears atomically.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ from zlib import crc32
 
 import msgspec
 
-from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.common.scheduler import NEVER, Job
 from rayrdma.actors.process.omega import is_process_dead, is_process_running
 from rayrdma.model.regions import ENCODE, Record
 from rayrdma.replication.pools.members import ExecutionMarkers
@@ -185,9 +185,9 @@ class SharedMarkers(ExecutionMarkers):
 
 
 class PoolWatchdog:
-    """A thread that kills any other process of the pool on this node whose call exceeds its time limit.
+    """A job that kills any other process of the pool on this node whose call exceeds its time limit.
 
-    The thread starts at once, and runs until the pool's directory is removed.
+    The job starts at once, and runs until the pool's directory is removed.
 
     Args:
         directory: the pool's shared-memory directory on this node.
@@ -199,27 +199,26 @@ class PoolWatchdog:
     def __init__(
         self, directory: Path, forward_strike: Callable[[str, bytes], None] | None = None, actor_id: str = ""
     ) -> None:
-        self.thread = threading.Thread(target=self._run, name="watchdog", daemon=True)
-        self._directory, self._forward_strike, self._actor_id = directory, forward_strike, actor_id
+        self._directory, self._forward_strike = directory, forward_strike
         self._interval_s = SINGLE_NODE_CHECK_INTERVAL_S if forward_strike is None else MULTI_NODE_CHECK_INTERVAL_S
         # By pid: the last marker seen, the seconds charged to it so far, and the last result of `_run_queue_waits_ns`.
         self._running_calls: dict[int, tuple[CallMarker, float, dict[str, int]]] = {}
         self._forwarded: set[Path] = set()
         # The sum of all markers' counters changes with every call, which shows whether the pool is idle.
         self._counter_sum, self._last_activity_at = 0, time.monotonic()
-        self.thread.start()
+        self._checked_at = time.monotonic()
+        Job(actor_id, "pool watchdog", self._check, self._interval_s).run_in(self._interval_s)
 
-    def _run(self) -> None:
-        """Check the markers periodically, until the pool's directory is removed."""
-        while self._directory.exists():
-            began = time.monotonic()
-            time.sleep(
-                IDLE_CHECK_INTERVAL_S if began > self._last_activity_at + POOL_IDLE_AFTER_S else self._interval_s
-            )
-            # Files disappear when the pool stops or one of its processes exits, which is not a failure.
-            with background_failures.attempt(self._actor_id, "pool watchdog"), contextlib.suppress(FileNotFoundError):
-                # Cap the elapsed time, because the whole host may have been paused.
-                self._check_markers(min(time.monotonic() - began, 2 * self._interval_s))
+    def _check(self) -> float:
+        """Check the markers, and return the seconds until the next check."""
+        # Files disappear when the pool stops or one of its processes exits, which is not a failure.
+        with contextlib.suppress(FileNotFoundError):
+            # Cap the elapsed time, because the whole host may have been paused.
+            self._check_markers(min(time.monotonic() - self._checked_at, 2 * self._interval_s))
+        self._checked_at = now = time.monotonic()
+        if not self._directory.exists():
+            return NEVER
+        return IDLE_CHECK_INTERVAL_S if now > self._last_activity_at + POOL_IDLE_AFTER_S else self._interval_s
 
     def _check_markers(self, elapsed_s: float) -> None:
         """Charge the elapsed time to each call that is still running, and kill the processes that exceed the limit."""

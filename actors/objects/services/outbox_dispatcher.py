@@ -5,9 +5,9 @@ This module does the I/O. A *route* is a pair of a sender and a receiver; each r
 
 A *pool* is one log and one set of processes that many small actors share. A *stand-alone* actor has its own.
 
-Every replica has one dispatcher thread, which polls the outboxes and queues the routes that are due. Short-lived worker
-threads deliver the messages. One lock guards taking a route from the queue, so that a route has at most one worker at a
-time. Other shared state relies on single dict operations being atomic.
+Every replica has one dispatcher, a background job that polls the outboxes and queues the routes that are due. One-off
+worker jobs deliver the messages. One lock guards taking a route from the queue, so that a route has at most one worker
+at a time. Other shared state relies on single dict operations being atomic.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.code.reference_check import check_no_transient_refs
 from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.common.scheduler import Job
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.node.errors import ActorStopped
 from rayrdma.actors.objects.node.log_directory import LogDirectory
@@ -116,7 +117,7 @@ class RetryState(NamedTuple):
 
 
 class OutboxDispatcher:
-    """The outbox dispatcher thread of one replica. It starts itself, and is idle unless the replica is the leader.
+    """The outbox dispatcher of one replica. It starts itself, and is idle unless the replica is the leader.
 
     Args:
         find_receiver: looks up a receiver, given the sender's spec. It returns None if the receiver is gone for good.
@@ -134,7 +135,6 @@ class OutboxDispatcher:
         log_directory: LogDirectory,
         spec: ActorSpec,
     ) -> None:
-        self.thread = threading.Thread(target=self._run, name="outbox dispatcher", daemon=True)
         self._find_receiver, self._outboxes, self._spec = find_receiver, outboxes, spec
         self._local_sessions = SessionPool(spec.kind, LocalDialer(log_directory), calls)
         # By receiver and sender's namespace: the receiver's reference, and the monotonic time of its last probe.
@@ -153,12 +153,12 @@ class OutboxDispatcher:
                 f"so it is held for {SUSPECT_MESSAGE_HOLD_S:g} s to allow an upgrade"
             )
             self._retry_states["", ITSELF] = RetryState(cause, 1, time.monotonic() + SUSPECT_MESSAGE_HOLD_S)
-        self._wake_event = threading.Event()
-        self.thread.start()
+        self._job = Job(spec.origin, "message dispatch", self._dispatch, MAX_POLL_INTERVAL_S)
+        self.wake()
 
     def wake(self) -> None:
         """Make the dispatcher poll the outboxes now."""
-        self._wake_event.set()
+        self._job.run_in(0)
 
     def last_error(self, route: Route) -> str:
         """Return why a route's messages are delayed, or an empty string if nothing has failed."""
@@ -172,23 +172,20 @@ class OutboxDispatcher:
             else ""
         )
 
-    def _run(self) -> None:
-        """Poll the outboxes and dispatch due messages until the replica has stopped."""
-        while not self._outboxes.is_stopped:
-            self._wake_event.clear()
-            start = time.thread_time()
-            seconds = MAX_POLL_INTERVAL_S
-            with background_failures.attempt(self._spec.origin, "message dispatch"):
-                if self._outboxes.is_leader:
-                    seconds = self._poll()
-                else:
-                    self._clear_failures()
-            if self._spec.is_pool:  # throttle, because a poll scans all senders and blocks the pool's callers meanwhile
-                time.sleep(rest := min(POLL_THROTTLE_FACTOR * (time.thread_time() - start), MAX_POLL_INTERVAL_S / 4))
-                seconds -= rest
-            self._wake_event.wait(seconds)
-        self._clear_failures()
-        self._local_sessions.close()
+    def _dispatch(self) -> float:
+        """Poll the outboxes if this replica leads, and return the seconds until the next poll."""
+        if self._outboxes.is_stopped:
+            self._job.cancel()
+            self._local_sessions.close()
+        if self._outboxes.is_stopped or not self._outboxes.is_leader:
+            self._clear_failures()
+            return MAX_POLL_INTERVAL_S
+        start = time.thread_time()
+        seconds = self._poll()
+        if self._spec.is_pool:  # throttle, because a poll scans all senders and blocks the pool's callers meanwhile
+            time.sleep(rest := min(POLL_THROTTLE_FACTOR * (time.thread_time() - start), MAX_POLL_INTERVAL_S / 4))
+            seconds -= rest
+        return max(0.0, seconds)
 
     def _clear_failures(self) -> None:
         """Withdraw the failures that this dispatcher has reported, because its replica is no longer the leader."""
@@ -251,11 +248,7 @@ class OutboxDispatcher:
             len(self._active_routes) < MAX_DELIVERY_THREADS + (("", ITSELF) in retry_times)
             and (claimed := self._claim_route()) is not None
         ):
-            try:
-                threading.Thread(target=self._worker_loop, args=(claimed,), name="outbox worker", daemon=True).start()
-            except RuntimeError:  # the process cannot start another thread; the next poll tries again
-                del self._active_routes[claimed]
-                raise
+            Job(self._spec.origin, "message delivery", partial(self._worker_loop, claimed)).run_in(0)
         return min(seconds, next_retry - now, MAX_POLL_INTERVAL_S)
 
     def _claim_route(self) -> Route | None:
@@ -270,7 +263,7 @@ class OutboxDispatcher:
         return None
 
     def _worker_loop(self, route: Route | None) -> None:
-        """Run a worker thread: serve this route, then others until the queue is empty or leadership is lost."""
+        """Run a worker: serve this route, then others until the queue is empty or leadership is lost."""
         while route is not None:
             try:
                 self._serve(route)

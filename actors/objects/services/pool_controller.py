@@ -13,15 +13,14 @@ A member becomes a stand-alone actor in these steps (rule N2 in ``pool_machine.p
 
 Every step is idempotent, so a restarted controller or the next cluster can repeat it.
 
-The controller is a thread in the pool's manager. It runs each move on a second thread, one move at a time. There are no
-locks: the two threads share only the retry schedule.
+The controller is a background job in the pool's manager. A second job runs the moves, one at a time, so that each move
+sees how much RAM the previous one has left. There are no locks: the two jobs share only the retry schedule.
 """
 
 from __future__ import annotations
 
 import contextlib
 import logging
-import threading
 import time
 from collections.abc import Callable
 from dataclasses import replace
@@ -32,6 +31,7 @@ import msgspec
 from ray.exceptions import RayError
 
 from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.common.scheduler import Job
 from rayrdma.actors.objects.common.subprocess_call import call_in_subprocess
 from rayrdma.actors.objects.node.errors import ActorStopped, MajorityLost
 from rayrdma.actors.objects.persistence.pool_replay import export_as_stand_alone, is_stored, read_export
@@ -85,7 +85,7 @@ _decode_maintenance = msgspec.msgpack.Decoder(Chores).decode
 
 
 class PoolController:
-    """The controller thread of one pool. It starts itself.
+    """The controller of one pool. It starts itself.
 
     Args:
         directory: creates the stand-alone actors that members become.
@@ -105,31 +105,29 @@ class PoolController:
         stop_pool: Callable[[], None],
         is_active: Callable[[], bool],
     ) -> None:
-        self.thread = threading.Thread(target=self._run, name="pool controller", daemon=True)
         self._directory, self._stop_pool = directory, stop_pool
         self._pool = pool_of(ActorRef(name, spec, directory_name))
         self._is_active, self._close_at = is_active, time.monotonic() + NEW_POOL_LINGER_S
         # By actor id: the time of the next attempt to move it, and the backoff after that.
         self._move_retries: dict[str, tuple[float, float]] = {}
-        self._move_thread: threading.Thread | None = None
         self._moved_checked_at = 0.0  # the monotonic time of the last check that moved actors are still running
-        self.thread.start()
+        self._maintenance: Chores | None = None
+        self._maintenance_due_at = 0.0
+        self._mover = Job(spec.origin, MOVE_JOB, self._move_next)
+        self._job = Job(spec.origin, "pool maintenance", self._run_round, MAINTENANCE_INTERVAL_S)
+        self._job.run_in(0)
 
-    def _run(self) -> None:
-        """Run maintenance rounds until the manager's process exits."""
-        maintenance, due = None, 0.0
-        while True:
-            with (
-                background_failures.attempt(self._pool.ref.spec.origin, "pool maintenance"),
-                contextlib.suppress(*POOL_ENDED_ERRORS),
-            ):
-                if self._is_active() or maintenance is None or maintenance.asked or time.monotonic() >= due:
-                    maintenance = None  # if the read below fails, None makes the next round repeat it
-                    maintenance = _decode_maintenance(self._pool.call(GET_MAINTENANCE))
-                    due = time.monotonic() + maintenance.seconds
-                if self._maintain(maintenance):
-                    continue
-            time.sleep(MAINTENANCE_INTERVAL_S)
+    def _run_round(self) -> float:
+        """Run one maintenance round, and return the seconds until the next."""
+        with contextlib.suppress(*POOL_ENDED_ERRORS):
+            maintenance, is_due = self._maintenance, time.monotonic() >= self._maintenance_due_at
+            if self._is_active() or maintenance is None or maintenance.asked or is_due:
+                self._maintenance = None  # if the read below fails, None makes the next round repeat it
+                self._maintenance = maintenance = _decode_maintenance(self._pool.call(GET_MAINTENANCE))
+                self._maintenance_due_at = time.monotonic() + maintenance.seconds
+            if self._maintain(maintenance):
+                return 0
+        return MAINTENANCE_INTERVAL_S
 
     def _maintain(self, maintenance: Chores) -> bool:
         """Do the maintenance that the pool has listed. Return True if the next round should start immediately."""
@@ -146,19 +144,23 @@ class PoolController:
         self._move_retries = {
             actor_id: self._move_retries.get(actor_id, (now, MIN_MOVE_BACKOFF_S)) for actor_id in maintenance.leaving
         }
-        due = [actor_id for actor_id, (retry_at, _) in self._move_retries.items() if retry_at <= now]
-        # Move one member at a time, so that each move sees how much RAM the previous one has left.
-        if due and not (self._move_thread and self._move_thread.is_alive()):
-            self._move_thread = threading.Thread(target=self._move, args=(due[0],), name="mover", daemon=True)
-            self._move_thread.start()
+        if self._due_move() is not None:
+            self._mover.run_in(0)
         if maintenance.members or maintenance.moved:
             self._close_at = now + EMPTY_POOL_LINGER_S
         elif now > self._close_at and pool.call(CLOSE_POOL):
             self._stop_pool()
+            self._job.cancel()
         # Each round scans all members, so only a full batch of expiries justifies another one now.
         return removed == MAX_EXPIRED_PER_COMMAND
 
-    def _move(self, actor_id: str) -> None:
+    def _due_move(self) -> str | None:
+        retries, now = self._move_retries.copy(), time.monotonic()
+        return next((actor_id for actor_id, (retry_at, _) in retries.items() if retry_at <= now), None)
+
+    def _move_next(self) -> None:
+        if (actor_id := self._due_move()) is None:
+            return
         _, backoff = self._move_retries.get(actor_id, (0.0, MIN_MOVE_BACKOFF_S))
         try:
             export = self._pool.call(EXPORT_MEMBER, actor_id)

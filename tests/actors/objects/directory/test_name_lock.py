@@ -104,7 +104,7 @@ def test_a_creator_that_loses_the_lock_while_its_pool_opens_creates_no_second_ac
         return pool
 
     monkeypatch.setattr(name_lock, "LEASE_S", 0.2)
-    monkeypatch.setattr(NameLock, "_renew", Mock())
+    monkeypatch.setattr(NameLock, "_renew", Mock(return_value=None))
     monkeypatch.setattr(pooling, "open_pool", open_slowly)
     shop = create("mall")
     try:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import threading
 from types import SimpleNamespace
 from typing import Any
 
@@ -15,7 +14,7 @@ from rayrdma.actors.objects.hosting.manager_actor import ActorManager
 
 def manager_of(actor_id: str, removed: bool = False) -> Any:
     manager: Any = object.__new__(ActorManager)
-    manager._spec, manager._stopped = SimpleNamespace(origin=actor_id, machines=("a", "b", "c")), threading.Event()
+    manager._spec, manager._stopped = SimpleNamespace(origin=actor_id, machines=("a", "b", "c")), False
     manager._log_directory = SimpleNamespace(removed=removed)
     return manager
 
@@ -50,7 +49,7 @@ def test_a_stop_during_a_placement_check_is_not_taken_for_lost_memories(monkeypa
     manager._release_lost_actor = lambda: steps.append("release")
     manager._repair_placement(
         SimpleNamespace(
-            find_emptied=manager._stopped.set,
+            find_emptied=lambda: setattr(manager, "_stopped", True),
             live_memory_count=lambda: 0,
             mark_majority_lost=lambda: steps.append("lose"),
         )

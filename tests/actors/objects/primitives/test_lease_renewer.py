@@ -12,9 +12,8 @@ from typing import Any
 import pytest
 
 import rayrdma
-from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.common import background_failures, scheduler
 from rayrdma.actors.objects.node.errors import ActorStopped
-from rayrdma.actors.objects.primitives import lease_renewer as renewals_module
 from rayrdma.actors.objects.primitives.barriers import PARTY_LEASE_S, Gate
 from rayrdma.actors.objects.primitives.lease_renewer import RENEWAL_JOB, LeaseRenewer, Renewal
 from rayrdma.actors.objects.primitives.locks import Leases
@@ -53,11 +52,11 @@ def test_a_blocked_renewal_does_not_hold_up_the_others(blocked: int) -> None:
         for holder in holders:
             renewals.end(holder)
         unblock.set()
-    wait_until(lambda: not renewals._scheduling and not renewals._threads)
+    wait_until(lambda: renewals._job not in scheduler._scheduler._due and all(job.runs for job in renewals._workers))
 
 
 def test_leases_are_renewed_in_a_process_that_is_out_of_threads(monkeypatch: pytest.MonkeyPatch) -> None:
-    renewals, calls, free_threads, start = LeaseRenewer(), [], [], renewals_module.start_new_thread
+    renewals, calls, free_threads, start = LeaseRenewer(), [], [], scheduler.start_new_thread
     renewal = Renewal("actor", 0.03, lambda holder, _: calls.append(holder) is None)
 
     def start_if_free(*args: Any) -> None:
@@ -66,7 +65,8 @@ def test_leases_are_renewed_in_a_process_that_is_out_of_threads(monkeypatch: pyt
         start(*args)
         free_threads.clear()
 
-    monkeypatch.setattr(renewals_module, "start_new_thread", start_if_free)
+    monkeypatch.setattr(scheduler, "_scheduler", scheduler._Scheduler())
+    monkeypatch.setattr(scheduler, "start_new_thread", start_if_free)
     with pytest.raises(RuntimeError, match="can't start new thread"):
         renewals.begin("me", renewal)
     free_threads.append("for the scheduler")

@@ -1,4 +1,4 @@
-"""The thread that resends overdue calls through Ray."""
+"""The job that resends overdue calls through Ray."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Failing:
 
 
 def test_a_failure_is_reported_and_retried_until_it_is_over() -> None:
-    InFlightMonitor().add(calls := Failing())
+    InFlightMonitor(calls := Failing()).watch(calls)
     assert wait_for(lambda: failures("failing"), "the report") == {
         "resending of .remote() calls": "OSError: no descriptor"
     }
@@ -40,8 +40,9 @@ def test_a_failure_is_reported_and_retried_until_it_is_over() -> None:
 
 
 def test_it_keeps_nothing_of_a_handle_that_it_has_looked_after() -> None:
-    InFlightMonitor().add(calls := Answered())
+    (monitor := InFlightMonitor(calls := Answered())).watch(calls)
     assert calls.looked.wait(60)
     kept = weakref.WeakSet([calls])
     del calls
     wait_until_gone(lambda: len(kept) * ["the calls"])
+    assert monitor._pinned is None

@@ -9,7 +9,6 @@ import time
 import weakref
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
-from dataclasses import replace
 from functools import partial
 
 import cloudpickle
@@ -20,7 +19,8 @@ import rayrdma
 from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.actors.objects.code.bundle import bundle_class
 from rayrdma.actors.objects.common.background_failures import failures
-from rayrdma.actors.objects.hosting.ttl import stop_after_ttl
+from rayrdma.actors.objects.common.scheduler import Job
+from rayrdma.actors.objects.hosting.ttl import TTL_RETRY_DELAY_S, check_ttl
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.replica import clock as node_clock
 from rayrdma.actors.objects.replica.clock import elapsed_ns, synchronize
@@ -80,15 +80,12 @@ def test_a_replica_that_starts_after_a_clock_step_continues_the_log_time(set_clo
 
 def test_a_replica_on_a_node_with_another_clock_adopts_the_leaders_time(monkeypatch):
     monkeypatch.setattr(node_clock, "SYNC_TIMEOUT_S", 0.5)
-    monkeypatch.setattr(node_clock, "SYNC_RETRY_DELAY_S", 0.01)
     clock = LogClock(lambda: time.time_ns() + DAY * SECOND, elapsed_ns)
     with log_of(spec := lease_spec()) as folder:
-        arguments = weakref.ref(clock), folder, "skewed"
-        (asking := threading.Thread(target=synchronize, args=arguments, daemon=True)).start()
+        Job("skewed", "clock", partial(synchronize, weakref.ref(clock), folder), 0.01).run_in(0)
         wait_for(lambda: failures("skewed"), "the missing leader to be reported")
         with serving(folder, spec):
-            asking.join(PATIENCE)
-    assert not failures("skewed")
+            wait_for(lambda: not failures("skewed"), "the clock to be synchronized")
     assert abs(clock.read(0)[0] - time.time_ns()) < PATIENCE * SECOND
 
 
@@ -109,19 +106,17 @@ def test_the_wait_for_the_leaders_mutex_ignores_the_wall_clock(tmp_path, set_clo
 def test_an_actor_is_deleted_only_after_the_log_has_decided_its_expiry():
     stopped = threading.Event()
     with log_of(spec := lease_spec()) as folder, closing(LogClient(LocalDialer(folder))) as client:
-        arguments = replace(spec, ttl=0.2), lambda: client, stopped, stopped.set
-        manager = threading.Thread(target=stop_after_ttl, args=arguments)
+        check = Job(spec.origin, "ttl", partial(check_ttl, 0.2, lambda: client, stopped.set), TTL_RETRY_DELAY_S)
         try:
             with serving(folder, spec) as call:
                 call("grant", 1.0)
-                manager.start()
+                check.run_in(0)
                 assert not stopped.wait(0.5), "a lease is held"
                 assert stopped.wait(PATIENCE)
                 with pytest.raises(GetTimeoutError):
                     call("when", timeout=0.3)
         finally:
-            stopped.set()
-            manager.join()
+            check.cancel()
 
 
 @pytest.mark.live

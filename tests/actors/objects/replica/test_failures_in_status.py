@@ -16,6 +16,7 @@ import ray
 
 import rayrdma
 from rayrdma.actors.objects.common import background_failures
+from rayrdma.actors.objects.common.scheduler import NEVER
 from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.objects.replica import watchdog as notes
 from rayrdma.actors.objects.replica.status import Failure
@@ -79,17 +80,15 @@ def test_the_watchdog_outlives_an_unexpected_error(tmp_path: Path) -> None:
     stray.unlink()
     wait_for(lambda: not background_failures.failures("pool"), "the watchdog to work again")
     directory.rmdir()
-    watchdog.thread.join()
+    assert watchdog._check() == NEVER
 
 
-@pytest.mark.filterwarnings("ignore::pytest.PytestUnhandledThreadExceptionWarning")  # SystemExit ends the thread
 def test_the_pool_controller_outlives_an_unexpected_error(monkeypatch: pytest.MonkeyPatch) -> None:
     call = Mock(side_effect=KeyError("chores"))
-    pool = SimpleNamespace(call=call, ref=SimpleNamespace(spec=SimpleNamespace(origin="pool")))
+    pool = SimpleNamespace(call=call)
     monkeypatch.setattr(pool_controller, "pool_of", lambda ref: pool)
-    controller = pool_controller.PoolController(Mock(), "pool", Mock(), "", Mock(), Mock())
+    controller = pool_controller.PoolController(Mock(), "pool", Mock(origin="pool"), "", Mock(), Mock())
     wait_for(lambda: call.call_count > 1, "a second attempt")
     assert background_failures.failures("pool") == {"pool maintenance": "KeyError: 'chores'"}
-    call.side_effect = SystemExit
-    controller.thread.join()
-    background_failures.forget("pool")
+    controller._job.cancel()
+    wait_for(lambda: not background_failures.failures("pool"), "the failure to be withdrawn")

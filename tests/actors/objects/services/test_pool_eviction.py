@@ -142,4 +142,3 @@ def test_a_process_that_takes_note_after_note_is_not_killed(tmp_path):
     watchdog._interval_s = 0.0
     assert subprocess.run([sys.executable, "-c", program, folder]).returncode == 0
     shutil.rmtree(folder)
-    watchdog.thread.join()
