@@ -8,15 +8,24 @@ import secrets
 import shutil
 import signal
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 
 import pytest
 
 from tests.actors.heads import authenticate
-from tests.actors.leftovers import MARK, actors, processes, shared_files, wait_until_gone
+from tests.actors.leftovers import MARK, actors, describe_ray, processes, shared_files, wait_until_gone
 
 os.environ.update(RAY_worker_niceness="0")  # else workers stand still while other tests work, and pass for dead
+
+
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
+    """Add the shared Ray's state to the report of a failed test, because its logs are deleted with the session."""
+    report = yield
+    if report.failed and report.when == "call" and (mark := getattr(item, "funcargs", {}).get("shared_ray")):
+        report.sections.append(("State of the shared Ray", describe_ray(mark)))
+    return report
 
 
 @pytest.fixture(scope="session")

@@ -57,6 +57,30 @@ def actors(mark: str) -> dict[int, str]:
     }
 
 
+def describe_ray(mark: str) -> str:
+    """Return the state of each process of a private Ray, and the last lines that it and the raylet have logged.
+
+    If a task never starts, this shows whether the raylet started a worker for it or chose one that was already idle.
+    """
+    lines = []
+    logs = [*Path("/tmp").glob(f"rr-{mark}-*/*/session_latest/logs/*")]
+    uptime_s = time.clock_gettime(time.CLOCK_BOOTTIME)
+    for pid, command in {os.getpid(): "driver", **processes(mark)}.items():
+        with contextlib.suppress(OSError):  # the process has just exited
+            state, *fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
+            age_s = uptime_s - int(fields[18]) / os.sysconf("SC_CLK_TCK")
+            lines.append(f"process {pid}, state {state}, started {age_s:.0f} s ago: {command[:100]!r}")
+            lines += [line for log in logs if log.name.endswith(f"_{pid}.log") for line in _last_entries(log, 5)]
+    lines += ["raylet.out:", *(line for log in logs if log.name == "raylet.out" for line in _last_entries(log, 30))]
+    return "\n".join([f"it is now {time.strftime('%H:%M:%S')}", *lines])
+
+
+def _last_entries(log: Path, count: int) -> list[str]:
+    """Return the first line of each of the last entries in one of Ray's logs, without its periodic statistics."""
+    lines = log.read_text(errors="replace").splitlines()
+    return [f"    {line[:240]}" for line in lines if re.match(r"\[\d", line) and "[state-dump]" not in line][-count:]
+
+
 def _is_marked(pid: int, mark: str) -> bool:
     with contextlib.suppress(OSError):
         inherited = f"{MARK}={mark}".encode() in Path(f"/proc/{pid}/environ").read_bytes().split(b"\0")
