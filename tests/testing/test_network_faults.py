@@ -23,7 +23,11 @@ class Tally:
 
 
 def leader_of(world, tally):
-    return world.kernel.processes[tally.status().leader.pid]
+    for _ in range(100):  # the status lags behind a failover
+        if (leader := tally.status().leader) is not None and leader.pid in world.kernel.processes:
+            return world.kernel.processes[leader.pid]
+        world.kernel.sleep(0.05)
+    raise AssertionError(f"no leader in {tally.status()}")
 
 
 def move_leader_off_the_first_node(world, tally):
@@ -50,7 +54,9 @@ def add_during(world, tally, fault):
     results = asyncio.run(main())
     assert all(each == sorted(each) for each in results)
     assert sorted(total for each in results for total in each) == list(range(first + 1, first + 41))
-    world.kernel.sleep(3)
+    deadline = world.kernel.now + 10
+    while seen[-1:] != [first + 40] and world.kernel.now < deadline:
+        world.kernel.sleep(0.05)
     assert seen == sorted(set(seen))
     assert seen[-1] == first + 40
     stop()
