@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import errno
 import math
-import os
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Sequence
 from select import EPOLLET, POLLERR, POLLHUP, POLLIN, POLLNVAL, POLLOUT
 from typing import Protocol, Self
 
 from rayrdma.testing.world.kernel import Kernel, WaitQueue
+from rayrdma.testing.world.volatile_disk import os_error
 
 ALWAYS_REPORTED = POLLERR | POLLHUP
 Events = list[tuple[int, int]]
@@ -22,11 +22,6 @@ class HasDescriptor(Protocol):
 
     def fileno(self) -> int:
         """Return the descriptor."""
-
-
-def os_error(number: int) -> OSError:
-    """Return the exception that Python raises for an errno."""
-    return OSError(number, os.strerror(number))
 
 
 def system_call(kernel: Kernel) -> None:

@@ -13,7 +13,8 @@ from typing import Self
 
 from rayrdma.testing.world.kernel import Kernel, Node, Process
 from rayrdma.testing.world.linker import NotSimulated
-from rayrdma.testing.world.polling import Pollable, os_error, system_call
+from rayrdma.testing.world.polling import Pollable, system_call
+from rayrdma.testing.world.volatile_disk import os_error
 
 DEFAULT_BACKLOG = 128
 PACKET_OVERHEAD_BYTES = 768

@@ -11,8 +11,8 @@ from random import Random
 from select import POLLERR, POLLHUP, POLLIN, POLLOUT
 
 from rayrdma.testing.world.kernel import Kernel, Node, Process, Timer
-from rayrdma.testing.world.polling import os_error
 from rayrdma.testing.world.sockets import Socket
+from rayrdma.testing.world.volatile_disk import os_error
 
 LATENCIES_S = (20e-6, 100e-6, 500e-6)
 """The seed chooses one of these as the mean delay of a packet."""
