@@ -20,7 +20,7 @@ MOVED_MODULES = {
     "actors.live_process": "actors.process.live_process",
     "actors.machines": "actors.ray_support.nodes",
     "actors.objects.async_caller": "actors.objects.client.async_session",
-    "actors.objects.async_wait": "actors.objects.client.async_wait",
+    "actors.objects.async_wait": "actors.objects.client.async_session",
     "actors.objects.backups": "actors.objects.persistence.backups",
     "actors.objects.barriers": "actors.objects.primitives.barriers",
     "actors.objects.busy_wait": "actors.objects.common.spin",

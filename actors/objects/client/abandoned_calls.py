@@ -1,12 +1,11 @@
 """Tracks calls whose caller stopped waiting: they timed out, were interrupted, or were cancelled.
 
-Such a call may still be on its way to the log, and must not execute after a later call of the same thread or task. So
-it is recorded here, and the next call first *settles* it: afterwards it has either executed or never will.
+Such a call must not execute after a later call of the same thread or task, so the next call first settles a direct
+command, or waits for a call through Ray.
 
 An *instance id* identifies one log of an actor. The actor gets a new one when it is restored, recreated or moved.
 
-Threads and locks: `AbandonedCommands` is shared by all threads and has no lock. Its updates are single dict or set
-operations, and settling a command twice is harmless. `AbandonedRayCalls` is thread-local.
+Threads and locks: there are no locks. `AbandonedRayCalls` is thread-local.
 """
 
 from __future__ import annotations
@@ -22,69 +21,37 @@ from weakref import WeakValueDictionary
 import ray
 from ray.exceptions import GetTimeoutError
 
-from rayrdma.actors.objects.client.blocking import LogClient, noop_for
+from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.actors.ray_support.nodes import connection
 from rayrdma.process_state import per_process
-from rayrdma.replication.consensus.entries import Command
+from rayrdma.replication.client.session import AbandonedCommands, noop_for, with_pending
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused
 
-
-class AbandonedCommands:
-    """The abandoned commands of this process for one log.
-
-    All threads and event loops share them, because a task may change threads and a session may change owners.
-
-    Attributes:
-        pending: the request that settles each command, by session and sequence number. It is either the command itself
-            or a no-op with the same sequence number.
-    """
-
-    def __init__(self) -> None:
-        self.pending: dict[tuple[int, int], Command] = {}
-
-    def add(self, command: Command) -> None:
-        """Record a command that must be settled before this process sends the log another call."""
-        self.pending[command.session, command.number] = command
-        _with_pending.add(self)
-
-    def discard(self, command: Command) -> None:
-        """Mark a command as settled, because the log has consumed its sequence number."""
-        self.pending.pop((command.session, command.number), None)
-        if not self.pending:
-            _with_pending.discard(self)
-
-    def clear(self) -> None:
-        """Drop all commands, because the log is gone or they belong to the parent process."""
-        self.pending.clear()
-        _with_pending.discard(self)
-
-    def settle(self, client: LogClient, timeout: float | None) -> float | None:
-        """Settle all pending commands, and return the remaining timeout in seconds, or None if there is no timeout.
-
-        Raises:
-            GetTimeoutError: the log did not respond in time. The commands stay pending.
-        """
-        deadline = None if timeout is None else time.monotonic() + timeout
-        try:
-            for _, command in sorted(self.pending.copy().items()):
-                # AskAgain means that an earlier sequence number was rejected, so this command can never execute.
-                with contextlib.suppress(AskAgain):
-                    if isinstance(client.ask(command, seconds_until(deadline)), RequestRefused):
-                        client.ask(noop_for(command), seconds_until(deadline))
-                self.discard(command)
-        except GetTimeoutError:
-            raise GetTimeoutError(f"the actor did not respond within {timeout} seconds") from None
-        return seconds_until(deadline)
-
-
 _by_log: WeakValueDictionary[str, AbandonedCommands] = per_process(WeakValueDictionary)
-_with_pending: set[AbandonedCommands] = per_process(set)
-"""Strong references that keep pending commands alive after the handle that issued them is garbage-collected."""
 
 
 def abandoned_commands(instance_id: str) -> AbandonedCommands:
     """Return the process-wide `AbandonedCommands` of the log with this instance id; a new one if the id is empty."""
     return _by_log.setdefault(instance_id, AbandonedCommands()) if instance_id else AbandonedCommands()
+
+
+def settle_abandoned(abandoned: AbandonedCommands, client: LogClient, timeout: float | None) -> float | None:
+    """Settle all pending commands, and return the remaining timeout in seconds, or None if there is no timeout.
+
+    Raises:
+        GetTimeoutError: the log did not respond in time. The commands stay pending.
+    """
+    deadline = None if timeout is None else time.monotonic() + timeout
+    try:
+        for _, command in sorted(abandoned.pending.copy().items()):
+            # AskAgain means that an earlier sequence number was rejected, so this command can never execute.
+            with contextlib.suppress(AskAgain):
+                if isinstance(client.ask(command, seconds_until(deadline)), RequestRefused):
+                    client.ask(noop_for(command), seconds_until(deadline))
+            abandoned.discard(command)
+    except GetTimeoutError:
+        raise GetTimeoutError(f"the actor did not respond within {timeout} seconds") from None
+    return seconds_until(deadline)
 
 
 class RayCall(NamedTuple):
@@ -150,7 +117,7 @@ def seconds_until(deadline: float | None) -> float | None:
 
 
 def _reset_in_child() -> None:
-    for commands in list(_with_pending):
+    for commands in list(with_pending):
         commands.clear()
     _inherited.extend(ray_calls.pending.values())
     ray_calls.pending.clear()

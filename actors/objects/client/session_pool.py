@@ -6,9 +6,6 @@ The path of a call such as ``inventory.add("apple", 3)``:
 3. If a replica in this process is the leader, it commits the command at once (`InProcessReplica.try_execute`).
 4. Otherwise `LogClient` sends the command to the leader, and resends it after a failover, until a response arrives.
 
-A command whose caller stops waiting is *abandoned*. The next call first *settles* it: afterwards it has either executed
-or never will.
-
 Threads and locks: this module starts no threads and has no locks. Threads share the pool through atomic list
 operations, and each session is used by one thread at a time. Each event loop has its own `AsyncSession`.
 """
@@ -27,27 +24,23 @@ import msgspec
 import ray
 from ray.exceptions import GetTimeoutError, RayActorError, RayTaskError
 
-from rayrdma.actors.objects.client.abandoned_calls import AbandonedCommands, abandoned_commands
+from rayrdma.actors.objects.client.abandoned_calls import abandoned_commands, settle_abandoned
 from rayrdma.actors.objects.client.async_session import AsyncSession
-from rayrdma.actors.objects.client.async_wait import AsyncLogClient, AsyncWaitSession
-from rayrdma.actors.objects.client.blocking import BestEffortSender, LogClient, noop_for
+from rayrdma.actors.objects.client.blocking import BestEffortSender, LogClient
 from rayrdma.actors.objects.common.fork_hooks import forks
 from rayrdma.actors.objects.node.dialing import Dialer
 from rayrdma.actors.ray_support.head import head
 from rayrdma.actors.ray_support.nodes import NAMESPACE
 from rayrdma.model.cached import cached_property
 from rayrdma.model.errors import EnvironmentProblem
+from rayrdma.replication.client.session import AbandonedCommands, Session, noop_for
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.serving import ReadCall
-from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, UnknownSession
+from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused
 from rayrdma.replication.consensus.waits import WaitCall
 
 REPLICA_CHECK_TIMEOUT_S = 1.0
 """How long to wait for the actor's manager to report why no replica responds."""
-SETTLE_ATTEMPT_S = 0.5
-"""The timeout of one attempt to settle abandoned commands for an event loop. It is short, because the process cannot
-exit until the thread that makes the attempt has finished.
-"""
 FOLLOWER_READ_TIMEOUT_S = 0.02
 """How long a read waits for a replica on this node to catch up, before the read is sent to the leader instead."""
 
@@ -89,8 +82,7 @@ class BlockingSession:
     ) -> None:
         self._replica, self._dialer, self._abandoned = replica, dialer, abandoned
         self.client = LogClient(dialer, None if replica is None else lambda: replica.leader, check_replicas)
-        self._session = self._last_sequence_number = 0
-        self._unsettled: Command | None = None
+        self._session = Session()
 
     def command(
         self,
@@ -114,62 +106,30 @@ class BlockingSession:
             GetTimeoutError: there was no response in time. The call may still execute, but not after a later call.
         """
         if self._abandoned.pending:
-            timeout = self._abandoned.settle(self.client, timeout)
+            timeout = settle_abandoned(self._abandoned, self.client, timeout)
+        session = self._session
         try:
-            # The previous command's sequence number must be consumed before the next command can execute.
-            if self._unsettled is not None and isinstance(settled := self.settle(timeout), RequestRefused):
-                return settled
-            response, repeated = self._send_next_command(method, arguments, timeout, event, until, issued)
-            # The session had expired and the command was sent only once, so it is safe to retry.
-            if isinstance(response, UnknownSession) and not repeated:
-                self._session = 0
-                response, _ = self._send_next_command(method, arguments, timeout, event, until, issued)
+            # If the previous command was interrupted or rejected, a no-op must consume its sequence number first.
+            if session.unsettled:
+                noop = noop_for(*session.unsettled.values())
+                response, repeated = self._execute(noop, timeout)
+                session.on_response(noop, response, repeated)
+                if isinstance(response, RequestRefused):
+                    return response
+            while True:
+                if not session.id:
+                    session.open(self.client.open(uuid.uuid4().hex, timeout))
+                command = session.next_command(method, arguments)
+                if issued is not None:
+                    issued.append(command)
+                outcome = None if event is None else self._wait_for_event(command, event, until)
+                response, repeated = outcome or self._execute(command, timeout)
+                if not session.on_response(command, response, repeated):
+                    return response
         except BaseException:
-            if self._unsettled is not None:
-                self._abandoned.add(noop_for(self._unsettled))
+            for command in session.unsettled.values():
+                self._abandoned.add(noop_for(command))
             raise
-        return response
-
-    def settle(self, timeout: float | None = None) -> Any:
-        """Settle the last command if it was interrupted, and return its response; otherwise return None.
-
-        If the command has not executed yet, a no-op takes its sequence number, so it never will.
-        """
-        if (command := self._unsettled) is None:
-            return None
-        settled, _ = self._execute(noop_for(command), timeout)
-        if not isinstance(settled, RequestRefused):
-            self._last_sequence_number = command.number
-            self._unsettled = None
-            self._abandoned.discard(command)
-        return settled
-
-    def _send_next_command(
-        self,
-        method: str,
-        arguments: bytes,
-        timeout: float | None,
-        event: WaitCall | None,
-        until: float,
-        issued: list[Command] | None,
-    ) -> tuple[Any, bool]:
-        """Send a command with the next sequence number. Return its response, and whether it was resent."""
-        # Ctrl-C may arrive between any two lines below. They are ordered so that no sequence number is skipped or
-        # reused.
-        if not self._session:
-            session = self.client.open(uuid.uuid4().hex, timeout)
-            self._last_sequence_number = 0
-            self._session = session
-        number = self._last_sequence_number + 1
-        self._unsettled = command = Command(self._session, number, number, method, arguments)
-        if issued is not None:
-            issued.append(command)
-        response = None if event is None else self._wait_for_event(command, event, until)
-        response = response or self._execute(command, timeout)
-        if not isinstance(response[0], RequestRefused):  # a rejected command may not have consumed its sequence number
-            self._last_sequence_number = number
-            self._unsettled = None
-        return response
 
     def _wait_for_event(self, command: Command, event: WaitCall, until: float) -> tuple[Any, bool] | None:
         """Wait for an event or until the deadline. On a single-node log, the leader executes the command at the event.
@@ -180,8 +140,7 @@ class BlockingSession:
         if self._dialer.single_node:
             event = msgspec.structs.replace(event, command=command)
         with contextlib.suppress(GetTimeoutError):
-            while (response := self.client.ask(event, until - time.monotonic())) is None:
-                pass  # the long poll has expired; send it again
+            response = self.client.poll(event, until)
             return (response, self.client.repeated) if self._dialer.single_node else None
         return None
 
@@ -198,7 +157,7 @@ class BlockingSession:
         if stale:
             return self._nearest_client.ask(ReadCall(method, arguments, stale), timeout)
         if self._abandoned.pending:
-            timeout = self._abandoned.settle(self.client, timeout)
+            timeout = settle_abandoned(self._abandoned, self.client, timeout)
         if self._dialer.prefers_local_reads and self._replica is None:
             # Try a replica on this node first. A follower may wait for a log slot that is never decided, so fall back
             # to the leader after a short timeout.
@@ -251,7 +210,7 @@ class SessionPool:
     def _reset(self, replica: InProcessReplica | None) -> None:
         self.replica = replica
         self._free_sessions: list[BlockingSession] = []
-        self._free_wait_sessions: list[AsyncWaitSession] = []
+        self._free_wait_sessions: list[AsyncSession] = []
         self._sender: BestEffortSender | None = None
         self._async_sessions: WeakKeyDictionary[asyncio.AbstractEventLoop, AsyncSession] = WeakKeyDictionary()
 
@@ -268,7 +227,7 @@ class SessionPool:
         finally:
             self._free_sessions.append(session)
 
-    def release(self, session: BlockingSession | AsyncWaitSession) -> None:
+    def release(self, session: BlockingSession | AsyncSession) -> None:
         """Return a session from `take` or `take_async` to the pool."""
         if isinstance(session, BlockingSession):
             self._free_sessions.append(session)
@@ -300,11 +259,7 @@ class SessionPool:
         if not self._abandoned.pending:
             return timeout
         with self.borrow() as session:
-            return self._abandoned.settle(session.client, timeout)
-
-    def _try_to_settle(self) -> None:
-        with contextlib.suppress(GetTimeoutError):  # the event loop tries again while commands are pending
-            self.settle(SETTLE_ATTEMPT_S)
+            return settle_abandoned(self._abandoned, session.client, timeout)
 
     def wait(self, call: WaitCall, timeout: float) -> Any:
         """Block until the result of a read differs from the one that the caller has seen, and return the new response.
@@ -312,23 +267,20 @@ class SessionPool:
         Raises:
             GetTimeoutError: the result did not change within ``timeout`` seconds.
         """
-        until = time.monotonic() + timeout
         with self.borrow() as session:
-            while (response := session.client.ask(call, until - time.monotonic())) is None:
-                pass  # the long poll has expired; send it again
-        return response
+            return session.client.poll(call, time.monotonic() + timeout)
 
     async def wait_async(self, call: WaitCall) -> Any:
         """Return a read's response once it differs from the one that the caller has seen, without blocking the loop."""
-        return await AsyncLogClient(self._dialer).ask(call)
+        return await AsyncSession(self._dialer, AbandonedCommands()).wait(call)
 
-    def take_async(self) -> AsyncWaitSession:
+    def take_async(self) -> AsyncSession:
         """Take or create a session for one coroutine's waiting commands. Return it with `release`."""
         try:
             return self._free_wait_sessions.pop()
         except IndexError:
             self._dialer.check_available()
-            return AsyncWaitSession(self._dialer, self._abandoned, self._try_to_settle)
+            return AsyncSession(self._dialer, self._abandoned)
 
     def _check_replicas(self) -> None:
         """Check with the actor's manager, through Ray, whether any replica can still respond.
@@ -351,9 +303,7 @@ class SessionPool:
         loop = asyncio.get_running_loop()
         if loop not in self._async_sessions:
             self._dialer.check_available()
-            self._async_sessions[loop] = AsyncSession(
-                self._dialer, self._check_replicas, self._abandoned, self._try_to_settle
-            )
+            self._async_sessions[loop] = AsyncSession(self._dialer, self._abandoned, self._check_replicas)
         return self._async_sessions[loop]
 
     def send_best_effort(self, commands: Iterable[Command]) -> None:

@@ -37,7 +37,7 @@ import ray
 from ray.exceptions import GetTimeoutError, RaySystemError
 
 from rayrdma.actors.objects.api.handle import Handle
-from rayrdma.actors.objects.client.blocking import noop_for, result
+from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.common import background_failures
 from rayrdma.actors.objects.directory.call_router import CallRouter
@@ -47,6 +47,7 @@ from rayrdma.actors.objects.refs.ray_calls import get_result, has_object_refs
 from rayrdma.actors.ray_support.ray_private import never_start_ray
 from rayrdma.model.errors import UsageError
 from rayrdma.process_state import per_process
+from rayrdma.replication.client.session import noop_for
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import Raised, error_in, load_error_type, may_import

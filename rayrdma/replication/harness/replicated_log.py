@@ -16,7 +16,9 @@ from rayrdma.model.protocol import Failures, Protocol
 from rayrdma.model.quorums import majority
 from rayrdma.model.regions import Record, Region, Value
 from rayrdma.model.tasks import Event, Signal
-from rayrdma.replication.consensus.entries import Command, Configure, LogShape, MemorySet, Open
+from rayrdma.replication.client.failover import Request
+from rayrdma.replication.client.session import Session
+from rayrdma.replication.consensus.entries import LogShape, MemorySet, Open
 from rayrdma.replication.consensus.interface import REFUSE, UPGRADE, Call, Moment, StateMachine
 from rayrdma.replication.consensus.log import Replica
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Redirect, Response, Server
@@ -190,7 +192,7 @@ class Client:
         self._remaining_requests = 0
         self._pending: dict[int, tuple[Event[Any], Signal]] = {}
         self._last_request_number = 0
-        self._session: Event[ClientSession] | None = None
+        self._session: Event[tuple[Session, int]] | None = None  # with the number of commands it is used for
 
     async def run(self, requests: int, waits: bool = False) -> None:
         """Send this many requests and wait for their results. With ``waits``, blocking reads may follow."""
@@ -243,10 +245,9 @@ class Client:
         if self.process.rng.random() < 0.5:
             number = self.note_request(READ)
             return self.note_result(number, await self.send_request(number, call))
-        nonce = self.next()
-        opened = await self.send_request(nonce, Open(f"{self.name}/{nonce}"))
+        session = await self.open_session()
         value = f"{self.name}.{self._last_request_number + 1}"
-        number, command = self.note_request(value), ClientSession(opened.session, 1).next_command(value, SWAP)
+        number, command = self.note_request(value), session.next_command(SWAP, value.encode())
         answer = await self.send_request(number, msgspec.structs.replace(call, command=command))
         if answer == FULL:
             self.process.note(REFUSED, number)
@@ -264,28 +265,32 @@ class Client:
         """Swap in a new value, or sometimes send an upgrade. Return whether the value was certainly changed."""
         if self._session is None:
             self._session = self.process.event()
-            nonce = self.next()
-            opened = await self.send_request(nonce, Open(f"{self.name}/{nonce}"))
-            self._session.set(ClientSession(opened.session, self.process.rng.choice((1, 2, 99))))
-        session = await self._session
+            self._session.set((await self.open_session(), self.process.rng.choice((1, 2, 99))))
+        opened = self._session
+        session, max_commands = await opened
         value, draw = f"{self.name}.{self._last_request_number + 1}", self.process.rng.random()
         upgrades = draw > 1 - self.UPGRADE_PROBABILITY
         if draw < self.LONG_VALUE_PROBABILITY or draw > 1 - self.UPGRADE_PROBABILITY / 4:
             value = value.ljust(self.process.rng.randrange(250, 500), ".")
         if upgrades and self._last_request_number % 2:
             value += FAILING_UPGRADE_SUFFIX.decode()
-        command = session.next_command(value, UPGRADE if upgrades else SWAP)
+        command = session.next_command(UPGRADE if upgrades else SWAP, value.encode())
         number = self.next() if upgrades else self.note_request(value)
         answer = await self.send_request(number, command)
-        session.in_flight.remove(command.number)
-        over = session.last >= session.max_commands or isinstance(answer, UnknownSession)
-        if over and self._session is not None and self._session.done and self._session.value is session:
+        session.on_response(command, answer, repeated=True)
+        if self._session is opened and (session.last >= max_commands or not session.id):
             self._session = None
         if answer == FULL:
             self.process.note(REFUSED, number)
         elif not upgrades and not isinstance(answer, UnknownSession | Forgotten):  # these two replies carry no result
             self.note_result(number, answer)
         return answer != FULL and not upgrades and not isinstance(answer, UnknownSession)
+
+    async def open_session(self) -> Session:
+        """Open a session."""
+        nonce, session = self.next(), Session()
+        session.open((await self.send_request(nonce, Open(f"{self.name}/{nonce}"))).session)
+        return session
 
     def next(self) -> int:
         """Return a new request number."""
@@ -302,9 +307,7 @@ class Client:
         """Record a request's result in the trace: the register's value, or None for the initial empty value."""
         self.process.note(RESULT_NOTE, (number, held.decode() or None))
 
-    async def send_request(
-        self, number: int, request: Open | Command | Configure | ReadCall | WaitCall, replica: int | None = None
-    ) -> Any:
+    async def send_request(self, number: int, request: Request, replica: int | None = None) -> Any:
         """Send a request until it gets a response, and return the result. Try ``replica`` first, if one is given."""
         answer, again = self._pending[number] = PendingResponse(self.process), self.process.signal()
         with self.process.nursery() as nursery:
@@ -322,19 +325,3 @@ class Client:
             late = [] if isinstance(message.request, WaitCall) else [process.sleep(self.RESPONSE_TIMEOUT_DELAYS)]
             await process.first(1, [*late, process.deposed(leader), again.next()])
             await process.sleep(self.RETRY_BACKOFF_DELAYS)
-
-
-class ClientSession:
-    """A client's view of its session."""
-
-    def __init__(self, name: int, life: int) -> None:
-        self.name = name
-        self.max_commands = life  # the number of commands after which the client opens a new session
-        self.last = 0
-        self.in_flight: list[int] = []
-
-    def next_command(self, value: str, method: str) -> Command:
-        """Return the session's next command, and record it as in flight."""
-        self.last += 1
-        self.in_flight.append(self.last)
-        return Command(self.name, self.last, min(self.in_flight), method, value.encode())

@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import closing
 from typing import Any
 
-from rayrdma.actors.objects.client.blocking import decode_reply
+from rayrdma.actors.objects.client.connections import decode_reply
 from rayrdma.benchmarks.log import ADD, GET, SteppedReplica, temporary_log_directory
 from rayrdma.replication.consensus.entries import Command, Open
 from rayrdma.replication.consensus.serving import ClientRequest

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.objects.client.blocking import decode_reply
+from rayrdma.actors.objects.client.connections import decode_reply
 from rayrdma.actors.objects.spec.arguments import PACKED_NO_ARGUMENTS
 from rayrdma.benchmarks.log import ADD, SteppedReplica, temporary_log_directory
 from rayrdma.model.regions import ENCODE

@@ -16,11 +16,11 @@ import pytest
 from ray.exceptions import GetTimeoutError
 
 from rayrdma.actors.objects.api.handle import Handle
-from rayrdma.actors.objects.client.abandoned_calls import AbandonedCommands
 from rayrdma.actors.objects.client.blocking import LogClient, result
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.spec.arguments import pack_checked_arguments
 from rayrdma.model.errors import EnvironmentProblem, UsageError
+from rayrdma.replication.client.session import AbandonedCommands
 from rayrdma.replication.consensus.waits import WaitCall
 from tests.actors.leftovers import PATIENCE, wait_for
 from tests.actors.log_double import LogDouble, log  # noqa: F401

@@ -4,39 +4,42 @@ from __future__ import annotations
 
 import math
 import socket
-from typing import Any
+import time
 from unittest.mock import Mock
 
 import pytest
 
-from rayrdma.actors.objects.client.blocking import INITIAL_ATTEMPT_TIMEOUT_S, LogClient
+from rayrdma.actors.objects.client.blocking import LogClient
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.client import failover
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Response
 from rayrdma.transports.sealed import new_key, public
 from rayrdma.transports.tcp import TcpCaller
 
 
-def asking(monkeypatch: pytest.MonkeyPatch, told: list[Any], elected: Any = None) -> tuple[LogClient, Mock]:
-    """A client whose tries end at once with these."""
-    client = LogClient(Mock(moved=False), elected)
-    monkeypatch.setattr(client, "_attempt", tries := Mock(side_effect=told))
-    return client, tries
+@pytest.fixture(autouse=True)
+def endless_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(failover, "INITIAL_ATTEMPT_TIMEOUT_S", 3600.0)
 
 
-def test_replicas_that_are_gone_do_not_make_it_wait_longer_for_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("rayrdma.actors.objects.client.blocking.time", Mock(monotonic=lambda: 0.0))
-    client, tries = asking(monkeypatch, [None, None, Response(1, b"")])
-    client.ask(ReadCall("get", b""))
-    assert [call.args[1] for call in tries.call_args_list] == [INITIAL_ATTEMPT_TIMEOUT_S] * 3
+def dialer_with(*received: bytes | None) -> Mock:
+    """Return a dialer whose connections receive these values in turn."""
+    connection = Mock(unreachable=False, receive=Mock(side_effect=received))
+    return Mock(moved=False, pid=lambda process: None, connect=lambda process: connection)
 
 
-def test_it_waits_for_answers_after_the_replica_beside_it_has_left(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replicas_that_are_gone_do_not_make_it_wait_longer_for_the_next() -> None:
+    client = LogClient(dialer_with(b"", b"", ENCODE(Response(1, b""))))
+    client.ask(request := ReadCall("get", b""))
+    client._failover.on_attempt(0.0)
+    assert client._failover.deadline(request) == failover.INITIAL_ATTEMPT_TIMEOUT_S
+
+
+def test_it_waits_for_answers_after_the_replica_beside_it_has_left() -> None:
     elected: list[int | None] = [3]
-    client, _ = asking(monkeypatch, [Response(1, b"")], lambda: elected[0])
+    client = LogClient(dialer_with(None, None, ENCODE(Response(1, b"late"))), lambda: elected[0])
     elected[0] = None
-    client.ask(ReadCall("get", b""))
-    caller = Mock(unreachable=False, receive=Mock(side_effect=[None, None, ENCODE(Response(2, b"late"))]))
-    assert client._wait(ClientRequest(2, ReadCall("get", b"")), caller, None, math.inf, 0) == Response(2, b"late")
+    assert (client.ask(ReadCall("get", b"")), client.repeated) == (b"late", False)
 
 
 def test_it_has_no_patience_with_a_machine_that_does_not_answer() -> None:
@@ -44,5 +47,7 @@ def test_it_has_no_patience_with_a_machine_that_does_not_answer() -> None:
         caller = TcpCaller(f"tcp://127.0.0.1:{full.getsockname()[1]}|{public(new_key())}|secret", 0)
         ask = ClientRequest(1, ReadCall("get", b""))
         caller.send(ask)  # the kernel drops whoever connects now, as a cut does
-        assert LogClient(Mock())._wait(ask, caller, None, math.inf, 0.01) is None
+        client = LogClient(Mock())
+        client._failover.on_attempt(time.monotonic())
+        assert client._wait(ask, caller, None, math.inf) is None
         caller.close()

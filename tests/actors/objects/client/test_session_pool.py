@@ -12,10 +12,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from rayrdma.actors.objects.client.abandoned_calls import AbandonedCommands
 from rayrdma.actors.objects.client.async_session import AsyncSession
 from rayrdma.actors.objects.client.blocking import BestEffortSender, LogClient
 from rayrdma.actors.objects.client.session_pool import BlockingSession
+from rayrdma.replication.client.session import AbandonedCommands
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.serving import ClientRequest, ReadCall, Response
 from rayrdma.replication.consensus.sessions import Opened, RequestRefused
@@ -65,7 +65,7 @@ class Leader:
 
 
 def async_caller(path: Path, pid: int) -> AsyncSession:
-    return AsyncSession(Folder(path, pid), lambda: None, AbandonedCommands(), lambda: None)  # type: ignore[arg-type]
+    return AsyncSession(Folder(path, pid), AbandonedCommands())  # type: ignore[arg-type]
 
 
 class RefusingReplica:
@@ -89,7 +89,7 @@ def test_a_number_that_was_refused_twice_is_used_before_the_next_one(tmp_path: P
     """Else the log would wait for it, and refuse all later calls of that thread."""
     replica = RefusingReplica()
     caller = BlockingSession(Folder(tmp_path, 0), replica, lambda: None, AbandonedCommands())  # type: ignore[arg-type]
-    caller._session = 1
+    caller._session.open(1)
     replica.full = True
     assert [caller.command("add", b""), caller.command("add", b"")] == [RequestRefused("full")] * 2
     replica.full = False
@@ -171,7 +171,7 @@ def test_a_read_comes_after_what_waits_for_a_session(tmp_path: Path) -> None:
 
 def test_a_killed_leader_is_left_before_its_connection_ends(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel takes some time to close what it had open."""
-    monkeypatch.setattr("rayrdma.actors.objects.client.async_session.INITIAL_ATTEMPT_TIMEOUT_S", 60.0)
+    monkeypatch.setattr("rayrdma.replication.client.failover.INITIAL_ATTEMPT_TIMEOUT_S", 60.0)
 
     async def call() -> None:
         leader = Leader(tmp_path / "socket")

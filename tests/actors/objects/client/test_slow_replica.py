@@ -7,9 +7,10 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.objects.client.blocking import MAX_ATTEMPT_TIMEOUT_S, result
+from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.spec.arguments import pack_checked_arguments
+from rayrdma.replication.client.failover import MAX_ATTEMPT_TIMEOUT_S
 from rayrdma.transports.tcp import TcpCaller, TcpServer
 from tests.actors.leftovers import PATIENCE
 from tests.actors.log_double import LogDouble, log  # noqa: F401

@@ -14,12 +14,12 @@ from typing import Any
 
 import pytest
 
-from rayrdma.actors.objects.client import async_session, async_wait, blocking
-from rayrdma.actors.objects.client.async_wait import AsyncLogClient
+from rayrdma.actors.objects.client import async_session
 from rayrdma.actors.objects.client.blocking import LogClient, result
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.spec.arguments import PACKED_NO_ARGUMENTS
+from rayrdma.replication.client import failover
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.waits import WaitCall
 from rayrdma.replication.serde.calls import pack
@@ -33,10 +33,9 @@ TIMEOUT_S = PATIENCE / 2
 
 @pytest.fixture(autouse=True)
 def short_attempts(monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in blocking, async_session:
-        monkeypatch.setattr(module, "INITIAL_ATTEMPT_TIMEOUT_S", DELAY_S / 10)
-    for module in blocking, async_wait:
-        monkeypatch.setattr(module, "MAX_ATTEMPT_TIMEOUT_S", DELAY_S / 5)
+    monkeypatch.setattr(failover, "INITIAL_ATTEMPT_TIMEOUT_S", DELAY_S / 10)
+    monkeypatch.setattr(failover, "MAX_ATTEMPT_TIMEOUT_S", DELAY_S / 5)
+    monkeypatch.setattr(async_session, "MIN_LONG_POLL_TICK_S", DELAY_S / 20)
 
 
 @pytest.mark.parametrize("caller", ["joined", "thread", "event loop"])
@@ -63,7 +62,7 @@ def test_a_waiting_command_gets_its_slow_response(log: LogDouble, in_loop: bool)
     wait = WaitCall("get", PACKED_NO_ARGUMENTS, b"", command=command)
     log.delay_s = DELAY_S
     if in_loop:
-        response = asyncio.run(asyncio.wait_for(AsyncLogClient(log).ask(wait), TIMEOUT_S))
+        response = asyncio.run(asyncio.wait_for(SessionPool("journal", log).wait_async(wait), TIMEOUT_S))
     else:
         response = client.ask(wait, TIMEOUT_S)
     assert result(response) == ["entry"]

@@ -10,7 +10,6 @@ from functools import partial
 import pytest
 
 import rayrdma
-from rayrdma.actors.objects.client import blocking
 from rayrdma.actors.objects.client.blocking import result
 from rayrdma.actors.objects.client.session_pool import SessionPool
 from rayrdma.actors.objects.node.dialing import LocalDialer
@@ -72,13 +71,6 @@ def test_a_message_that_a_whole_cluster_never_got_past_is_held_back(tmp_path):
     with held(restored(tmp_path)) as (_, call):  # which has no courier
         call("remind")
     assert [restored(tmp_path).storage.stuck for _ in range(2)] == [False, True]
-
-
-def test_a_slow_read_gets_its_time_in_the_end():
-    patience = waited = blocking.INITIAL_ATTEMPT_TIMEOUT_S
-    for _ in range(15):
-        waited += (patience := blocking.next_attempt_timeout(patience, waited))
-    assert (patience > 60, blocking.next_attempt_timeout(patience, 0.0)) == (True, blocking.MAX_ATTEMPT_TIMEOUT_S)
 
 
 @pytest.mark.live
