@@ -1,0 +1,64 @@
+"""Run seeds of the workload: ``python -m tests.simulation --seconds 60 --workers 2``."""
+
+import argparse
+import itertools
+import multiprocessing
+import random
+import sys
+import time
+from collections import defaultdict
+from concurrent.futures import FIRST_COMPLETED, ProcessPoolExecutor, wait
+
+from tests.simulation.runner import run_seed
+
+
+def outcomes(seeds, seconds, workers):
+    """Yield the outcome of each seed, and start no more seeds after ``seconds``."""
+    deadline = time.monotonic() + seconds
+    seeds = itertools.takewhile(lambda _: time.monotonic() < deadline, seeds)
+    if workers == 1:
+        yield from map(run_seed, seeds)
+        return
+    with ProcessPoolExecutor(workers, multiprocessing.get_context("spawn")) as executor:
+        running = set()
+        while running := running | {
+            executor.submit(run_seed, seed) for seed in itertools.islice(seeds, 2 * workers - len(running))
+        }:
+            done, running = wait(running, return_when=FIRST_COMPLETED)
+            yield from (future.result() for future in done)
+
+
+def main(arguments=None):
+    parser = argparse.ArgumentParser(prog="python -m tests.simulation", description=__doc__)
+    parser.add_argument("--seconds", type=float, default=60.0, help="for how long to start seeds (default: 60)")
+    parser.add_argument("--workers", type=int, default=1, help="how many processes run seeds (default: 1)")
+    parser.add_argument("--seed", type=int, help="run only this seed")
+    parser.add_argument("--first", type=int, help="the first of consecutive seeds (default: a random one)")
+    parser.add_argument("--exit-first", action="store_true", help="stop at the first failure")
+    parser.add_argument("--verbose", action="store_true", help="print each seed's result; with --seed, its whole trace")
+    options = parser.parse_args(arguments)
+
+    if options.seed is not None:
+        first, results = options.seed, [run_seed(options.seed, print if options.verbose else None)]
+    else:
+        first = random.randrange(10**9) if options.first is None else options.first
+        results = outcomes(itertools.count(first), options.seconds, options.workers)
+    count, failures = 0, defaultdict(list)
+    for outcome in results:
+        count += 1
+        if outcome.signature and outcome.signature not in failures:
+            print(outcome.report, end="\n\n", flush=True)
+        if options.verbose or options.seed is not None:
+            print(outcome.summary, flush=True)
+        if outcome.signature:
+            failures[outcome.signature].append(outcome.seed)
+            if options.exit_first:
+                break
+    for signature, seeds in sorted(failures.items(), key=lambda item: -len(item[1])):
+        print(f"{len(seeds):5} x {signature}: seeds {' '.join(map(str, sorted(seeds)[:8]))}")
+    print(f"{count} seeds from {first}, {sum(map(len, failures.values()))} failed")
+    return int(bool(failures))
+
+
+if __name__ == "__main__":
+    sys.exit(main())

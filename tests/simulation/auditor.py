@@ -1,0 +1,89 @@
+"""The last client of a run, which waits until the actors have recovered and records their final state."""
+
+import time
+
+from ray.util.queue import Empty
+
+import rayrdma
+from tests.simulation.clients import RETRY_DELAY_S, Client
+from tests.simulation.configuration import LEASE_S
+
+WATCH_WAIT_S = 20.0
+
+
+class Auditor(Client):
+    """Runs after the faults have been repaired and the other clients have finished.
+
+    Attributes:
+        waits_for: what has not happened yet, and the evidence, for the report if it never does.
+    """
+
+    waits_for = "", ""
+
+    def work(self):
+        created = [name for name in self.run.created if self._exists(name)]  # flush_seconds may lose a creation
+        for name in [*self.run.permanent_actors, *created]:
+            self._until("an actor is healthy", name, self._is_healthy)
+        self.history.ledgers = {name: [] for name in self.run.created}
+        for name in [*dict(self.configuration.ledgers), *created]:
+            self._until("a ledger can be read", name, self._read)
+        if "queue" in self.features:
+            self._until("the queue is empty", "queue", self._drain)
+        if "leases" in self.features:
+            self._until("the semaphore responds", "semaphore", self._count_permits)
+        for name in self.run.expiring:
+            self._until("an idle actor expires", name, lambda name: not self._exists(name))
+        deadline = self.kernel.now + WATCH_WAIT_S
+        while self.kernel.now < deadline and not all(map(self._has_caught_up, self.history.watches)):
+            time.sleep(RETRY_DELAY_S)
+
+    def _until(self, what, name, condition):
+        self.waits_for = what, name
+        while True:
+            with self.operation("audit", name):
+                if condition(name):
+                    return
+            time.sleep(RETRY_DELAY_S)
+
+    def _exists(self, name):
+        try:
+            rayrdma.get_actor(name)
+        except ValueError:
+            return False
+        return True
+
+    def _is_healthy(self, name):
+        status = self.handle(name).status()
+        self.waits_for = self.waits_for[0], status
+        self.history.failed_messages[name] = status.messages.failures
+        if status.moved:
+            self.history.moved.append(name)
+        return status.whole and not (status.failures or status.messages.due or status.messages.timers)
+
+    def _read(self, name):
+        self.history.ledgers[name] = self.handle(name).history()
+        return True
+
+    def _drain(self, name):
+        queue = rayrdma.Queue(name=name, pool=self.configuration.primitives_pool)
+        while queue.qsize():
+            try:
+                self.history.remaining_items.append(queue.get(timeout=LEASE_S).number)
+            except Empty:
+                return False
+        return True
+
+    def _count_permits(self, name):
+        self._handles.pop(name)
+        semaphore, seconds = self.semaphore(), 3 * LEASE_S if self.configuration.lease == LEASE_S else 1.0
+        tokens = []
+        for _ in range(self.configuration.permits):
+            with self.operation("final acquire", name) as acquire:
+                acquire.value = semaphore.acquire(timeout=seconds)
+            tokens.append(acquire.value)
+        self.history.free_permits = sum(map(bool, tokens))
+        return True
+
+    def _has_caught_up(self, watch):
+        alive = any(client.name == watch.client for client in self.run.working)
+        return not alive or [watch.baseline, *watch.heads][-1] == self.handle(watch.actor).head()

@@ -1,0 +1,366 @@
+"""Checks of a finished run against docs/guarantees.md.
+
+Each check takes a `History` and raises `Violation` for the first broken guarantee that it finds.
+"""
+
+import graphlib
+import itertools
+import math
+from collections import Counter, defaultdict
+
+from ray.exceptions import ActorDiedError
+
+import rayrdma
+from rayrdma.replication.consensus.interface import StateTooLarge
+from rayrdma.storage.journal import Moved
+from tests.simulation.actors import TICKS, Refused, extend
+from tests.simulation.configuration import ENDLESS_LEASE_S, TTL_S
+from tests.simulation.history import LOSSES, STORAGE_FAILURES
+
+CAUSED_BY_CLIENTS = "call", "sent", "scheduled", "repeating"
+"""The kinds of entry that a client's operation appends itself. Messages and timers append the others."""
+READS = "read", "stale read"
+TRANSACTIONS = "transaction", "nested call"
+FLUSH_SLACK_S = 0.25
+CLOCK_PACE = 1.1
+"""How much faster than elapsed time the log's time may run."""
+UNDO_WAIT_S = 5.0
+"""An interrupted call waits this long for its undo, which then continues in the background."""
+
+
+class Violation(AssertionError):
+    """A broken guarantee. ``signature`` is the same for all failures of one kind."""
+
+    def __init__(self, signature, *evidence):
+        super().__init__("\n  ".join([signature, *map(str, evidence)]))
+        self.signature = signature
+
+
+def require(condition, signature, *evidence):
+    if not condition:
+        raise Violation(signature, *evidence)
+
+
+def heads_of(entries):
+    """Return the head of every prefix of a ledger's entries, starting with the empty one."""
+    return list(enumerate(itertools.accumulate(entries, extend, initial=0)))
+
+
+def surviving_heads(history):
+    """Return the heads that the final state of each ledger descends from."""
+    return {name: set(heads_of(entries)) for name, entries in history.ledgers.items()}
+
+
+def positions(history):
+    """Return where each operation's entries are in the final state, as {operation id: {ledger: position}}."""
+    found = defaultdict(dict)
+    for name, entries in history.ledgers.items():
+        for position, (kind, call, *_) in enumerate(entries, 1):
+            if kind in CAUSED_BY_CLIENTS:
+                found[call][name] = position
+    return found
+
+
+def surviving_reads(history):
+    """Return the linearizable reads whose result was not lost afterwards."""
+    survivors = surviving_heads(history)
+    return [read for read in history.of_kind("read") if read.heads and not _is_lost(read, survivors)]
+
+
+def _is_lost(operation, survivors):
+    return any(name in survivors and head not in survivors[name] for name, head in operation.heads.items())
+
+
+def _losses_since(history, start):
+    """Return the faults that may have caused a restore since ``start``."""
+    return history.faults_during(LOSSES, start, math.inf) if history.configuration.stored else []
+
+
+def _may_be_rolled_back(history, operation):
+    return bool(history.configuration.flush_seconds and _losses_since(history, operation.start))
+
+
+def check_exactly_once(history):
+    """No call executes twice, a rejected call never executes, and a transaction executes everywhere or nowhere."""
+    for name, entries in history.ledgers.items():
+        calls = Counter(call for kind, call, *_ in entries if kind in CAUSED_BY_CLIENTS)
+        for call, count in calls.items():
+            require(count == 1, "a call executed twice", name, history.operations[call])
+    for call, places in positions(history).items():
+        operation = history.operations[call]
+        require(not isinstance(operation.error, rayrdma.UsageError), "a rejected call executed", operation)
+        if operation.kind in TRANSACTIONS:
+            require(not isinstance(operation.error, Refused), "a failed transaction was not rolled back", operation)
+            require({*places} == {*operation.actors}, "a transaction executed in part", operation, places)
+
+
+def check_durability(history):
+    """The final state contains everything that was acknowledged or read, except within ``flush_seconds`` of a loss."""
+    survivors, lost_writes = surviving_heads(history), defaultdict(list)
+    for operation in history.operations:
+        if not _is_lost(operation, survivors):
+            continue
+        if operation.kind == "stale read":
+            require(_losses_since(history, 0.0), "a stale read returned a state that never existed", operation)
+            continue
+        require(_may_be_rolled_back(history, operation), "an acknowledged result is lost", operation)
+        if operation.kind != "read":
+            lost_writes[operation.actors[0]].append(operation)
+    for writes in lost_writes.values():
+        periods = []  # the first write of each period of flush_seconds; one loss explains one period
+        for write in sorted(writes, key=lambda write: write.end):
+            if not periods or write.start > periods[-1].end + history.configuration.flush_seconds + FLUSH_SLACK_S:
+                periods.append(write)
+        require(len(periods) <= len(_losses_since(history, 0.0)), "more than flush_seconds of calls are lost", *periods)
+
+
+def check_thread_order(history):
+    """The calls of one thread to one actor execute in order, even those that timed out or were interrupted."""
+    places, latest = positions(history), {}
+    for read in surviving_reads(history):
+        places[read.id] = {name: head[0] + 0.5 for name, head in read.heads.items()}
+    for operation in history.operations:
+        for name, position in places.get(operation.id, {}).items():
+            before, earlier = latest.get((operation.thread, name), (0, None))
+            if before > position:
+                raise Violation(f"a thread's {operation.kind} overtook its earlier {earlier.kind}", earlier, operation)
+            latest[operation.thread, name] = position, operation
+
+
+def check_strict_serializability(history):
+    """One order of all calls, reads and transactions agrees with every ledger's history and with real time."""
+    graph, chains = graphlib.TopologicalSorter(), {}
+    for name, entries in history.ledgers.items():
+        chains[name] = [_node(name, position, entry) for position, entry in enumerate(entries)]
+        for earlier, later in itertools.pairwise(chains[name]):
+            graph.add(later, earlier)
+    reads = surviving_reads(history)
+    for read in reads:
+        for name, (length, _) in read.heads.items():
+            chain = chains.get(name, [])
+            graph.add(read.id, *chain[:length][-1:])
+            for later in chain[length : length + 1]:
+                graph.add(later, read.id)
+    # Real time is a chain with one node per start or end, which avoids an edge for every pair of operations.
+    instants = []
+    for operation in [*reads, *(history.operations[call] for call in positions(history))]:
+        instants.append(operation.started)
+        graph.add(operation.id, ("time", operation.started))
+        if operation.heads:
+            instants.append(operation.ended)
+            graph.add(("time", operation.ended), operation.id)
+    for earlier, later in itertools.pairwise(sorted(instants)):
+        graph.add(("time", later), ("time", earlier))
+    try:
+        graph.prepare()
+    except graphlib.CycleError as error:
+        cycle = [history.operations[node] for node in error.args[1][1:] if isinstance(node, int)]
+        raise Violation("the calls are not strictly serializable", *cycle) from None
+
+
+def _node(name, position, entry):
+    return entry[1] if entry[0] in CAUSED_BY_CLIENTS else ("entry", name, position)
+
+
+def _has_overflowed(history, name):
+    """Return whether a ledger's timers or callbacks failed at the size limit, which a full /dev/shm lowers."""
+    failures = history.failed_messages.get(name, [])
+    was_full = history.faults_during(["full_shared_memory"], 0.0, math.inf)
+    require(all(was_full and "the limit is" in each for each in failures), "a timer or callback failed", *failures)
+    return bool(failures)
+
+
+def check_messages(history):
+    """Each message is received once and in order, and its ``then`` callback gets the receiver's result once."""
+    received, confirmed = defaultdict(list), defaultdict(list)
+    for name, entries in history.ledgers.items():
+        for head, (kind, call, *details) in zip(heads_of(entries)[1:], entries, strict=True):
+            if kind == "received":
+                received[call].append((name, head))
+            elif kind == "confirmed":
+                confirmed[call].append((name, *details))
+    for sender, entries in history.ledgers.items():
+        latest = {}
+        for _, call, receiver, by_name in (entry for entry in entries if entry[0] == "sent"):
+            operation, deliveries, results = history.operations[call], received.pop(call, []), confirmed.pop(call, [])
+            once = [name for name, _ in deliveries] == [receiver]
+            require(once, "a message was not received exactly once", operation, deliveries, results)
+            head = deliveries[0][1]
+            once = results == [(sender, head)] or (not results and _has_overflowed(history, sender))
+            require(once, "a callback did not get the result once", operation, head, results)
+            require(latest.get((receiver, by_name), (0,)) < head, "messages were received out of order", operation)
+            latest[receiver, by_name] = head
+    require(not received and not confirmed, "a message arrived that was never sent", dict(received), dict(confirmed))
+
+
+def check_timers(history):
+    """A timer fires unless it is cancelled, once per period, never early, and never after a successful ``cancel``."""
+    for name, entries in history.ledgers.items():
+        if _has_overflowed(history, name):
+            continue
+        events = defaultdict(list)
+        for position, (kind, call, *details) in enumerate(entries, 1):
+            if kind in ("fired", "cancelled"):
+                events[call, details[0]].append((kind, details[1], position))
+        for kind, call, *details in entries:
+            if kind == "scheduled":
+                for number in range(details[2]):
+                    _check_timer(history, name, call, *details[:2], events.pop((call, number), []), False)
+            elif kind == "repeating":
+                _check_timer(history, name, call, *details, events.pop((call, 0), []), True)
+        require(not events, "a timer fired that was never started", name, dict(events))
+
+
+def _check_timer(history, name, call, started_at, delay, events, repeats):
+    operation = history.operations[call]
+    story = "".join("F" if kind == "fired" else "CN"[not value] for kind, value, _ in events)  # N: cancel was too late
+    before, _, after = story.partition("C") if "C" in story else story.partition("N")
+    require("C" not in story or not after, "a timer fired after it was cancelled", operation, events)
+    if repeats:
+        require(story != before and len(before) <= TICKS, "a repeating timer stopped by itself", operation, events)
+        require(len(after) <= 1, "a timer fired after it was cancelled", operation, events)
+    else:
+        require(not after, "a timer that had not started could not be cancelled", operation, events)
+        require(story in ("F", "FN", "C"), "a timer did not fire exactly once", operation, events)
+    firings = [(time, position) for kind, time, position in events if kind == "fired"]
+    for count, (time, position) in enumerate(firings, 1):
+        require(time >= started_at + count * delay - 1e-5, "a timer fired early", operation, events)
+        # A restore or a move measures the time with the wall clock, which may have jumped.
+        if history.faults_during(LOSSES, operation.start, math.inf) or name in history.moved:
+            continue
+        for witness in history.operations:
+            if witness.heads.get(name, (0,))[0] >= position:
+                due = operation.start + count * delay / CLOCK_PACE
+                require(witness.end >= due - 0.01, "a timer fired early in elapsed time", operation, witness)
+
+
+def check_watches(history):
+    """A watch receives only states that existed, and ends on the latest one."""
+    for watch in history.watches:
+        heads = heads_of(history.ledgers[watch.actor])
+        if not _losses_since(history, 0.0):
+            require({*watch.heads} <= {*heads}, "a watch received a state that never existed", watch)
+        ended = any(watch.client in fault.clients for fault in history.faults if fault.end == math.inf)
+        if watch.baseline is not None and not ended:
+            last = [watch.baseline, *watch.heads][-1]
+            require(last == heads[-1], "a watch did not end on the latest value", watch, heads[-1])
+
+
+def check_upgrades(history):
+    """After ``upgrade`` has returned, the actor runs the new class."""
+    for upgrade in history.of_kind("upgrade"):
+        if upgrade.succeeded and not _may_be_rolled_back(history, upgrade):
+            wanted, running = upgrade.value
+            require(wanted == running, "an upgrade had no effect", upgrade)
+
+
+def check_tokens(history):
+    """A fencing token is higher than every earlier one."""
+    grants = [acquire for acquire in history.of_kind("acquire", "final acquire") if acquire.value]
+    for one, other in itertools.combinations(grants, 2):
+        rising = one.value < other.value if one.ended < other.started else one.value != other.value
+        require(rising, "a fencing token did not rise", one, other)
+
+
+def check_leases(history):
+    """No more clients hold a permit than there are permits, a live holder keeps its own, and none is leaked."""
+    configuration, holds, unreleased = history.configuration, [], 0
+    releases = {release.value[0]: release for release in history.of_kind("release")}
+    for acquire in history.of_kind("acquire"):
+        release = releases.get(acquire.id)
+        if release is None:
+            unreleased += bool(acquire.value) or _outcome_is_unknown(history, acquire)
+        elif not release.succeeded:
+            unreleased += 1
+        elif release.value[1]:
+            holds.append((acquire, release))
+            unreleased += _may_be_rolled_back(history, release)
+        else:
+            disturbed = history.disturbed(acquire.client, acquire.start, release.end)
+            require(disturbed, "a live holder lost its lease", acquire, release)
+    for acquire, _ in holds:
+        holders = [other for other, release in holds if other.ended <= acquire.ended < release.started]
+        require(len(holders) <= configuration.permits, "too many clients held a permit", *holders)
+    if history.free_permits is not None:
+        lasting = unreleased if configuration.lease == ENDLESS_LEASE_S else 0
+        require(history.free_permits >= configuration.permits - lasting, "a permit is leaked", history.free_permits)
+
+
+def _outcome_is_unknown(history, operation):
+    """Return whether a call that did not return may still have consumed an item or a permit."""
+    if operation.end == math.inf or _may_be_rolled_back(history, operation):
+        return True
+    if operation.error and _losses_since(history, operation.start):
+        return True
+    slow_undo = operation.error and operation.end - operation.start >= UNDO_WAIT_S
+    return bool(slow_undo and history.disturbed(operation.client, operation.end, math.inf))
+
+
+def check_queue(history):
+    """Every item that was put is consumed exactly once, or is still in the queue."""
+    consumers, unknown, maybe_done = defaultdict(list), 0, set()
+    for operation in history.of_kind("get", "take"):
+        if operation.succeeded and operation.value is not None:
+            consumers[operation.value].append(operation)
+        elif operation.kind == "get":
+            unknown += _outcome_is_unknown(history, operation)
+        elif operation.end == math.inf or not isinstance(operation.error, Refused):
+            maybe_done.add(operation.value)  # the block ended, but its completion was not acknowledged
+    remaining, lost = Counter(history.remaining_items), []
+    for put in history.of_kind("put"):
+        certain = [each for each in consumers[put.id] if not _may_be_rolled_back(history, each)]
+        require(len(certain) + remaining[put.id] <= 1, "an item was delivered twice", put, *certain)
+        accounted_for = consumers[put.id] or remaining[put.id] or put.id in maybe_done
+        if put.succeeded and not accounted_for and not _may_be_rolled_back(history, put):
+            lost.append(put)
+    require(len(lost) <= unknown, "a queue item is lost", *lost)
+
+
+def check_expiry(history):
+    """An actor with a ``ttl`` does not expire while a client that can reach it keeps calling it."""
+    for expiry in history.of_kind("expired"):
+        created, last_use = (history.operations[call] for call in expiry.value)
+        lost = history.faults_during(LOSSES, created.start, expiry.end) and not history.configuration.stored
+        idle = history.disturbed(expiry.client, last_use.start - TTL_S, expiry.end)
+        require(lost or idle or _may_be_rolled_back(history, created), "an actor in use expired", last_use, expiry)
+
+
+def check_names(history):
+    """Of the clients that create an actor under one name without ``get_if_exists``, at most one succeeds."""
+    creators = {}
+    for create in history.of_kind("create"):
+        if create.succeeded and not _may_be_rolled_back(history, create):
+            first = creators.setdefault(create.actors, create)
+            require(first is create, "two actors were created under one name", first, create)
+
+
+def check_errors(history):
+    """Only documented exceptions reach a caller."""
+    for operation in history.operations:
+        if (error := operation.error) is not None:
+            documented = isinstance(error, operation.expected) or _is_explained_by_faults(history, operation)
+            require(documented, f"{operation.kind} raised {type(error).__name__}", operation)
+
+
+def _is_explained_by_faults(history, operation):
+    error = operation.error
+
+    def after(*kinds):
+        return bool(history.faults_during(kinds, 0.0, operation.end))
+
+    if any(operation.client in fault.clients for fault in history.faults_during(["take_over"], 0.0, operation.end)):
+        return isinstance(error, Moved | ActorDiedError | rayrdma.EnvironmentProblem)
+    if isinstance(error, StateTooLarge):
+        return after("full_shared_memory")
+    if isinstance(error, rayrdma.UsageError):
+        return operation.kind in TRANSACTIONS and bool({*operation.actors} & {*history.moved})
+    if isinstance(error, ActorDiedError):
+        return history.configuration.stored and after(*LOSSES) and operation.kind not in READS
+    return isinstance(error, rayrdma.EnvironmentProblem) and after(*STORAGE_FAILURES)
+
+
+CHECKS = (
+    *(check_errors, check_exactly_once, check_durability, check_strict_serializability),
+    *(check_messages, check_timers, check_watches, check_upgrades, check_names),
+    *(check_tokens, check_leases, check_queue, check_expiry, check_thread_order),
+)

@@ -1,0 +1,318 @@
+"""Client processes, which use the public API at random and record what they see in the history."""
+
+import asyncio
+import contextlib
+import random
+import time
+from functools import partial
+
+import ray
+from ray.exceptions import GetTimeoutError
+
+import rayrdma
+from tests.simulation.actors import Refused, ledger_class
+from tests.simulation.configuration import POOL
+from tests.simulation.history import Watch
+
+RETRY_DELAY_S = 0.3
+MAY_MOVE = "r"
+"""The only pooled ledger that is given a reason to leave its pool, so that transactions remain possible."""
+
+
+class Interrupt(BaseException):
+    """What a signal handler raises in a client's main thread."""
+
+
+class Client:
+    """One process. Subclasses define `step`, which is repeated until the run stops.
+
+    Attributes:
+        finished: whether all the client's threads have ended. The process stays alive, and its watches continue.
+    """
+
+    def __init__(self, run, name):
+        self.run, self.name, self.kernel = run, name, run.world.kernel
+        self.configuration, self.history = run.configuration, run.history
+        self.features = self.configuration.features
+        self.random = random.Random(f"{run.seed} {name}")
+        self.process, self.finished = None, False
+        self._handles = {}
+
+    def main(self):
+        if self.configuration.stored:
+            rayrdma.init(self.run.world.disk.path, flush_seconds=self.configuration.flush_seconds)
+        self.work()
+        self.finished = True
+        self.run.progress.wake_all()
+        self.kernel.wait((), None, "the end of the run")
+
+    def work(self):
+        while not self.run.stopping:
+            self.step()
+            time.sleep(self.random.choice([0.0, 2.0]) * self.random.expovariate(1 / self.configuration.think_seconds))
+
+    def step(self):
+        raise NotImplementedError
+
+    def begin(self, kind, *actors, expected=(), thread=None):
+        """Record the start of an operation, which the nemesis may take as its cue."""
+        thread = f"{self.name}/{thread or self.kernel.current.name}"
+        self.run.activity.wake_all()
+        return self.history.begin(kind, self.name, thread, actors, (*expected, Interrupt))
+
+    def operation(self, kind, *actors, **options):
+        """Return a context manager that records its block as an operation, and suppresses its exception."""
+        return self.history.completing(self.begin(kind, *actors, **options), (Exception, Interrupt))
+
+    def moment(self):
+        """Return a delay that is about as long as some phase of a call, or of a failover."""
+        return 10 ** self.random.uniform(-5, -0.5)
+
+    @contextlib.contextmanager
+    def interruptible(self):
+        """Sometimes raise `Interrupt` in the block, as a signal handler would."""
+        fiber = self.kernel.current
+        if "interrupts" not in self.features or fiber is not self.process.main or self.random.random() < 0.6:
+            yield
+            return
+        timer = self.kernel.call_later(self.moment(), partial(self.kernel.interrupt, fiber, Interrupt()))
+        try:
+            yield
+        finally:
+            timer.cancel()
+
+    def handle(self, name, find=None):
+        """Return this process's handle of an actor. The first time, look it up until that succeeds."""
+        while name not in self._handles:
+            with self.operation("lookup", name) as lookup:
+                self._handles.setdefault(name, find() if find else rayrdma.get_actor(name))
+            if not lookup.succeeded:
+                time.sleep(RETRY_DELAY_S)
+        return self._handles[name]
+
+    def semaphore(self):
+        permits, lease, pool = self.configuration.permits, self.configuration.lease, self.configuration.primitives_pool
+        create = rayrdma.Lock if permits == 1 else partial(rayrdma.Semaphore, permits)
+        return self.handle("semaphore", lambda: create(name="semaphore", lease=lease, pool=pool))
+
+    def queue(self):
+        return self.handle("queue", lambda: rayrdma.Queue(name="queue", pool=self.configuration.primitives_pool))
+
+    def new_ledger(self, **options):
+        return rayrdma.replicated(ledger_class(0)).options(**options).remote()
+
+
+class Founder(Client):
+    """Creates the actors that exist from the start."""
+
+    def work(self):
+        for name, pool in self.configuration.ledgers:
+            self.new_ledger(name=name, pool=pool)
+        if "leases" in self.features:
+            self.semaphore()
+        if "queue" in self.features:
+            self.queue()
+        time.sleep(1.5 * self.configuration.flush_seconds)  # until then, a fault may lose the creations
+
+
+class Usurper(Client):
+    """Takes those actors over from another cluster."""
+
+    def work(self):
+        for name in self.run.permanent_actors:
+            self.handle(name, partial(rayrdma.get_actor, name, take_over=True))
+
+
+class Caller(Client):
+    """Calls the ledgers in every way that the configuration enables, from one or two threads."""
+
+    def work(self):
+        self.pools = dict(self.configuration.ledgers)
+        actions = {
+            "reads": [self.read, self.read],
+            "remote": [self.call_through_ray],
+            "async": [self.call_from_tasks],
+            "join": [self.join],
+            "transactions": [self.transaction, self.transaction, self.nested_call],
+            "slow": [self.write_slowly],
+            "awkward": [self.write_awkwardly],
+            "messages": [self.send, self.send],
+            "timers": [self.start_timer, self.start_timer, self.cancel_timer],
+            "upgrades": [self.upgrade],
+            "names": [self.create],
+        }
+        self.actions = [self.write, self.write, *(each for name in self.features for each in actions.get(name, []))]
+        if "watches" in self.features:
+            self.watch(self.pick())
+        second = self.kernel.spawn(self.process, super().work, "second") if self.random.random() < 0.5 else None
+        super().work()
+        if second is not None:
+            self.kernel.wait_until(lambda: second.done, second.finished, None, "the second thread")
+        for name in self.pools:  # every handle works again after the faults
+            while not self.call("write", name, "append", timeout=False).succeeded:
+                time.sleep(RETRY_DELAY_S)
+
+    def step(self):
+        self.random.choice(self.actions)()
+
+    def pick(self):
+        return self.random.choice([*self.pools])
+
+    def pick_movable(self):
+        return self.random.choice([name for name, pool in self.pools.items() if pool is None or name == MAY_MOVE])
+
+    def timeout(self):
+        """Return a timeout or None, and the exceptions that a call with it may raise."""
+        if "timeouts" in self.features and self.random.random() < 0.5:
+            return self.moment(), (GetTimeoutError,)
+        return None, ()
+
+    def call(self, kind, name, method, *args, timeout=True):
+        """Make a blocking call to a method that takes the operation's id and returns the ledger's head."""
+        handle, (seconds, expected) = self.handle(name), self.timeout() if timeout else (None, ())
+        with self.operation(kind, name, expected=expected) as operation, self.interruptible():
+            try:
+                operation.heads[name] = getattr(handle, method).options(timeout=seconds)(operation.id, *args)
+            except Refused as refusal:
+                operation.heads[name] = refusal.head
+        return operation
+
+    def write(self):
+        self.call("write", self.pick(), "append")
+
+    def write_slowly(self):
+        if self.random.random() < 0.3:
+            self.call("write", self.pick_movable(), "append_slowly", self.random.choice([0.05, 0.15, 0.6]))
+
+    def write_awkwardly(self):
+        size = self.random.choice([0, 0, 3_000, 100_000])
+        call = self.random.choice([("append_and_raise",), ("append_and_keep", size), ("append", bytes(size))])
+        self.call("write", self.pick(), *call)
+
+    def read(self):
+        name, stale, (seconds, expected) = self.pick(), self.random.random() < 0.25, self.timeout()
+        handle = self.handle(name)
+        with self.operation("stale read" if stale else "read", name, expected=expected) as read, self.interruptible():
+            read.heads[name] = handle.head.options(timeout=seconds, stale=stale)()
+
+    def call_through_ray(self):
+        name, pending = self.pick(), []
+        handle = self.handle(name)
+        for _ in range(self.random.randint(1, 4)):
+            kind, (seconds, expected) = self.random.choice(["write", "write", "read"]), self.timeout()
+            operation = self.begin(kind, name, expected=expected)
+            try:
+                reference = handle.head.remote() if kind == "read" else handle.append.remote(operation.id)
+            except Exception:
+                with self.history.completing(operation):
+                    raise
+            else:
+                pending.append((operation, reference, seconds))
+        if self.random.random() < 0.3:
+            self.call("write", name, "append")
+        for operation, reference, seconds in pending:
+            with self.history.completing(operation):
+                operation.heads[name] = ray.get(reference, timeout=seconds)
+
+    def call_from_tasks(self):
+        name, first = self.pick(), len(self.history.operations)
+        handle = self.handle(name)
+
+        async def calls(thread):
+            for kind in self.random.choices(["write", "write", "read"], k=2):
+                seconds, expected = self.timeout()
+                method = (handle.head if kind == "read" else handle.append).options(timeout=seconds)
+                operation = self.begin(kind, name, expected=(*expected, asyncio.CancelledError), thread=thread)
+                with self.history.completing(operation, (Exception, asyncio.CancelledError)):
+                    operation.heads[name] = await method.call_async(*[operation.id] * (kind == "write"))
+
+        async def run_tasks():
+            names = [f"task {first}.{self.kernel.current.name}.{n}" for n in range(self.random.randint(1, 3))]
+            tasks = [asyncio.create_task(calls(thread)) for thread in names]
+            if self.random.random() < 0.5:
+                await asyncio.sleep(self.moment())
+                tasks[0].cancel()
+            await asyncio.wait(tasks)
+
+        asyncio.run(run_tasks())
+
+    def join(self):
+        name, leads = self.pick_movable(), self.random.random() < 0.5
+        handle, thread = self.handle(name), f"joined {len(self.history.operations)}"
+        with self.operation("join", name, expected=(rayrdma.EnvironmentProblem,)) as join:  # as on another node
+            joined = handle.join(leads=leads)
+        if not join.succeeded:
+            return
+        with joined:
+            for kind in self.random.choices(["write", "read"], k=4):
+                with self.operation(kind, name, thread=thread) as operation, self.interruptible():
+                    call = joined.head if kind == "read" else partial(joined.append_slowly, operation.id, 0.001)
+                    operation.heads[name] = call()
+                time.sleep(self.moment())
+
+    def pick_pooled(self, count):
+        return self.random.sample([name for name, _ in self.configuration.ledgers if self.pools[name]], count)
+
+    def transaction(self):
+        names, (seconds, expected) = self.pick_pooled(self.random.randint(2, 3)), self.timeout()
+        methods = [self.handle(name).append for name in names]
+        if self.random.random() < 0.2:
+            methods[-1], expected = self.handle(names[-1]).append_and_raise, (*expected, Refused)
+        with self.operation("transaction", *names, expected=expected) as operation, self.interruptible():
+            heads = rayrdma.transaction(*((method, operation.id) for method in methods), timeout=seconds)
+            operation.heads = dict(zip(names, heads, strict=True))
+
+    def nested_call(self):
+        names = self.pick_pooled(2)
+        outer, inner = map(self.handle, names)
+        with self.operation("nested call", *names) as operation, self.interruptible():
+            operation.heads = dict(zip(names, outer.append_to_both(operation.id, inner), strict=True))
+
+    def send(self):
+        sender, receiver = self.pick(), self.pick()
+        handle = self.handle(receiver) if self.random.random() < 0.7 else None
+        for _ in range(self.random.randint(1, 3)):
+            self.call("send", sender, "send", receiver, handle)
+
+    def start_timer(self):
+        if self.random.random() < 0.25:
+            self.call("repeat", self.pick(), "repeat", self.random.choice([0.02, 0.5]))
+        else:
+            after = self.random.choice([0.0, 0.05, 0.5, 2.0])
+            self.call("schedule", self.pick(), "schedule", after, self.random.randint(1, 3))
+
+    def cancel_timer(self):
+        self.call("cancel", self.pick(), "cancel_latest")
+
+    def watch(self, name):
+        handle, watch = self.handle(name), Watch(self.name, name)
+        with self.operation("watch", name):
+            handle.head.on_change(watch.heads.append)
+            self.history.watches.append(watch)
+            watch.baseline = handle.head()
+
+    def upgrade(self):
+        name = self.pick()
+        if name in self.run.upgrading:
+            return
+        self.run.upgrading.add(name)  # stays set after an unknown outcome, because that upgrade may still happen
+        handle = self.handle(name)
+        refusal = (rayrdma.UsageError,) if "timers" in self.features else ()
+        with self.operation("upgrade", name, expected=refusal) as upgrade:
+            wanted = handle.class_version() + 1
+            handle.upgrade(ledger_class(wanted))
+            upgrade.value = wanted, handle.class_version()
+        if upgrade.succeeded or isinstance(upgrade.error, refusal):
+            self.run.upgrading.remove(name)
+
+    def create(self):
+        """Compete with the other callers for a name, in a pool or outside it, and then use that ledger too."""
+        name, exclusive = f"n{min(self.run.contested, 2)}", self.random.random() < 0.5
+        pool = self.random.choice([POOL, POOL, "another", None])
+        kind, expected = ("create", (ValueError,)) if exclusive else ("get or create", ())
+        with self.operation(kind, name, expected=expected) as creation:
+            self._handles[name] = self.new_ledger(name=name, pool=pool, get_if_exists=not exclusive)
+        if creation.succeeded:
+            self.run.contested += name not in self.run.created
+            self.run.created[name] = None
+            self.call("write", name, "append")

@@ -1,0 +1,89 @@
+"""The configuration that a seed draws.
+
+Each seed enables only some features and faults (swarm testing). A few of them then meet often, whereas a run with
+everything enabled would spend little time on any one combination.
+"""
+
+import random
+from dataclasses import dataclass
+
+FEATURES = (
+    *("reads", "timeouts", "remote", "async", "join", "transactions", "slow", "awkward", "messages", "timers"),
+    *("watches", "upgrades", "names", "leases", "queue", "ttl", "interrupts"),
+)
+FAULTS = {"kill": 4, "pause": 3, "clock": 2, "kill_client": 1, "pause_client": 1, "stalls": 1, "full_shared_memory": 1}
+"""The faults that suit every configuration, each with the weight by which it is drawn."""
+NETWORK_FAULTS = {"partition": 8, "lose_node": 6, "reset_connections": 2, "empty_shared_memory": 2}
+STORAGE_FAULTS = {
+    "power_loss": 5,
+    "empty_shared_memory": 3,
+    "take_over": 1,
+    "full_disk": 2,
+    "slow_disk": 1,
+    "failed_syncs": 1,
+}
+
+LEASE_S = 3.0
+ENDLESS_LEASE_S = 1e6
+"""A lease that never expires during a run, so that a leaked permit stays visible."""
+TTL_S = 3.0
+POOL = "simulated"
+
+
+@dataclass(frozen=True)
+class Configuration:
+    """What one run does.
+
+    Attributes:
+        ledgers: the pool of each ledger that exists from the start, by name. None means stand-alone.
+        primitives_pool: the pool of the semaphore and the queue, and of the actors with a ttl.
+        seconds: for how long clients work and faults are injected, in virtual time.
+        think_seconds: a client's mean pause between two operations.
+        fault_count: how many faults are injected.
+    """
+
+    nodes: int = 1
+    stored: bool = False
+    flush_seconds: float = 0.0
+    ledgers: tuple[tuple[str, str | None], ...] = (("a", None),)
+    primitives_pool: str | None = POOL
+    permits: int = 1
+    lease: float = LEASE_S
+    features: tuple[str, ...] = ()
+    faults: tuple[str, ...] = ()
+    seconds: float = 4.0
+    think_seconds: float = 0.2
+    fault_count: int = 0
+
+
+def draw(seed):
+    """Return the configuration of a seed."""
+    rng = random.Random(f"configuration {seed}")
+    # Heartbeats between nodes cost several times as much CPU as everything else, so those runs are rarer and smaller.
+    nodes, stored = rng.choices([1, 3, 4], [15, 4, 1])[0], rng.random() < 0.7
+    weights = FAULTS | (NETWORK_FAULTS if nodes > 1 else {}) | (STORAGE_FAULTS if stored else {})
+    faults = {*rng.choices([*weights], [*weights.values()], k=rng.randint(2, 5))}
+    features = rng.sample(FEATURES, rng.randint(3, 9))
+    if "take_over" in faults:  # only the actors that exist from the start are taken over
+        features = [feature for feature in features if feature not in ("names", "ttl")]
+    pooled = [("p", POOL), ("q", POOL), ("r", POOL)]
+    layouts = [pooled, [("a", None)]] + [[*pooled, ("a", None)], [("a", None), ("b", None)]] * (nodes == 1)
+    ledgers = rng.choice(layouts)
+    if not dict(ledgers).get("p"):
+        features = [feature for feature in features if feature != "transactions"]
+    pools = [pool for _, pool in ledgers]
+    seconds = rng.choice([1.0, 2.0, 4.0])
+    return Configuration(
+        nodes=nodes,
+        stored=stored,
+        flush_seconds=rng.choice([0.0, 0.5]) if stored else 0.0,
+        ledgers=tuple(ledgers),
+        primitives_pool=rng.choice([*pools, POOL]),
+        permits=rng.choice([1, 1, 2]),
+        lease=rng.choice([LEASE_S, LEASE_S, ENDLESS_LEASE_S]),
+        features=tuple(sorted(features)),
+        faults=tuple(sorted(faults)),
+        seconds=seconds,
+        think_seconds=seconds / rng.choice([8, 20]),
+        fault_count=rng.randint(1, 5),
+    )

@@ -1,0 +1,124 @@
+"""The record of one run: what the clients did and saw, which faults were injected, and the final state."""
+
+import contextlib
+import itertools
+import math
+from dataclasses import dataclass, field
+
+LOSSES = "power_loss", "take_over", "lose_node", "empty_shared_memory"
+"""The faults after which a stored actor may have to be restored."""
+STORAGE_FAILURES = "full_disk", "failed_syncs", "full_shared_memory"
+
+
+@dataclass
+class Operation:
+    """One use of the public API by a client.
+
+    Attributes:
+        thread: the operations of one thread on one actor must execute in the order of their ids.
+        actors: the names of the actors that the operation addresses.
+        start, end: virtual time. ``end`` is infinite if the client was killed first.
+        started, ended: positions in the order of all starts and ends, which also orders those at the same time.
+        expected: the exceptions that the operation may raise even without a fault.
+        heads: the head of each ledger that the operation returned, by name.
+        value: any other result, such as a token or an item.
+    """
+
+    id: int
+    kind: str
+    client: str = ""
+    thread: str = ""
+    actors: tuple = ()
+    start: float = 0.0
+    end: float = math.inf
+    started: float = 0
+    ended: float = math.inf
+    expected: tuple = ()
+    heads: dict = field(default_factory=dict)
+    value: object = None
+    error: BaseException | None = None
+
+    @property
+    def succeeded(self):
+        return self.end < math.inf and self.error is None
+
+    def __str__(self):
+        outcome = repr(self.error) if self.error else self.heads or self.value
+        where = f"{self.thread}: {self.kind} {'+'.join(self.actors)}"
+        return f"#{self.id} [{self.start:.4f}, {self.end:.4f}] {where} -> {outcome}"
+
+
+@dataclass
+class Fault:
+    """An injected fault. ``clients`` are the clients that it killed, paused or cut off."""
+
+    kind: str
+    start: float
+    end: float = math.inf
+    target: str = ""
+    clients: tuple = ()
+
+    def __str__(self):
+        return f"FAULT [{self.start:.4f}, {self.end:.4f}] {self.kind} {self.target}"
+
+
+@dataclass
+class Watch:
+    """The heads that one watch received. ``baseline`` was read after the watch had started."""
+
+    client: str
+    actor: str
+    baseline: tuple | None = None
+    heads: list = field(default_factory=list)
+
+
+@dataclass
+class History:
+    """Everything that the checks need.
+
+    Attributes:
+        clock: returns the virtual time.
+        ledgers: the final entries of each ledger, by name.
+        moved: the ledgers that have left their pool.
+        failed_messages: the latest failures of each ledger's timers and callbacks, as its status describes them.
+        remaining_items: the items that the queue held at the end.
+        free_permits: how many permits could be acquired at the end; None without a semaphore.
+    """
+
+    configuration: object
+    clock: object = None
+    operations: list = field(default_factory=list)
+    faults: list = field(default_factory=list)
+    watches: list = field(default_factory=list)
+    ledgers: dict = field(default_factory=dict)
+    moved: list = field(default_factory=list)
+    failed_messages: dict = field(default_factory=dict)
+    remaining_items: list = field(default_factory=list)
+    free_permits: int | None = None
+    _order: object = field(default_factory=itertools.count)
+
+    def begin(self, kind, client, thread, actors, expected=()):
+        operation = Operation(len(self.operations), kind, client, thread, tuple(actors), expected=expected)
+        operation.start, operation.started = self.clock(), next(self._order)
+        self.operations.append(operation)
+        return operation
+
+    @contextlib.contextmanager
+    def completing(self, operation, errors=Exception):
+        """End ``operation`` with the block. If the block raises one of ``errors``, record and suppress it."""
+        try:
+            yield operation
+        except errors as error:
+            operation.error = error
+        operation.end, operation.ended = self.clock(), next(self._order)
+
+    def of_kind(self, *kinds):
+        return [operation for operation in self.operations if operation.kind in kinds]
+
+    def faults_during(self, kinds, start, end):
+        """Return the faults of these kinds that overlap a period."""
+        return [fault for fault in self.faults if fault.kind in kinds and fault.start <= end and start <= fault.end]
+
+    def disturbed(self, client, start, end):
+        """Return whether a client was killed, paused or cut off during a period."""
+        return any(client in fault.clients and fault.start <= end and start <= fault.end for fault in self.faults)

@@ -1,0 +1,208 @@
+"""Injects the faults of a run, and repairs each one afterwards.
+
+Half of the faults strike just after a client has started an operation, and many follow another fault closely, because
+that is when a process is between two steps. An actor without storage gets only faults that it must survive.
+"""
+
+import math
+import random
+from functools import partial
+
+from tests.simulation.clients import Usurper
+from tests.simulation.history import Fault
+
+DURATIONS_S = 0.02, 0.3, 1.5, 4.5
+"""The longest outlasts a lease and a ttl, but not the 5 s for which a frozen process keeps the lock on a name."""
+CLOCK_JUMPS_S = -3600, -5, 5, 3600
+
+
+class Nemesis:
+    """Runs on the simulation's main thread. Each kind of fault is the method of that name."""
+
+    def __init__(self, run):
+        self.run, self.world, self.kernel = run, run.world, run.world.kernel
+        self.configuration, self.history = run.configuration, run.history
+        self.random = random.Random(f"{run.seed} nemesis")
+        self._active = set()
+        self._last_server = None
+        self.kernel.on_switch.append(self._note_switch)
+
+    def inject_all(self):
+        """Return when the run's time is up, and every fault has been repaired."""
+        end = self.kernel.now + self.configuration.seconds
+        for remaining in range(self.configuration.fault_count, 0, -1):
+            soon, spread_out = 10 ** self.random.uniform(-3, 0), max(0, end - self.kernel.now) / remaining
+            self.run.sleep(soon if self.random.random() < 0.4 else self.random.uniform(0, spread_out))
+            if self.random.random() < 0.5:
+                self.kernel.wait((self.run.activity,), 0.5, "a client's operation")
+                self.kernel.sleep(10 ** self.random.uniform(-5, -2))
+            getattr(self, self.random.choice(self.configuration.faults))()
+        while self._active or self.kernel.now < end:
+            self.run.sleep(0.1)
+        self.run.sleep(self.random.choice([0.0, 0.3]))
+
+    def _note_switch(self, process):
+        if self._is_server(process):
+            self._last_server = process
+
+    def _is_server(self, process):
+        return "RAY_RAYLET_PID" in process.environ  # Ray's workers and their children
+
+    def _servers(self):
+        return [process for process in self.kernel.processes.values() if self._is_server(process)]
+
+    def _pick_servers(self):
+        """Return the server process that ran last, or any one, or those of one node, or all."""
+        servers, scope = self._servers(), self.random.random()
+        if scope < 0.4 and self._last_server in servers:
+            return [self._last_server]
+        if scope < 0.7:
+            return self.random.sample(servers, min(1, len(servers)))
+        node = self.random.choice(self.run.nodes)
+        return [process for process in servers if scope > 0.85 or process.node is node]
+
+    def _record(self, kind, target="", end=math.inf, clients=()):
+        self.history.faults.append(fault := Fault(kind, self.kernel.now, end, str(target), tuple(clients)))
+        self.kernel.trace(f"FAULT {kind} {target}")
+        return fault
+
+    def _for_a_while(self, kind, target, begin, repair, clients=tuple):
+        """Inject a fault that is repaired later. Faults of one kind do not overlap."""
+        if kind in self._active:
+            return
+        self._active.add(kind)
+        fault = self._record(kind, target)
+        begin()
+
+        def end():
+            repair()
+            self._active.remove(kind)
+            fault.end, fault.clients = self.kernel.now, tuple(clients())
+
+        self.kernel.call_later(self.random.choice(DURATIONS_S), end)
+
+    def _record_dead_clients(self):
+        """Record the clients that a fault has killed, and return them."""
+        dead = [client for client in self.run.working if not client.process.alive]
+        self.run.working = [client for client in self.run.working if client.process.alive]
+        if dead:
+            self._record("kill_client", " ".join(names := [client.name for client in dead]), clients=names)
+        return dead
+
+    def _replace_dead_clients(self):
+        for client in self._record_dead_clients():
+            self.run.start_client(type(client))
+
+    def _clients_on(self, nodes):
+        return [client.name for client in self.run.clients.values() if client.process.node in nodes]
+
+    def _may_destroy_memory(self):
+        return self.configuration.stored or not self._has_injected("lose_node", "empty_shared_memory")
+
+    def _has_injected(self, *kinds):
+        return any(fault.kind in kinds for fault in self.history.faults)
+
+    def kill(self):
+        self._record("kill", victims := self._pick_servers(), self.kernel.now)
+        for process in victims:
+            self.kernel.kill(process)
+
+    def kill_client(self):
+        self.kernel.kill(self.random.choice(self.run.working).process)
+        self._replace_dead_clients()
+
+    def pause(self):
+        self._pause("pause", self._pick_servers(), [])
+
+    def pause_client(self):
+        client = self.random.choice(self.run.working)
+        self._pause("pause_client", [client.process], [client.name])
+
+    def _pause(self, kind, processes, clients):
+        def apply(action):
+            for process in processes:
+                action(process)
+
+        pause, resume = partial(apply, self.kernel.pause), partial(apply, self.kernel.resume)
+        self._for_a_while(kind, processes, pause, resume, lambda: clients)
+
+    def stalls(self):
+        switch = partial(setattr, self.kernel, "stalls")
+        self._for_a_while("stalls", "", partial(switch, 0.01), partial(switch, 0.0))
+
+    def clock(self):
+        nodes = self.random.choice([self.run.nodes, [self.random.choice(self.run.nodes)]])
+        seconds = self.random.choice(CLOCK_JUMPS_S)
+        self._record("clock", f"{seconds:+} s on {nodes}", self.kernel.now)
+        for node in nodes:
+            node.wall_offset_ns += seconds * 10**9
+
+    def partition(self):
+        node, network = self.random.choice(self.run.nodes), self.world.network
+
+        def cut_off():  # after the loss of a node, an actor may run on the isolated node alone
+            return self._clients_on(self.run.nodes if self._has_injected("lose_node") else [node])
+
+        self._for_a_while("partition", node, partial(network.partition, [node]), network.heal, cut_off)
+
+    def reset_connections(self):
+        self._record("reset_connections", node := self.random.choice(self.run.nodes), self.kernel.now)
+        self.world.network.reset_connections(node)
+
+    def lose_node(self):
+        """Lose one node other than the head, or two if the actors are stored. New nodes arrive later."""
+        if not self._may_destroy_memory():
+            return
+        workers = self.run.nodes[1:]
+        count = min(len(workers), self.random.randint(1, 2) if self.configuration.stored else 1)
+        for node in self.random.sample(workers, count):
+            self._record("lose_node", node)
+            self.run.nodes.remove(node)
+            self.world.lose_node(node)
+        self._replace_dead_clients()
+        self._for_a_while("missing_nodes", "", lambda: None, self.run.add_missing_nodes)
+
+    def empty_shared_memory(self):
+        if self._may_destroy_memory():
+            everywhere = self.configuration.stored and self.random.random() < 0.5
+            for node in self.run.nodes if everywhere else [self.random.choice(self.run.nodes)]:
+                self._record("empty_shared_memory", node)
+                self.world.host.wipe(node)
+
+    def full_shared_memory(self):
+        fill = partial(self.world.host.fill_shared_memory, node := self.random.choice(self.run.nodes))
+        self._for_a_while("full_shared_memory", node, partial(fill, True), partial(fill, False))
+
+    def full_disk(self):
+        switch = partial(setattr, self.world.disk, "full")
+        self._for_a_while("full_disk", "", partial(switch, True), partial(switch, False))
+
+    def slow_disk(self):
+        slow = self.world.disk.slow
+        self._for_a_while("slow_disk", "", partial(slow, self.random.choice([0.02, 0.3])), partial(slow, 0.0))
+
+    def failed_syncs(self):
+        self._record("failed_syncs", end=self.kernel.now)
+        for _ in range(self.random.randint(1, 3)):
+            self.world.disk.fail_next_sync()
+
+    def power_loss(self):
+        self._record("power_loss", end=self.kernel.now)
+        self.run.restart_cluster()
+        self._replace_dead_clients()
+
+    def take_over(self):
+        """Start a second cluster that takes the actors over. The first one and its clients run on for a while."""
+        if self._has_injected("take_over"):
+            return
+        old_nodes, old_clients = self.run.nodes, list(self.run.working)
+        fault = self._record("take_over", clients=[client.name for client in old_clients])
+        self.run.start_cluster()
+        self.run.finish([self.run.start_client(Usurper)], "a takeover")
+        for client in old_clients:
+            self.run.start_client(type(client))
+        self.run.sleep(self.random.choice(DURATIONS_S[1:]))
+        for node in old_nodes:
+            self.world.lose_node(node)
+        self._record_dead_clients()
+        fault.end = self.kernel.now

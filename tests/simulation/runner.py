@@ -1,0 +1,195 @@
+"""Runs one seed: starts the world and the clients, lets the nemesis work, waits for recovery, and checks the result."""
+
+import contextlib
+import gc
+import logging
+import math
+import random
+import time
+import traceback
+from dataclasses import dataclass
+from pathlib import Path
+
+from rayrdma.testing.world.kernel import WaitQueue
+from rayrdma.testing.world.world import World
+from tests.simulation.auditor import Auditor
+from tests.simulation.checks import CHECKS, Violation, require
+from tests.simulation.clients import Caller, Founder
+from tests.simulation.configuration import draw
+from tests.simulation.history import History
+from tests.simulation.nemesis import Nemesis
+from tests.simulation.primitive_clients import Holder, Tenant, Worker
+
+RECOVERY_S = 120.0
+"""The virtual time within which each phase must finish without faults. Ray needs a minute to notice a lost node."""
+MAX_SWITCHES = 1_500_000
+"""A run that switches threads more often is in a busy loop."""
+POLL_S = 0.25
+
+
+@dataclass(frozen=True)
+class Outcome:
+    """The result of one seed. ``signature`` and ``report`` are empty if it passed."""
+
+    seed: int
+    digest: int
+    summary: str
+    signature: str = ""
+    report: str = ""
+
+
+class Run:
+    """The state that the clients and the nemesis of one seed share.
+
+    Attributes:
+        nodes: the current cluster's nodes that are up. The first is its head.
+        clients: every client that was started, by its process.
+        working: the clients that are alive and run the workload, which excludes the founder and the auditor.
+        activity: wakes whenever a client starts an operation.
+        progress: wakes whenever a client finishes.
+        created, contested: the ledgers that callers have created, and the number in the name that they compete for.
+        expiring: the names of the actors with a ttl.
+        upgrading: the ledgers that a caller is upgrading.
+    """
+
+    def __init__(self, seed, configuration, world):
+        self.seed, self.configuration, self.world, self.kernel = seed, configuration, world, world.kernel
+        self.history = History(configuration, lambda: world.kernel.now)
+        self.nodes, self.clients, self.working = list(self.kernel.nodes), {}, []
+        self.activity, self.progress, self.stopping = WaitQueue(), WaitQueue(), False
+        self.created, self.contested, self.expiring, self.upgrading = {}, 0, [], set()
+        primitives = [name for feature, name in (("leases", "semaphore"), ("queue", "queue")) if self._has(feature)]
+        self.permanent_actors = [*dict(configuration.ledgers), *primitives]
+        self._random = random.Random(f"{seed} placement")
+
+    def _has(self, feature):
+        return feature in self.configuration.features
+
+    def execute(self):
+        """Run the workload, and raise `Violation` if a guarantee is broken."""
+        self.finish([self.start_client(Founder)], "creating the actors")
+        roles = [Caller] * self._random.randint(2, 3) + [Tenant] * self._has("ttl")
+        roles += [Holder] * (self.configuration.permits + 1) * self._has("leases") + [Worker] * 2 * self._has("queue")
+        for role in roles:
+            self.start_client(role)
+        Nemesis(self).inject_all()
+        self.stopping = True
+        self.finish(self.working, "a client")
+        self.finish([self.start_client(Auditor)], "the audit")
+        for check in CHECKS:
+            check(self.history)
+
+    def start_client(self, role):
+        client = role(self, f"{role.__name__.lower()} {len(self.clients)}")
+        client.process = self.world.start_client(self._random.choice(self.nodes), client.name, client.main)
+        self.clients[client.process] = client
+        if role in (Caller, Tenant, Holder, Worker):
+            self.working.append(client)
+        return client
+
+    def start_cluster(self):
+        """Start another cluster on new nodes, beside the current one."""
+        self.nodes = [self.kernel.add_node() for _ in range(self.configuration.nodes)]
+        self.world.start_another_cluster(self.nodes)
+
+    def restart_cluster(self):
+        self.world.lose_power()
+        self.world.start_cluster(self.nodes)
+
+    def add_missing_nodes(self):
+        while len(self.nodes) < self.configuration.nodes:
+            self.nodes.append(self.world.add_node())
+
+    def sleep(self, seconds):
+        deadline = self.kernel.now + seconds
+        while self.kernel.now < deadline:
+            self.kernel.sleep(min(POLL_S, deadline - self.kernel.now))
+            self._check_threads()
+
+    def finish(self, awaited, what):
+        """Wait until these clients have finished."""
+        deadline = self.kernel.now + RECOVERY_S
+        while unfinished := [client for client in awaited if not client.finished]:
+            if self.kernel.now > deadline:
+                raise self._no_progress(unfinished[0], what)
+            self.kernel.wait((self.progress,), POLL_S, what)
+            self._check_threads()
+
+    def _no_progress(self, client, what):
+        own = [operation for operation in self.history.operations if operation.client == client.name]
+        stuck = [operation for operation in own if operation.end == math.inf]
+        threads = [f"{fiber} waits for {fiber.waits_for}, at\n{_stack(fiber)}" for fiber in client.process.fibers]
+        if isinstance(client, Auditor):
+            return Violation(f"it never happens that {client.waits_for[0]}", client.waits_for[1], *own[-2:], *threads)
+        cause = f"{stuck[0].kind} hangs" if stuck else "it keeps failing"
+        return Violation(f"{what} does not finish: {cause}", *(stuck or own[-2:]), *threads)
+
+    def _check_threads(self):
+        for name, error in self.kernel.crashes:
+            frame = traceback.extract_tb(error.__traceback__)[-1]
+            signature = f"a thread died of {type(error).__name__} in {Path(frame.filename).name}:{frame.name}"
+            raise Violation(signature, name, "".join(traceback.format_exception(error)))
+        require(self.kernel.switches < MAX_SWITCHES, "a busy loop", self.kernel.now)
+
+
+def _stack(fiber):
+    frames = traceback.extract_stack(fiber.greenlet.gr_frame) if fiber.greenlet.gr_frame else []
+    frames = [frame for frame in frames if "/testing/world/" not in frame.filename]
+    return "\n".join(f"    {Path(frame.filename).name}:{frame.lineno} {frame.name}" for frame in frames[-8:])
+
+
+class _Log(logging.Handler):
+    """Collects what rayrdma logs, with the virtual time and the process."""
+
+    def __init__(self):
+        super().__init__()
+        self.kernel, self.lines = None, []
+
+    def emit(self, record):
+        self.lines.append(line := f"{self.kernel.now:11.6f} {self.kernel.process} logs: {record.getMessage()}")
+        if self.kernel.log is not None:
+            self.kernel.log(line)
+
+
+@contextlib.contextmanager
+def _captured_log():
+    logger, handler = logging.getLogger("rayrdma"), _Log()
+    propagate, logger.propagate = logger.propagate, False
+    logger.addHandler(handler)
+    try:
+        yield handler
+    finally:
+        logger.removeHandler(handler)
+        logger.propagate = propagate
+
+
+def run_seed(seed, log=None, configuration=None):
+    """Run one seed and return its `Outcome`. ``log`` receives the trace and then the history, line by line."""
+    configuration, started = configuration or draw(seed), time.process_time()
+    signature = report = ""
+    with _captured_log() as logged, World(seed, configuration.nodes) as world:
+        logged.kernel = kernel = world.kernel
+        run, kernel.log = Run(seed, configuration, world), log
+        try:
+            run.execute()
+        except Violation as violation:
+            signature = violation.signature
+            replay = f"Replay with: python -m tests.simulation --seed {seed} --verbose"
+            details = [f"Seed {seed}: {violation}", configuration, *run.history.faults, *logged.lines[-8:], replay]
+            report = "\n".join(map(str, details))
+        if log is not None:
+            _print_history(run.history, log)
+        kernel.log, digest, count = None, kernel.digest, len(run.history.operations)
+        summary = f"{count} operations, {kernel.now:.1f} virtual s, {kernel.switches} switches, digest {digest:08x}"
+    gc.collect()  # now, so that no finalizer of this run executes during the next
+    summary = f"seed {seed}: {signature or 'passed'}; {summary}, {time.process_time() - started:.2f} s of CPU"
+    return Outcome(seed, digest, summary, signature, report)
+
+
+def _print_history(history, log):
+    for event in sorted([*history.operations, *history.faults], key=lambda event: event.start):
+        log(str(event))
+        if (error := getattr(event, "error", None)) is not None and not isinstance(error, event.expected):
+            log("".join(traceback.format_exception(error)))
+    for name, entries in history.ledgers.items():
+        log(f"ledger {name}: {entries}")

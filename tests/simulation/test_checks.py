@@ -1,0 +1,268 @@
+"""Each check accepts a correct history and rejects one that breaks its guarantee."""
+
+import math
+
+import pytest
+from ray.exceptions import ActorDiedError, GetTimeoutError
+from ray.util.queue import Empty
+
+import rayrdma
+from tests.simulation import checks
+from tests.simulation.actors import Refused
+from tests.simulation.configuration import ENDLESS_LEASE_S, Configuration
+from tests.simulation.history import Fault, History, Operation, Watch
+
+
+class Story(History):
+    """A history that a test writes by hand. By default, operations take one second and do not overlap."""
+
+    def __init__(self, **options):
+        super().__init__(Configuration(**options), ledgers={"a": [], "b": []})
+
+    def add(self, kind, actors="", at=None, client="c", **fields):
+        number = len(self.operations)
+        start, end = at or (2 * number, 2 * number + 1)
+        operation = Operation(number, kind, client, client, tuple(actors), start, end, start, end, **fields)
+        self.operations.append(operation)
+        return operation
+
+    def record(self, name, *entry):
+        self.ledgers[name].append(entry)
+        return self.head(name)
+
+    def head(self, name):
+        return checks.heads_of(self.ledgers[name])[-1]
+
+    def write(self, actors="a", kind="write", entry=("call",), **fields):
+        operation = self.add(kind, actors, **fields)
+        operation.heads = {name: self.record(name, entry[0], operation.id, *entry[1:]) for name in actors}
+        return operation
+
+    def hold(self, token, start, end, kept=True, client="c"):
+        acquire = self.add("acquire", at=(start - 0.1, start), value=token, client=client)
+        self.add("release", at=(end, end + 0.1), value=(acquire.id, kept), client=client)
+
+    def accepted(self):
+        for check in checks.CHECKS:
+            check(self)
+
+    def rejected(self, signature):
+        with pytest.raises(checks.Violation, match=signature):
+            self.accepted()
+
+
+def test_a_call_that_executed_twice():
+    story = Story()
+    story.write()
+    story.accepted()
+    story.record("a", "call", 0)
+    story.rejected("executed twice")
+
+
+def test_a_transaction_that_executed_in_part():
+    story = Story()
+    story.add("transaction", "ab", error=GetTimeoutError(), expected=(GetTimeoutError,))
+    story.accepted()
+    story.record("a", "call", 0)
+    story.rejected("executed in part")
+    story.record("b", "call", 0)
+    story.accepted()
+
+
+def test_a_failed_transaction_that_left_changes():
+    story = Story()
+    story.write("ab", "transaction", error=Refused(0, None), expected=(Refused,))
+    story.rejected("not rolled back")
+
+
+@pytest.mark.parametrize(("flush_seconds", "lost", "signature"), [(0, 1, "is lost"), (0.5, 2, "more than flush")])
+def test_acknowledged_calls_that_are_lost(flush_seconds, lost, signature):
+    story = Story(stored=True, flush_seconds=flush_seconds, faults=("power_loss",))
+    story.write(), story.write()
+    story.faults.append(Fault("power_loss", 3.1, 4))
+    del story.ledgers["a"][3 - lost :]
+    story.accepted()
+    del story.ledgers["a"][2 - lost :]
+    story.rejected(signature)
+
+
+def test_a_timed_out_call_that_executed_after_the_next_one():
+    story = Story()
+    late = story.add("write", "a", error=GetTimeoutError(), expected=(GetTimeoutError,))
+    story.write()
+    story.record("a", "call", late.id)
+    story.rejected("write overtook its earlier write")
+    late.thread = "another"
+    story.accepted()
+
+
+def test_a_read_that_misses_an_acknowledged_call():
+    story = Story()
+    empty = story.head("a")
+    story.write()
+    read = story.add("read", "a", client="d", heads={"a": empty})
+    story.rejected("not strictly serializable")
+    read.kind = "stale read"
+    story.accepted()
+
+
+def test_transactions_that_two_actors_order_differently():
+    story = Story()
+    first, second = (story.write("ab", "transaction", at=(n, 10 + n), client=str(n)) for n in range(2))
+    story.accepted()
+    story.ledgers["b"].clear()
+    second.heads["b"], first.heads["b"] = story.record("b", "call", 1), story.record("b", "call", 0)
+    story.rejected("not strictly serializable")
+
+
+@pytest.mark.parametrize(
+    ("deliveries", "callbacks", "signature"),
+    [
+        ([0, 1], [0, 1], None),
+        ([0], [0], "not received exactly once"),
+        ([0, 1, 1], [0, 1], "not received exactly once"),
+        ([1, 0], [0, 1], "out of order"),
+        ([0, 1], [0, 0, 1], "did not get the result once"),
+        ([0, 1, 2], [0, 1], "never sent"),
+    ],
+)
+def test_messages(deliveries, callbacks, signature):
+    story = Story()
+    story.write(entry=("sent", "b", False)), story.write(entry=("sent", "b", False))
+    results = {call: story.record("b", "received", call) for call in deliveries}
+    for call in callbacks:
+        story.record("a", "confirmed", call, results[call])
+    story.rejected(signature) if signature else story.accepted()
+
+
+@pytest.mark.parametrize(
+    ("kind", "events", "signature"),
+    [
+        ("scheduled", [110.0, False], None),
+        ("scheduled", [True], None),
+        ("scheduled", [], "did not fire exactly once"),
+        ("scheduled", [110.0, 111.0], "did not fire exactly once"),
+        ("scheduled", [109.0], "fired early"),
+        ("scheduled", [True, 110.0], "after it was cancelled"),
+        ("scheduled", [False, 110.0], "could not be cancelled"),
+        ("repeating", [110.0, 125.0, True], None),
+        ("repeating", [110.0], "stopped by itself"),
+        ("repeating", [110.0, 111.0, True], "fired early"),
+        ("repeating", [False, 110.0, 120.0], "after it was cancelled"),
+    ],
+)
+def test_timers(kind, events, signature):
+    story = Story()
+    story.write(entry=(kind, 100.0, 10.0, 1) if kind == "scheduled" else (kind, 100.0, 10.0))
+    for event in events:
+        story.record("a", "cancelled" if isinstance(event, bool) else "fired", 0, 0, event)
+    story.rejected(signature) if signature else story.accepted()
+
+
+def test_a_timer_may_fail_only_at_the_size_limit():
+    story = Story()
+    story.write(entry=("scheduled", 100.0, 10.0, 1))
+    story.faults.append(Fault("full_shared_memory", 5, 15))
+    story.failed_messages["a"] = ["fire: the state would take 9 bytes, but the limit is 8"]
+    story.accepted()
+    story.failed_messages["a"] = ["fire: TypeError"]
+    story.rejected("timer or callback failed")
+
+
+def test_a_timer_that_followed_a_jump_of_the_clock():
+    story = Story()
+    story.write(entry=("scheduled", 100.0, 10.0, 1))
+    story.add("read", "a", heads={"a": story.record("a", "fired", 0, 0, 3700.0)})
+    story.rejected("early in elapsed time")
+
+
+def test_a_watch_that_missed_the_latest_value():
+    story = Story()
+    story.watches.append(watch := Watch("c", "a", story.head("a")))
+    story.write()
+    story.rejected("did not end on the latest value")
+    watch.heads.append(story.head("a"))
+    story.accepted()
+
+
+def test_an_upgrade_without_effect():
+    story = Story()
+    story.add("upgrade", "a", value=(1, 0))
+    story.rejected("had no effect")
+
+
+def test_two_creations_of_one_name():
+    story = Story()
+    story.add("create", "a")
+    story.accepted()
+    story.add("create", "a")
+    story.rejected("under one name")
+
+
+def test_a_token_that_does_not_rise():
+    story = Story()
+    story.hold(7, 1, 2), story.hold(6, 3, 4)
+    story.rejected("did not rise")
+
+
+@pytest.mark.parametrize("permits", [1, 2])
+def test_two_holders_at_once(permits):
+    story = Story(permits=permits)
+    story.hold(1, 1, 4), story.hold(2, 2, 3)
+    story.rejected("too many clients") if permits == 1 else story.accepted()
+
+
+def test_only_a_disturbed_holder_may_lose_its_lease():
+    story = Story()
+    story.hold(1, 1, 6, kept=False)
+    story.faults.append(Fault("pause", 2, 5))
+    story.rejected("lost its lease")
+    story.faults.append(Fault("pause_client", 2, 5, clients=("c",)))
+    story.accepted()
+
+
+def test_only_a_killed_client_may_keep_a_permit():
+    story = Story(lease=ENDLESS_LEASE_S)
+    story.free_permits = 0
+    story.add("acquire", error=KeyboardInterrupt(), expected=(KeyboardInterrupt,))
+    story.rejected("leaked")
+    story.add("acquire", at=(2, math.inf))
+    story.accepted()
+
+
+def test_only_a_killed_get_may_lose_an_item():
+    story = Story()
+    story.add("put")
+    story.add("get", error=Empty(), expected=(Empty,))
+    story.add("take", at=(4, math.inf))
+    story.rejected("item is lost")
+    story.add("get", at=(6, math.inf))
+    story.accepted()
+
+
+def test_an_item_that_is_delivered_twice():
+    story = Story()
+    story.add("put"), story.add("get", value=0)
+    story.accepted()
+    story.remaining_items.append(0)
+    story.rejected("delivered twice")
+
+
+def test_an_actor_in_use_that_expired():
+    story = Story()
+    story.add("rent"), story.add("expired", value=(0, 0))
+    story.rejected("in use expired")
+    story.faults.append(Fault("partition", 1, 2, clients=("c",)))
+    story.accepted()
+
+
+@pytest.mark.parametrize(
+    ("error", "fault"), [(ActorDiedError(), "lose_node"), (rayrdma.EnvironmentProblem("full"), "full_disk")]
+)
+def test_an_error_needs_a_fault_that_explains_it(error, fault):
+    story = Story(stored=True)
+    story.add("write", "a", error=error)
+    story.faults.append(Fault("kill", 0, 0))
+    story.rejected("write raised")
+    story.faults.append(Fault(fault, 0, 0))
+    story.accepted()

@@ -1,0 +1,46 @@
+"""A few fixed seeds of the workload, and its replay. ``python -m tests.simulation`` runs many more."""
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.simulation import runner
+from tests.simulation.__main__ import main
+from tests.simulation.checks import require
+from tests.simulation.runner import run_seed
+
+SEEDS = 0, 2, 3, 12, 14, 23, 24, 49
+REPLAYED_SEED = 14
+
+
+@pytest.mark.parametrize("seed", SEEDS)
+def test_every_guarantee_holds(seed):
+    assert run_seed(seed).report == ""
+
+
+def test_a_seed_replays_in_this_process_and_under_any_hash_seed():
+    digests = [f"{run_seed(REPLAYED_SEED).digest:08x}" for _ in range(2)]
+    for hash_seed in "1", "2":
+        result = subprocess.run(
+            [sys.executable, "-m", "tests.simulation", "--seed", str(REPLAYED_SEED)],
+            cwd=Path(__file__).parents[2],
+            env=os.environ | {"PYTHONHASHSEED": hash_seed},
+            capture_output=True,
+            text=True,
+            check=True,
+        )
+        digests += re.findall(r"digest (\w+)", result.stdout)
+    assert digests == [digests[0]] * 4
+
+
+def test_a_failure_prints_its_seed_its_configuration_and_how_to_replay_it(monkeypatch, capsys):
+    monkeypatch.setattr(runner.Run, "execute", lambda run: require(run.seed != 7, "seven is unlucky"))
+    assert main(["--first", "5", "--seconds", "inf", "--exit-first"]) == 1
+    output = capsys.readouterr().out
+    assert "Seed 7: seven is unlucky\nConfiguration(nodes=" in output
+    assert "Replay with: python -m tests.simulation --seed 7 --verbose" in output
+    assert output.endswith("1 x seven is unlucky: seeds 7\n3 seeds from 5, 1 failed\n")
