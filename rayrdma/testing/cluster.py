@@ -16,6 +16,7 @@ from rayrdma.actors.objects.primitives.base import Primitive
 from rayrdma.model.errors import EnvironmentProblem, UsageError, require_integer
 from rayrdma.testing.deadlock import DeadlockDetector
 from rayrdma.testing.faults import FaultInjector
+from rayrdma.testing.idle_time import IdleTimeSkipper
 from rayrdma.testing.interleaving import run_interleaved
 from rayrdma.testing.world.kernel import ENDED
 from rayrdma.testing.world.world import World
@@ -61,6 +62,7 @@ class SimulatedCluster:
                 world.kernel.process.environ[STORAGE_PATH_VARIABLE] = str(world.disk.path)
             world.linker.patch(CallRouter, "__init__", _recording(CallRouter.__init__, routers))
             self._deadlocks = DeadlockDetector(world.kernel)
+            self._idle_time = IdleTimeSkipper(world, self._deadlocks)
             if self._faults:
                 FaultInjector(world)
             self._stack = stack.pop_all()

@@ -41,12 +41,16 @@ class Wait(NamedTuple):
     call: FrameType | None
 
     @property
+    def is_sleep(self) -> bool:
+        """Whether the call only lets time pass."""
+        return self.call is not None and self.call.f_code.co_name in ("sleep", "advance", "on_simulated_thread")
+
+    @property
     def has_timeout(self) -> bool:
         """Whether the call ends by itself, because it is a sleep or was given a timeout."""
         variables = {} if self.call is None else self.call.f_locals
         timeout = variables.get("timeout", getattr(variables.get("self"), "__dict__", {}).get("_timeout"))
-        is_sleep = self.call is not None and self.call.f_code.co_name in ("sleep", "advance", "on_simulated_thread")
-        return is_sleep or (isinstance(timeout, int | float) and 0 <= timeout < math.inf)
+        return self.is_sleep or (isinstance(timeout, int | float) and 0 <= timeout < math.inf)
 
     def describe(self) -> str:
         """Return who waits for what. The description of a primitive calls its actor."""
@@ -66,7 +70,7 @@ class DeadlockDetector:
     def __init__(self, kernel: Kernel) -> None:
         self._kernel = kernel
         self._fibers, self._coroutines = [kernel.main], list[Any]()
-        kernel.spawn(kernel.main.process, self._run, "deadlock detector")
+        self.fiber = kernel.spawn(kernel.main.process, self._run, "deadlock detector")
 
     @contextlib.contextmanager
     def watching(self, fibers: Sequence[Fiber], coroutines: Sequence[Any]) -> Iterator[None]:
@@ -80,6 +84,10 @@ class DeadlockDetector:
             self._fibers = [*(fiber for fiber in self._fibers if fiber not in fibers), waiting]
             self._coroutines = [coroutine for coroutine in self._coroutines if coroutine not in coroutines]
 
+    def waits(self) -> list[Wait]:
+        """Return what each of the callers is blocked in."""
+        return self._sample()[0]
+
     def _run(self) -> None:
         kernel, previous, blocked_s = self._kernel, self._sample(), 0.0
         while True:
@@ -91,19 +99,19 @@ class DeadlockDetector:
                 message = f"deadlock: {'; '.join(wait.describe() for wait in waits)}"
                 if blocked_s >= MAX_WAIT_FOR_TIMERS_S:
                     message += "; if a later timer ends the wait, call cluster.advance(seconds) first"
-                if self._sample()[0] == waits:
+                if self.waits() == waits:
                     kernel.interrupt(kernel.main, Deadlock(message))
                 blocked_s = 0.0
 
     def _sample(self) -> tuple[list[Wait], set[int]]:
         """Return the callers' waits, and the deadlines in nanoseconds of their event loops' pending timers."""
-        stacks = [_fiber_stack(fiber) for fiber in self._fibers if not fiber.done]
+        stacks = [fiber_stack(fiber) for fiber in self._fibers if not fiber.done]
         loops = [frame.f_locals["self"] for stack in stacks for frame in stack if frame.f_code.co_name == "run_forever"]
         stacks += (_coroutine_stack(each) for each in self._coroutines if not each.cr_running)
         for loop in loops:  # tasks that the test created itself
             tasks = sorted(asyncio.all_tasks(loop), key=lambda task: (len(task.get_name()), task.get_name()))
             stacks += (_coroutine_stack(task.get_coro()) for task in tasks)
-        waits = dict.fromkeys(wait for stack in stacks if (wait := _wait_of(stack)) is not None)
+        waits = dict.fromkeys(wait for stack in stacks if (wait := wait_of(stack)) is not None)
         timers = {int(timer.when() * 1e9) for loop in loops for timer in loop._scheduled if not timer.cancelled()}
         return list(waits), timers
 
@@ -116,7 +124,8 @@ def _actors_have_work() -> bool:
         return False
 
 
-def _fiber_stack(fiber: Fiber) -> list[FrameType]:
+def fiber_stack(fiber: Fiber) -> list[FrameType]:
+    """Return the frames of a fiber that is not running, the innermost first."""
     frame, stack = fiber.greenlet.gr_frame, []
     while frame is not None:
         stack.append(frame)
@@ -132,7 +141,7 @@ def _coroutine_stack(coroutine: Any) -> list[FrameType]:
     return stack
 
 
-def _wait_of(stack: list[FrameType]) -> Wait | None:
+def wait_of(stack: list[FrameType]) -> Wait | None:
     """Return the wait of a stack that starts with its innermost frame, or None if no frame belongs to the test."""
     library = list(takewhile(lambda frame: frame.f_globals.get("__name__", "").partition(".")[0] in LIBRARIES, stack))
     if len(library) == len(stack) or any(frame.f_code.co_name == "run_forever" for frame in library):

@@ -37,6 +37,9 @@ def install(kernel: Kernel, linker: Linker) -> None:
     def clock_gettime_ns(clock: int) -> int:
         return time_ns() if clock == time.CLOCK_REALTIME else monotonic_ns()
 
+    def sleep_between_polls(seconds: float) -> None:
+        kernel.wait((), seconds, "its next poll")
+
     def on_simulated_thread(real: Callable[..., Any], fake: Callable[..., Any], *args: Any) -> Any:
         return (fake if get_ident() == kernel.real_thread and not kernel.closed else real)(*args)
 
@@ -50,6 +53,7 @@ def install(kernel: Kernel, linker: Linker) -> None:
     for name, fake in for_everyone.items():
         linker.replace(time, name, fake)
         linker.patch(time, name, partial(on_simulated_thread, getattr(time, name), fake))
+    linker.replace(time, "sleep", sleep_between_polls)
     linker.replace(time, "perf_counter", monotonic)
     linker.replace(time, "perf_counter_ns", monotonic_ns)
     linker.replace(time, "thread_time", lambda: kernel.now)

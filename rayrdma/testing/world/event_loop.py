@@ -22,6 +22,8 @@ from rayrdma.testing.world.threads import Future, ThreadPoolExecutor
 T = TypeVar("T")
 Ts = TypeVarTuple("Ts")
 
+LOOP_EVENT = "an event of its asyncio loop"
+
 
 class Task(asyncio.Task[Any]):
     """A task whose hash is its sequence number, so that the order of asyncio's sets of tasks is reproducible."""
@@ -106,7 +108,7 @@ class EventLoop(asyncio.BaseEventLoop):
         kernel.checkpoint()
         events = self._epoll.collect()
         if kernel.closed or not (events or self._woken or timeout == 0):
-            kernel.wait((self._epoll.changed,), timeout, "an event of its asyncio loop")
+            kernel.wait((self._epoll.changed,), timeout, LOOP_EVENT)
             events = self._epoll.collect()
         # The hooks belong to the real thread, so another loop may have replaced them.
         sys.set_asyncgen_hooks(self._asyncgen_firstiter_hook, self._asyncgen_finalizer_hook)  # type: ignore[attr-defined]

@@ -31,6 +31,7 @@ FIRST_PID, FIRST_DESCRIPTOR = 5_000_000, 1 << 24
 """Simulated pids and descriptors lie above the real ones, so that a real system call rejects them."""
 MAX_UNWIND_ATTEMPTS = 20
 
+END_OF_SLEEP = "the end of a sleep"
 ENDED = "this simulated cluster has ended; use its actors and handles only inside its `with` block"
 FOREIGN_THREAD = "a simulated cluster runs on one thread; use cluster.run(...) instead of starting threads"
 
@@ -99,12 +100,18 @@ class WaitQueue:
 
 
 class Timer:
-    """A pending callback of `Kernel.call_later`."""
+    """A pending callback of `Kernel.call_later`.
 
-    __slots__ = ("callback",)
+    Attributes:
+        fiber: the fiber whose timeout this is, if any.
+        is_poll: whether the callback only repeats a check, so that it may run late in an idle cluster.
+    """
 
-    def __init__(self, callback: Callable[[], object]) -> None:
+    __slots__ = ("callback", "delay_s", "fiber", "is_poll")
+
+    def __init__(self, callback: Callable[[], object], delay_s: float, fiber: Fiber | None) -> None:
         self.callback: Callable[[], object] | None = callback
+        self.delay_s, self.fiber, self.is_poll = delay_s, fiber, False
 
     def cancel(self) -> None:
         self.callback = None
@@ -269,16 +276,22 @@ class Kernel:
             del entry[1].descriptors[number]
             entry[0].close()
 
-    def call_later(self, delay_s: float, callback: Callable[[], object]) -> Timer:
+    def call_later(self, delay_s: float, callback: Callable[[], object], fiber: Fiber | None = None) -> Timer:
         """Call `callback` after a delay, between two fibers. It must not block, and survives the caller's process."""
-        timer = Timer(callback)
+        timer = Timer(callback, delay_s, fiber)
         heapq.heappush(self._timers, (self.now_ns + max(0, math.ceil(delay_s * 1e9)), next(self._numbers), timer))
         return timer
+
+    def pending_timers(self) -> list[tuple[int, Timer]]:
+        """Return the timers that have not been cancelled, each with the time at which it is due, in no order."""
+        return [(due_ns, timer) for due_ns, _, timer in self._timers if timer.callback is not None]
 
     def wait(self, queues: Sequence[WaitQueue], timeout_s: float | None, waits_for: str) -> bool:
         """Block until one of the queues wakes, and return True; or until the timeout elapses, and return False."""
         fiber = self.current
-        timer = None if timeout_s is None or timeout_s == math.inf else self.call_later(timeout_s, fiber.time_out)
+        timer = None
+        if timeout_s is not None and timeout_s != math.inf:
+            timer = self.call_later(timeout_s, fiber.time_out, fiber)
         for queue in queues:
             queue.fibers[fiber] = None
         fiber.blocked, fiber.timed_out, fiber.waits_for = True, False, waits_for
@@ -304,7 +317,7 @@ class Kernel:
 
     def sleep(self, seconds: float) -> None:
         """Block for a virtual duration."""
-        self.wait((), seconds, "the end of a sleep")
+        self.wait((), seconds, END_OF_SLEEP)
 
     def checkpoint(self) -> None:
         """Possibly let other fibers run. Every simulated system call that another thread can observe calls this."""

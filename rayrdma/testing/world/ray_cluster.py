@@ -131,7 +131,7 @@ class SimulatedRay:
                 self._declare_dead(store, ray_node)
             elif in_contact or silent_s > HEAD_TIMEOUT_S:
                 kernel.kill(raylet)
-        kernel.call_later(HEALTH_CHECK_INTERVAL_S, partial(self._check_health, store))
+        kernel.call_later(HEALTH_CHECK_INTERVAL_S, partial(self._check_health, store)).is_poll = True
 
     def _declare_dead(self, store: ControlStore, ray_node: RayNode) -> None:
         self._kernel.trace(f"Ray declares {ray_node.node} dead")

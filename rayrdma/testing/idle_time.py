@@ -1,0 +1,149 @@
+"""Skipping the virtual time in which an idle cluster only polls.
+
+A *jump* moves the clocks forward, so that each of the framework's polling loops runs once instead of many times.
+Failure detectors count their own steps, and so do not notice. Log clocks are told that their replica was responsive.
+
+A jump begins only while the test waits and nothing is in flight. It ends no later than the next instant that matters: a
+kernel timer that is not a poll, an actor's timer, a lease renewal, a ttl, or a caller's deadline. If in doubt, the
+simulation steps through the time, which is slower but never wrong.
+"""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Callable, Iterator
+from typing import Any
+
+from rayrdma.actors.objects.primitives.lease_renewer import RENEWALS_PER_LEASE, LeaseRenewer
+from rayrdma.actors.objects.replica.supervisor import ReplicaSupervisor
+from rayrdma.replication.consensus.log_clock import MAX_DELAY_NS
+from rayrdma.replication.consensus.outages import downtime_ns
+from rayrdma.replication.pools.pool_machine import Pool
+from rayrdma.testing.deadlock import DeadlockDetector, Wait, fiber_stack, wait_of
+from rayrdma.testing.world.clock import START_OF_TIME_NS
+from rayrdma.testing.world.event_loop import LOOP_EVENT
+from rayrdma.testing.world.kernel import END_OF_SLEEP, Process, Timer
+from rayrdma.testing.world.world import World
+
+MIN_POLL_S, MAX_POLL_S = 0.017, 5.0
+"""A framework's wait with such a timeout is a poll. A shorter one belongs to an operation that is in flight."""
+SETTLE_S = 0.5
+"""How long the processes and the test's waits must be unchanged before the first jump."""
+MAX_GROWTH = 8
+"""A jump is at most this many times as long as they have been unchanged, so a job with many steps gets many turns."""
+MIN_JUMP_S = 0.1
+STEPPING_S = 0.03
+"""The time between two attempts to jump. It lets every poll finish, including its round trips to other nodes."""
+MARGIN_S = 0.1
+"""A jump ends this long before a kernel timer, so that overdue background work finishes before the test resumes."""
+
+
+class IdleTimeSkipper:
+    """Jumps over idle time, from a kernel timer of its own."""
+
+    def __init__(self, world: World, deadlocks: DeadlockDetector) -> None:
+        self._kernel, self._deadlocks = world.kernel, deadlocks
+        self._replicas: list[tuple[Process, ReplicaSupervisor]] = []
+        self._renewers: list[tuple[Process, LeaseRenewer]] = []
+        self._state: object = None
+        self._changed_at = 0.0
+        world.linker.patch(ReplicaSupervisor, "__init__", self._recording(ReplicaSupervisor.__init__, self._replicas))
+        world.linker.patch(LeaseRenewer, "__init__", self._recording(LeaseRenewer.__init__, self._renewers))
+        self._kernel.call_later(SETTLE_S, self._check)
+
+    def _recording(self, initialize: Callable[..., None], instances: list[Any]) -> Callable[..., None]:
+        def record(instance: object, *args: Any, **kwargs: Any) -> None:
+            initialize(instance, *args, **kwargs)
+            instances.append((self._kernel.process, instance))
+
+        return record
+
+    def _check(self) -> None:
+        kernel, waits = self._kernel, self._deadlocks.waits()
+        if (state := (waits, list(kernel.processes))) != self._state:
+            self._state, self._changed_at = state, kernel.now
+            kernel.call_later(SETTLE_S, self._check)
+            return
+        seconds = math.inf
+        for limit_s in self._limits(waits):
+            if (seconds := min(seconds, limit_s)) < MIN_JUMP_S:
+                break
+        else:
+            self._jump(math.ceil(seconds * 1e9))
+        kernel.call_later(STEPPING_S, self._check)
+
+    def _jump(self, jump_ns: int) -> None:
+        for process, replica in self._replicas:
+            clock = replica.incarnation.clock
+            alive_at = max(clock._alive_at, clock._sampled_at)
+            if self._kernel.now_ns - process.node.boot_ns - alive_at <= MAX_DELAY_NS:
+                clock._alive_at = alive_at + jump_ns
+        self._kernel.trace(f"skip {jump_ns} ns")
+        self._kernel.now_ns += jump_ns
+
+    def _limits(self, waits: list[Wait]) -> Iterator[float]:
+        """Yield upper limits on a jump, in seconds. Zero forbids it."""
+        kernel = self._kernel
+        if kernel.ready or any(process.paused for process in kernel.processes.values()):
+            yield 0
+        yield MAX_GROWTH * (kernel.now - self._changed_at)
+        is_sleeping = any(wait.is_sleep for wait in waits)
+        for due_ns, timer in kernel.pending_timers():
+            if not (_is_poll(timer) or (is_sleeping and timer.fiber is self._deadlocks.fiber)):
+                yield (due_ns - kernel.now_ns) / 1e9 - MARGIN_S
+        yield from self._caller_limits(waits)
+        for process, renewer in self._renewers:
+            for renewal in renewer._held.values() if process.alive else ():
+                yield 0 if renewer._in_round else renewal.seconds / RENEWALS_PER_LEASE
+        self._replicas[:] = [each for each in self._replicas if each[0].alive and not each[1].stopped.is_set()]
+        leaders = [(process, replica) for process, replica in self._replicas if replica.is_leader]
+        logs = {replica.spec.birth for _, replica in self._replicas}
+        if sorted(replica.spec.birth for _, replica in leaders) != sorted(logs):
+            yield 0
+        if any(replica.lock.locked() or not replica.incarnation.running for _, replica in self._replicas):
+            yield 0
+        for process, replica in leaders:
+            yield from self._actor_limits(process, replica)
+
+    def _caller_limits(self, waits: list[Wait]) -> Iterator[float]:
+        """Yield the limits of the test's blocked calls, whose deadlines hide behind long polls."""
+        process = self._kernel.main.process
+        if any(wait.has_timeout and not wait.is_sleep for wait in waits):
+            yield 0
+        for fiber in process.fibers:
+            if fiber.name == "asyncio":  # it runs a function for `to_thread`, which may have a timeout
+                yield 0
+            if wait_of(stack := fiber_stack(fiber)) is not None:
+                for frame in stack:  # a primitive's waiter tries again at `until`, for example when a lease ends
+                    is_framework = frame.f_globals.get("__name__", "").startswith("rayrdma.actors.")
+                    if is_framework and isinstance(until := frame.f_locals.get("until"), float):
+                        yield until - (self._kernel.now_ns - process.node.boot_ns) / 1e9
+
+    def _actor_limits(self, process: Process, leader: ReplicaSupervisor) -> Iterator[float]:
+        """Yield the limits of a leader's messages, timers and ttls."""
+        incarnation, node = leader.incarnation, process.node
+        clock, machine, sessions = incarnation.clock, incarnation.machine, incarnation.replica.state.sessions
+        if clock._waiting_since is not None or clock._storing_since is not None:
+            yield 0
+        # Log time may be catching up with the wall clock.
+        now_ns = self._kernel.now_ns + max(clock._offset - node.boot_ns, START_OF_TIME_NS + node.wall_offset_ns)
+        for outbox in machine.outboxes.values():
+            if outbox.due:
+                yield 0
+            if (due_ns := outbox.next_due_ns) is not None:
+                yield (due_ns - now_ns) / 1e9
+        if isinstance(machine, Pool):
+            ttls = [(record.ttl, record.used) for record in machine.records.values() if record.ttl]
+        else:
+            ttls = [(leader.spec.ttl, sessions.time)] if leader.spec.ttl else []
+        for ttl_s, used_ns in ttls:
+            left_s = ttl_s - (now_ns - used_ns - downtime_ns(sessions.outages, used_ns)) / 1e9
+            yield left_s if left_s > -SETTLE_S else ttl_s  # an overdue actor is kept alive by a timer or a lease
+
+
+def _is_poll(timer: Timer) -> bool:
+    """Return whether a timer may fire late, because it only makes a loop check its condition again."""
+    if (fiber := timer.fiber) is None or not fiber.process.alive:
+        return timer.is_poll or fiber is not None
+    is_exact = fiber.waits_for in (END_OF_SLEEP, LOOP_EVENT) or fiber.waits_for.startswith("the result of")
+    return not is_exact and MIN_POLL_S <= timer.delay_s <= MAX_POLL_S
