@@ -45,6 +45,7 @@ from rayrdma.actors.ray_support.head import HeadLost, get, head
 from rayrdma.actors.ray_support.nodes import connection
 from rayrdma.model.cached import cached_property
 from rayrdma.model.regions import ENCODE
+from rayrdma.replication.client.session import Session
 from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.consensus.serving import ReadCall
 from rayrdma.replication.consensus.sessions import AskAgain, RequestRefused, UnknownSession
@@ -104,7 +105,7 @@ class RemoteCalls:
     def forked(self) -> None:
         """Reset to having no session and no calls in flight, initially and in a forked child."""
         self._lock = threading.RLock()
-        self._session = self._last_number = 0
+        self._session = Session()
         self._nonce = ""  # the nonce that opened the session; empty if the session must not be used again
         self._last_call_at = 0.0
         self._connection: tuple[str, str] | None = None  # the connection to Ray through which the calls were made
@@ -150,17 +151,16 @@ class RemoteCalls:
                 self._prune_finished()
             if idle and not self._in_flight:
                 self._resume_session()
-            self._last_number = number = self._last_number + 1
             try:
-                done_below = self._in_flight[0].command.number if self._in_flight else number
-                command = Command(self._session, number, done_below, method, arguments)
+                oldest = self._in_flight[0].command.number if self._in_flight else None
+                command = self._session.next_untracked_command(method, arguments, oldest)
                 # A call to a pool may have to be forwarded to an actor that has moved out. It takes the gateway's slow
                 # path, so that it does not block other calls meanwhile.
                 if has_references or len(arguments) > MAX_INLINE_ARGUMENT_BYTES or self._ref.spec.is_pool:
-                    self._last_unordered = number
+                    self._last_unordered = command.number
                 if has_references:
-                    self._last_with_references = number
-                if callers is None or done_below <= self._last_unordered:
+                    self._last_with_references = command.number
+                if callers is None or command.done_below <= self._last_unordered:
                     result_ref = gateway.call_in_turn.remote(ENCODE((command, names)), *ray_args)
                 else:
                     result_ref = gateway.call.remote(ENCODE((command, names)))
@@ -176,7 +176,7 @@ class RemoteCalls:
             # After Ctrl-C this sequence number may never reach the log, and later calls would wait for it. Record it,
             # so that the gap gets filled.
             except BaseException:
-                self._last_unordered = number
+                self._last_unordered = self._session.last
                 raise
             self._monitor.watch(self)
             return gateways.cancel_on_head_loss(result_ref)
@@ -189,16 +189,16 @@ class RemoteCalls:
         self._unsent_batch.clear()  # no call is in flight, so the gateway has already submitted these commands
         if not (self._nonce and self._touch_session()):
             self._nonce, nonce = "", uuid.uuid4().hex
-            self._session, self._last_number = self._open_session(nonce), 0
+            self._session.open(self._open_session(nonce))
             self._nonce = nonce
-        self._last_unordered, self._last_with_references, self._last_logged = 0, 0, self._last_number
+        self._last_unordered, self._last_with_references, self._last_logged = 0, 0, self._session.last
 
     def _touch_session(self) -> bool:
         """Fill the gaps that failed calls have left in the session, and return whether the session still exists."""
-        last = Command(self._session, self._last_number, self._last_number, "", b"")
+        last = Command(self._session.id, self._session.last, self._session.last, "", b"")
         if (callers := self._ref.callers) is None:
             get(self._ref.gateways.current().fill.remote(ENCODE(last)))
-            return self._open_session(self._nonce) == self._session
+            return self._open_session(self._nonce) == self._session.id
         with callers.borrow() as caller:
             return not isinstance(caller.client.fill(last), UnknownSession | RequestRefused)
 
@@ -250,7 +250,7 @@ class RemoteCalls:
             self._resend_in_order(callers, overdue)
             return True
         with self._lock:
-            if self._session == overdue[-1].session:
+            if self._session.id == overdue[-1].session:
                 self._last_logged = overdue[-1].number
         return True
 
@@ -277,7 +277,7 @@ class RemoteCalls:
         with self._ref.callers.borrow() as caller:
             caller.client.fill(last_finished)
         with self._lock:
-            if self._session == last_finished.session:
+            if self._session.id == last_finished.session:
                 self._last_logged = max(self._last_logged, last_finished.number)
         self._resend_in_order(self._ref.callers, overdue)
         return True

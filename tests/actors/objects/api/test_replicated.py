@@ -29,7 +29,6 @@ from rayrdma.actors.objects.refs.endpoints import RemoteDialer
 from rayrdma.actors.objects.replica.status import ReplicaStatus, tolerated_node_losses
 from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
-from rayrdma.replication.consensus.entries import Command
 from rayrdma.replication.serde.calls import MethodError
 from rayrdma.version import FORMAT, VERSION
 from tests.actors.leftovers import runs, wait_for
@@ -247,7 +246,7 @@ def test_cancelled_calls_hold_up_nothing(tally: Handle) -> None:
 @pytest.mark.live
 def test_an_interrupted_call_holds_up_nothing(tally: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
     under_way = tally.add.remote("a")
-    monkeypatch.setattr(ray_calls, "Command", Mock(side_effect=KeyboardInterrupt))
+    monkeypatch.setattr(ray_calls, "ENCODE", Mock(side_effect=KeyboardInterrupt))
     with pytest.raises(KeyboardInterrupt):
         tally.add.remote("a")
     monkeypatch.undo()
@@ -259,12 +258,12 @@ def test_a_signal_handler_calls_in_the_midst_of_another_call(tally: Handle, monk
     """Or a ``__del__``. It can not wait for that one."""
     told = []
 
-    def interrupted(*arguments: Any) -> Command:
+    def interrupted(*arguments: Any) -> bytes:
         monkeypatch.undo()
         told.extend([tally.add("b"), ray.get(tally.add.remote("b")), tally.add("b")])
-        return Command(*arguments)
+        return ray_calls.ENCODE(*arguments)
 
-    monkeypatch.setattr(ray_calls, "Command", interrupted)
+    monkeypatch.setattr(ray_calls, "ENCODE", interrupted)
     assert ray.get(tally.add.remote("a")) == 1
     assert told == [1, 2, 3]
 
