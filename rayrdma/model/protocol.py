@@ -157,7 +157,7 @@ def tolerated_failures(protocol: type[Protocol], n: int, m: int) -> Failures:
 
 def read_message(protocol: type[Protocol], data: bytes | msgspec.Raw) -> Record | None:
     """Decode ``data`` as one of the protocol's declared message types. Return None if it is not one of them."""
-    decode = _decoder(protocol)
+    decode = _decoder(tuple(protocol.messages))
     if decode is None:
         return None
     try:
@@ -168,5 +168,6 @@ def read_message(protocol: type[Protocol], data: bytes | msgspec.Raw) -> Record 
 
 
 @cache
-def _decoder(protocol: type[Protocol]) -> Any:
-    return msgspec.msgpack.Decoder(reduce(or_, protocol.messages)).decode if protocol.messages else None
+def _decoder(messages: tuple[type[Record], ...]) -> Any:
+    # The key is not the protocol's class: each incarnation of a replica has its own, which the cache would keep alive.
+    return msgspec.msgpack.Decoder(reduce(or_, messages)).decode if messages else None
