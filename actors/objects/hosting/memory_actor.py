@@ -21,7 +21,7 @@ from typing import Any
 import ray
 
 from rayrdma.actors.objects.common import background_failures
-from rayrdma.actors.objects.node.errors import MajorityLost
+from rayrdma.actors.objects.node.errors import MajorityLost, explain_full_shared_memory
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShares
 from rayrdma.actors.objects.replica.status import Failure, local_failures
@@ -60,7 +60,8 @@ class LogMemoryHost:
             if log_directory.removed:
                 return
             log_directory.check_available()
-        log_directory.create(shape, processes, owner_pid=raylet())
+        with explain_full_shared_memory():
+            log_directory.create(shape, processes, owner_pid=raylet())
         self._extra_regions = extra_regions
         self._regions = [*shape.regions(processes), *extra_regions]
         self._log_regions, self._heartbeat_regions = as_bytes(self._regions), as_bytes([heartbeat_region(processes)])
