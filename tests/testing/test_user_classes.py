@@ -1,11 +1,17 @@
 """Stored actors, pools and upgrades in the simulated world, for each place where a user may define a class."""
 
+import contextlib
+import gc
 import importlib
+import os
 import subprocess
 import sys
+import time
+import weakref
 from dataclasses import dataclass
 
 import pytest
+from ray.exceptions import GetTimeoutError, RayActorError
 
 import rayrdma
 from rayrdma.testing.world.world import World
@@ -54,6 +60,12 @@ class Ledger:
         assert isinstance(entry, Entry)
         self.entries.append(entry)
         return self.entries
+
+    def crash(self):
+        os._exit(1)
+
+    def hang(self):
+        time.sleep(1000)
 
 
 def restart(world):
@@ -129,3 +141,38 @@ def test_replicas_keep_their_version_of_a_module_until_an_upgrade(pool, tmp_path
 def test_a_class_of_a_script_survives_a_power_loss(tmp_path):
     (script := tmp_path / "script.py").write_text(SHOP.format(price=1) + SCRIPT)
     subprocess.run([sys.executable, "-W", "error", script], check=True)
+
+
+@pytest.mark.parametrize("method", ["crash", "hang"])
+def test_a_method_that_crashes_or_hangs_spares_its_pool_and_the_test(method):
+    with World(0) as world:
+        guilty, other = (Ledger.options(pool="pool").remote() for _ in range(2))
+        with contextlib.suppress(GetTimeoutError):
+            getattr(guilty, method).options(timeout=20)()
+        assert other.add(Entry(1)) == [Entry(1)]
+        assert not world.kernel.crashes
+
+
+def test_a_node_without_shared_memory_names_the_remedy():
+    with World(0, 3) as world:
+        world.host.fill_shared_memory(world.kernel.nodes[1])
+        with pytest.raises(RayActorError, match="/dev/shm is full on node-1; free some space"):
+            Ledger.remote()
+
+
+def test_nothing_keeps_a_finished_world_alive():
+    with World(0, environ=ENVIRONMENT) as world:
+        Ledger.options(name="ledger").remote().add(Entry(1))
+        kernel = weakref.ref(world.kernel)
+    del world
+    gc.collect()
+    assert kernel() is None
+
+
+def test_the_test_itself_can_join_an_actor_of_its_own_module():
+    with World(0) as world:
+        ledger = Ledger.remote()
+        with ledger.join() as joined:
+            assert joined.add(Entry(1)) == [Entry(1)]
+        assert ledger.add(Entry(2)) == [Entry(1), Entry(2)]
+        assert not world.kernel.crashes

@@ -41,7 +41,8 @@ def install(kernel: Kernel, linker: Linker) -> None:
         kernel.wait((), seconds, "its next poll")
 
     def on_simulated_thread(real: Callable[..., Any], fake: Callable[..., Any], *args: Any) -> Any:
-        return (fake if get_ident() == kernel.real_thread and not kernel.closed else real)(*args)
+        has_ended = kernel.closed and kernel.current is kernel.main  # a fiber that unwinds must not really sleep
+        return (fake if get_ident() == kernel.real_thread and not has_ended else real)(*args)
 
     for_everyone: dict[str, Callable[..., Any]] = {
         "monotonic": monotonic,
