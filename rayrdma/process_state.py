@@ -26,4 +26,8 @@ def per_process(create: Callable[[], T]) -> T:
 
 def per_process_cache(maxsize: int) -> Callable[[Function], Function]:
     """Return an ``lru_cache`` decorator for a module-level function whose results belong to one process."""
-    return lambda function: cast(Function, per_process(lambda: lru_cache(maxsize)(function)))
+
+    def decorate(function: Function) -> Function:
+        return cast(Function, per_process(lambda: lru_cache(maxsize)(function)))
+
+    return decorate

@@ -198,7 +198,7 @@ class Thread:
 
     @property
     def ident(self) -> int | None:
-        return self.fiber and self.fiber.ident
+        return None if self.fiber is None else self.fiber.ident
 
     def is_alive(self) -> bool:
         return self.fiber is not None and not self.fiber.done
