@@ -6,8 +6,11 @@ import inspect
 import weakref
 from collections.abc import Callable, Coroutine
 from contextlib import ExitStack
+from functools import cache, wraps
 from types import TracebackType
 from typing import Any, NoReturn, Self
+
+import ray
 
 from rayrdma.actors.objects.api.handle import Handle
 from rayrdma.actors.objects.directory.call_router import CallRouter
@@ -19,6 +22,7 @@ from rayrdma.testing.faults import FaultInjector
 from rayrdma.testing.idle_time import IdleTimeSkipper
 from rayrdma.testing.interleaving import run_interleaved
 from rayrdma.testing.world.kernel import ENDED
+from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 from rayrdma.testing.world.world import World
 
 LEADER_TIMEOUT_S, LEADER_POLL_S = 20.0, 0.05
@@ -56,6 +60,7 @@ class SimulatedCluster:
         with ExitStack() as stack:
             routers: weakref.WeakSet[CallRouter] = weakref.WeakSet()
             stack.callback(_invalidate, routers)
+            _guard_real_ray()
             self._running = world = stack.enter_context(World(self.seed, self._nodes))
             stack.callback(setattr, self, "_running", None)
             if self._storage:
@@ -160,3 +165,21 @@ class _EndedRouter(CallRouter):
 def _invalidate(routers: weakref.WeakSet[CallRouter]) -> None:
     for router in list(routers):
         router.__class__ = _EndedRouter
+
+
+@cache
+def _guard_real_ray() -> None:
+    """Make Ray's functions refuse a simulated reference from now on. They would start Ray before they looked at it."""
+    for name in "get", "wait", "cancel":
+        setattr(ray, name, _refusing_simulated_refs(getattr(ray, name)))
+
+
+def _refusing_simulated_refs(function: Callable[..., Any]) -> Callable[..., Any]:
+    @wraps(function)
+    def checked(*args: Any, **kwargs: Any) -> Any:
+        for argument in *args, *kwargs.values():
+            if SimulatedObjectRef in map(type, argument if isinstance(argument, list) else [argument]):
+                raise UsageError(ENDED)
+        return function(*args, **kwargs)
+
+    return checked

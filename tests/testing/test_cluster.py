@@ -158,8 +158,11 @@ def test_a_wait_that_will_end_is_no_deadlock(simulated_cluster):
 def test_a_handle_is_refused_after_its_block():
     with SimulatedCluster() as cluster:
         account, counter = Account.remote(), rayrdma.Counter()
-        add = account.add
-    for use in (lambda: add(1), lambda: account.balance(), lambda: add.remote(1), counter.add, account.stop):
+        add, ref = account.add, account.add.remote(1)
+    for use in (
+        *(lambda: add(1), lambda: account.balance(), lambda: add.remote(1), counter.add, account.stop),
+        *(lambda: ray.get(ref), lambda: ray.get(object_refs=[ref]), lambda: ray.wait([ref]), lambda: ray.cancel(ref)),
+    ):
         with pytest.raises(rayrdma.UsageError, match="this simulated cluster has ended"):
             use()
     with pytest.raises(rayrdma.UsageError, match="is not running"):
