@@ -87,11 +87,11 @@ class IdleTimeSkipper:
         if kernel.ready or any(process.paused for process in kernel.processes.values()):
             yield 0
         yield MAX_GROWTH * (kernel.now - self._changed_at)
-        is_sleeping = any(wait.is_sleep for wait in waits)
+        may_deadlock = not any(wait.has_timeout for wait in waits)
         for due_ns, timer in kernel.pending_timers():
-            if not (_is_poll(timer) or (is_sleeping and timer.fiber is self._deadlocks.fiber)):
+            if not (_is_poll(timer) or (timer.fiber is self._deadlocks.fiber and not may_deadlock)):
                 yield (due_ns - kernel.now_ns) / 1e9 - MARGIN_S
-        yield from self._caller_limits(waits)
+        yield from self._caller_limits()
         for process, renewer in self._renewers:
             for renewal in renewer._held.values() if process.alive else ():
                 yield 0 if renewer._in_round else renewal.seconds / RENEWALS_PER_LEASE
@@ -105,19 +105,21 @@ class IdleTimeSkipper:
         for process, replica in leaders:
             yield from self._actor_limits(process, replica)
 
-    def _caller_limits(self, waits: list[Wait]) -> Iterator[float]:
-        """Yield the limits of the test's blocked calls, whose deadlines hide behind long polls."""
+    def _caller_limits(self) -> Iterator[float]:
+        """Yield the deadlines of the test's blocking calls. Those of coroutines are timers of their event loop."""
         process = self._kernel.main.process
-        if any(wait.has_timeout and not wait.is_sleep for wait in waits):
-            yield 0
+        now = (self._kernel.now_ns - process.node.boot_ns) / 1e9
         for fiber in process.fibers:
-            if fiber.name == "asyncio":  # it runs a function for `to_thread`, which may have a timeout
+            stack = fiber_stack(fiber)
+            if (wait := wait_of(stack)) is None and fiber.name != "asyncio":  # `to_thread` leaves no frame of the test
+                continue
+            # A primitive's long polls hide its `until`: the caller's timeout, or the end of another holder's lease.
+            frames = (frame for frame in stack if frame.f_globals.get("__name__", "").startswith("rayrdma.actors."))
+            deadlines = [until for frame in frames if isinstance(until := frame.f_locals.get("until"), float)]
+            if deadlines:
+                yield min(deadlines) - now
+            elif wait is None or (wait.has_timeout and not wait.is_sleep):
                 yield 0
-            if wait_of(stack := fiber_stack(fiber)) is not None:
-                for frame in stack:  # a primitive's waiter tries again at `until`, for example when a lease ends
-                    is_framework = frame.f_globals.get("__name__", "").startswith("rayrdma.actors.")
-                    if is_framework and isinstance(until := frame.f_locals.get("until"), float):
-                        yield until - (self._kernel.now_ns - process.node.boot_ns) / 1e9
 
     def _actor_limits(self, process: Process, leader: ReplicaSupervisor) -> Iterator[float]:
         """Yield the limits of a leader's messages, timers and ttls."""

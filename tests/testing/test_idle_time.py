@@ -90,7 +90,7 @@ def callers(cluster):
 
     def time_out():
         with pytest.raises(ray.util.queue.Empty):
-            empty.get(timeout=3)
+            empty.get(timeout=19)
 
     async def tick():
         for _ in range(3):
@@ -101,7 +101,20 @@ def callers(cluster):
     diary.schedule(jobs.put, "job", after=25)
     began = time.monotonic()
     ended = cluster.run(timed(time_out), tick(), timed(lambda: [time.sleep(2) for _ in range(8)]), timed(jobs.get))
-    assert ended == pytest.approx([3, 12, 16, 25], abs=0.3)
+    assert ended == pytest.approx([19, 12, 16, 25], abs=0.3)
+
+
+def watches_and_barriers(cluster):
+    def arrive_late():
+        time.sleep(22)
+        return barrier.wait()
+
+    diary, barrier, seen = Diary.remote(), rayrdma.Barrier(2), []
+    diary.noted.on_change(lambda times: seen.append((len(times), time.monotonic() - began)))
+    began = time.monotonic()
+    diary.schedule(diary.note, every=10)
+    assert sorted(cluster.run(barrier.wait, arrive_late)) == [0, 1]
+    assert [at for count, at in seen if count] == pytest.approx([10, 20], abs=0.3)
 
 
 def unflushed_calls(cluster):
@@ -112,9 +125,12 @@ def unflushed_calls(cluster):
     assert len(diary.noted()) == 1
 
 
+SCENARIOS = timers, timer_across_a_failover, ttls, leases, callers, watches_and_barriers, unflushed_calls
+
+
 @pytest.mark.parametrize("nodes", [1, 3])
 @pytest.mark.parametrize("skips", [True, False], ids=["skipping", "stepping"])
-@pytest.mark.parametrize("scenario", [timers, timer_across_a_failover, ttls, leases, callers, unflushed_calls])
+@pytest.mark.parametrize("scenario", SCENARIOS)
 def test_skipping_and_stepping_agree(scenario, skips, nodes, monkeypatch):
     jumps, jump = [], IdleTimeSkipper._jump
     monkeypatch.setattr(IdleTimeSkipper, "_jump", lambda self, ns: jumps.append(skips and jump(self, ns)))
@@ -141,11 +157,14 @@ def test_a_month_takes_few_steps_and_is_no_outage(nodes, caplog):
     assert not caplog.records
 
 
-def test_a_deadlock_is_found_in_few_steps(simulated_cluster):
+def test_a_long_timeout_and_a_deadlock_take_few_steps(simulated_cluster):
     jobs, kernel = rayrdma.Queue(), simulated_cluster._world.kernel
+    with pytest.raises(ray.util.queue.Empty):
+        jobs.get(timeout=3600)
+    assert simulated_cluster.now == pytest.approx(3600, abs=1)
     with pytest.raises(Deadlock):
         jobs.get()
-    assert kernel.switches < 3000
+    assert kernel.switches < 6000
 
 
 def test_skipping_replays_exactly():
