@@ -1,6 +1,10 @@
 """The fixture `world`: the framework on the simulated world, for tests that need no real process."""
 
+import pickle
+
 import pytest
+
+from tests.actors.leftovers import wait_until_gone
 
 
 @pytest.fixture
@@ -18,3 +22,41 @@ def world(request):
     with World(options.get("seed", 0), options.get("nodes", 1), modules) as world:
         yield world
         assert not world.kernel.crashes
+
+
+@pytest.fixture
+def clean_world(world):
+    """The fixture `world` with the rule of `on_ray`: the test leaves no actor and no file in shared memory behind."""
+    yield world
+    wait_until_gone(world.ray.actor_processes)
+    wait_until_gone(world.host.list_shared_memory)
+
+
+def in_client(world, function, *args, namespace=None):
+    """Call a function in a new driver on node 0, which receives pickled copies of the arguments and then exits.
+
+    Returns:
+        a future for the result, whose attribute `process` is the driver.
+    """
+    from rayrdma.testing.world.threads import Future
+
+    future, pickled = Future(world.kernel), pickle.dumps(args)
+
+    def main():
+        try:
+            future.set_result(function(*pickle.loads(pickled)))
+        except (Exception, pytest.fail.Exception) as error:
+            future.set_exception(error)
+        world.kernel.kill(future.process)
+
+    future.process = world.start_client(world.kernel.nodes[0], "client", main)
+    if namespace is not None:
+        world.ray.connect(future.process, namespace)
+    return future
+
+
+def restart_cluster(world):
+    """End every process except the test's, lose what is not stored, and start the next Ray."""
+    world.lose_power()
+    world.kernel.sleep(10)
+    world.start_cluster()

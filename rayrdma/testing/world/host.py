@@ -75,6 +75,10 @@ class Host:
         """Empty a node's shared memory. Processes keep the mappings that they have."""
         self._shared_memory.wipe(node)
 
+    def list_shared_memory(self) -> list[str]:
+        """Return the names in the shared memory of the current process's node."""
+        return sorted(os.listdir(self._shared_memory))
+
     def fill_shared_memory(self, node: Node, full: bool = True) -> None:
         """Make every allocation in a node's shared memory fail with ENOSPC, or succeed again."""
         self._shared_memory.fill(node, full)
