@@ -20,10 +20,10 @@ from rayrdma.model.errors import UsageError
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.testing.world.world import World
 
 
-@pytest.mark.live
-def test_each_item_goes_to_one_of_many_who_wait_also_over_the_death_of_the_leader(on_ray: str) -> None:
+def test_each_item_goes_to_one_of_many_who_wait_also_over_the_death_of_the_leader(clean_world: World) -> None:
     jobs = rayrdma.Queue()
     with ThreadPoolExecutor(20) as pool:
         waiting = [pool.submit(jobs.get) for _ in range(20)]
@@ -72,8 +72,7 @@ def interrupt_who_waits(jobs: rayrdma.Queue) -> None:
     signal.pthread_kill(main, signal.SIGINT)
 
 
-@pytest.mark.live
-def test_a_program_is_told_of_changes_until_it_says_stop(on_ray: str) -> None:
+def test_a_program_is_told_of_changes_until_it_says_stop(clean_world: World) -> None:
     @rayrdma.replicated()
     class Inventory:
         def __init__(self) -> None:
@@ -101,8 +100,7 @@ def test_a_program_is_told_of_changes_until_it_says_stop(on_ray: str) -> None:
     inventory.stop()
 
 
-@pytest.mark.live
-def test_ray_wakes_who_waits_where_nothing_else_reaches_the_object(on_ray: str) -> None:
+def test_ray_wakes_who_waits_where_nothing_else_reaches_the_object(clean_world: World) -> None:
     jobs = rayrdma.Queue()
     vars(jobs._actor._info)["callers"] = None  # as behind a firewall
     told: SimpleQueue[int] = SimpleQueue()

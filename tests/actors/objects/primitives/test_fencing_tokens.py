@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 import pickle
-import shutil
 from collections import deque
 from functools import partial
 from pathlib import Path
@@ -23,6 +22,7 @@ from rayrdma.mutants.mutant import mutate
 from rayrdma.replication.consensus.interface import Moment
 from rayrdma.replication.serde.calls import pack, unpack
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
+from rayrdma.testing.world.world import World
 
 pytest_plugins = ["tests.actors.nearby"]
 START_S = 1_800_000_000
@@ -115,8 +115,7 @@ def test_calls_that_an_earlier_release_stored_replay_as_they_ran() -> None:
     assert jobs.value.items == deque(["a", "b"])
 
 
-@pytest.mark.live
-def test_tokens_rise_across_a_move_a_stop_and_a_restored_backup(on_ray: str, tmp_path: Path) -> None:
+def test_tokens_rise_across_a_move_a_stop_and_a_restored_backup(clean_world: World, tmp_path: Path) -> None:
     storage, backup = tmp_path / "storage", tmp_path / "lock.backup"
 
     def open_lock() -> rayrdma.Lock:
@@ -141,9 +140,8 @@ def test_tokens_rise_across_a_move_a_stop_and_a_restored_backup(on_ray: str, tmp
     assert tokens == sorted(set(tokens))
 
 
-@pytest.mark.live
 def test_a_token_is_stored_before_it_is_returned_despite_flush_seconds(
-    on_ray: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    clean_world: World, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(base, "replicated", partial(rayrdma.replicated, flush_seconds=3600))
     lock = rayrdma.Lock("flushed", lease=3600, storage_path=tmp_path / "running", shares=None, replicas=1)
@@ -152,9 +150,8 @@ def test_a_token_is_stored_before_it_is_returned_despite_flush_seconds(
     back_up(str(tmp_path / "running"), "flushed", tmp_path / "crash.backup")  # It has what a crash would leave.
     lock.release()
     lock.stop()
-    shutil.rmtree(tmp_path / "running")
-    restore(str(tmp_path), "flushed", tmp_path / "crash.backup")
-    lock = rayrdma.Lock("flushed", storage_path=tmp_path, shares=None, replicas=1)
+    restore(str(tmp_path / "restored"), "flushed", tmp_path / "crash.backup")
+    lock = rayrdma.Lock("flushed", storage_path=tmp_path / "restored", shares=None, replicas=1)
     lock.take_over(token)
     lock.release()
     lock.stop()

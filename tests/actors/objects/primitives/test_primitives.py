@@ -7,7 +7,9 @@ import os
 import re
 import signal
 import threading
+from operator import methodcaller
 from pathlib import Path
+from queue import SimpleQueue
 from threading import BrokenBarrierError
 from typing import Any
 
@@ -17,17 +19,22 @@ from ray.util.queue import Empty, Full
 
 import rayrdma
 from rayrdma.model.errors import UsageError
+from rayrdma.testing.world.world import World
 from tests.actors.leftovers import wait_for
-
-pytestmark = pytest.mark.live
+from tests.simulated import in_client
 
 
 @ray.remote(num_cpus=0)
-def call(thing: Any, method: str, *args: Any) -> Any:
-    """In another process."""
-    return getattr(thing, method)(*args)
+def call_in_task(primitive: Any, method: str, *args: Any) -> Any:
+    return getattr(primitive, method)(*args)
 
 
+def call(world: World, primitive: Any, method: str, *args: Any) -> Any:
+    """Call a method in another process, and return a future."""
+    return in_client(world, methodcaller(method, *args), primitive)
+
+
+@pytest.mark.live
 def test_dict(on_ray: str) -> None:
     prices = rayrdma.Dict("prices")
     prices["apple"] = 3
@@ -40,7 +47,7 @@ def test_dict(on_ray: str) -> None:
         prices["fig"]
     with pytest.raises(KeyError, match="fig"):
         del prices["fig"]
-    assert ray.get(call.remote(prices, "get", "pear")) == 4
+    assert ray.get(call_in_task.remote(prices, "get", "pear")) == 4
     assert rayrdma.Dict("prices") == {"apple": 3, "pear": 4}
     assert sorted(prices.values()) == [3, 4]
     assert (prices | {"pear": 5}, {"pear": 5} | prices) == ({"apple": 3, "pear": 5}, {"pear": 4, "apple": 3})
@@ -52,7 +59,7 @@ def test_dict(on_ray: str) -> None:
     prices.stop()
 
 
-def test_one_that_an_earlier_release_has_made_has_the_methods_of_today(on_ray: str) -> None:
+def test_one_that_an_earlier_release_has_made_has_the_methods_of_today(clean_world: World) -> None:
     with pytest.MonkeyPatch.context() as earlier:
         earlier.setattr("rayrdma.actors.objects.api.decorator.methods_of", lambda kind: {"get": False, "put": False})
         older = rayrdma.Queue(name="jobs", shares=None)
@@ -63,7 +70,7 @@ def test_one_that_an_earlier_release_has_made_has_the_methods_of_today(on_ray: s
     older.stop()
 
 
-def test_queue(on_ray: str) -> None:
+def test_queue(clean_world: World) -> None:
     queue = rayrdma.Queue(maxsize=2, name="jobs")
     queue.put(None)
     queue.put("b")
@@ -72,12 +79,12 @@ def test_queue(on_ray: str) -> None:
         queue.put_nowait("c")
     with pytest.raises(Full):
         queue.put("c", timeout=0.01)
-    waiting = call.remote(queue, "put", "c")
+    waiting = call(clean_world, queue, "put", "c")
     assert [queue.get(), queue.get(), queue.get()] == [None, "b", "c"]
-    ray.get(waiting)
-    waiting = call.remote(queue, "get")
+    waiting.result()
+    waiting = call(clean_world, queue, "get")
     queue.put_nowait_batch([1])
-    assert ray.get(waiting) == 1
+    assert waiting.result() == 1
     with pytest.raises(Empty):
         queue.get_nowait_batch(1)
     for wrong in (lambda: queue.get(timeout=-1), lambda: queue.get_nowait_batch(-1)):
@@ -89,23 +96,24 @@ def test_queue(on_ray: str) -> None:
     assert repr(queue) == "<rayrdma.Queue at 'jobs': no response>"
 
 
-@ray.remote(num_cpus=0, max_retries=1)
-def work(jobs: rayrdma.Queue, done: rayrdma.Counter, mark: Path) -> int:
+def work(jobs: rayrdma.Queue, done: rayrdma.Counter, fatal_job: int | None) -> int:
     while True:
         try:
             with jobs.take(timeout=3, lease=1) as job:
-                if job == 2 and not mark.exists():
-                    mark.touch()
+                if job == fatal_job:
                     os.kill(os.getpid(), signal.SIGKILL)
                 done.add(once=job)
         except Empty:
             return done.value()
 
 
-def test_a_job_comes_back_from_who_was_killed(on_ray: str, tmp_path: Path) -> None:
+def test_a_job_comes_back_from_who_was_killed(clean_world: World) -> None:
     jobs, done = rayrdma.Queue(name="jobs"), rayrdma.Counter("done")
     jobs.put_nowait_batch(range(5))
-    assert ray.get(work.remote(jobs, done, tmp_path / "killed")) == 5
+    killed = in_client(clean_world, work, jobs, done, 2)
+    wait_for(lambda: not killed.process.alive, "the worker to die")
+    assert done.value() == 2
+    assert in_client(clean_world, work, jobs, done, None).result() == 5
     jobs.put("again")
     with contextlib.suppress(KeyError), jobs.take():
         assert jobs.qsize() == 1
@@ -117,34 +125,41 @@ def test_a_job_comes_back_from_who_was_killed(on_ray: str, tmp_path: Path) -> No
         thing.stop()
 
 
-def test_counter(on_ray: str) -> None:
+def test_counter(clean_world: World) -> None:
     counter = rayrdma.Counter("parts")
-    parts = [call.remote(counter, "add", 10, part) for part in (1, 2, 1, 3, 2)]
-    assert sorted(ray.get(parts))[-1] == counter.value() == 30
+    parts = [call(clean_world, counter, "add", 10, part) for part in (1, 2, 1, 3, 2)]
+    assert max(part.result() for part in parts) == counter.value() == 30
     assert counter.add() == 31
     counter.stop()
 
 
-def test_agreement(on_ray: str) -> None:
+def test_agreement(clean_world: World) -> None:
     agreement = rayrdma.Agreement("plans")
-    agreed = ray.get([call.remote(agreement, "agree", "best", number) for number in range(3)])
+    proposals = [call(clean_world, agreement, "agree", "best", number) for number in range(3)]
+    agreed = [proposal.result() for proposal in proposals]
     assert agreed == [agreement.agree("best", 9)] * 3
     agreement.forget("best")
     assert agreement.agree("best", 9) == 9
     agreement.stop()
 
 
-def test_a_lock_is_taken_back_from_who_is_dead(on_ray: str) -> None:
+def test_a_lock_is_taken_back_from_who_is_dead(clean_world: World) -> None:
     lock = rayrdma.Lock("upload")
     with lock as token:
         assert lock.locked()
-        assert ray.get(call.remote(lock, "acquire", False)) == 0
+        assert call(clean_world, lock, "acquire", False).result() == 0
     assert not lock.locked()
-    holder = ray.remote(num_cpus=0)(Holder).remote(rayrdma.Lock("upload", lease=1.0))
-    later = ray.get(holder.acquire.remote())
+    tokens: SimpleQueue[int] = SimpleQueue()
+
+    def hold(held: rayrdma.Lock) -> None:
+        tokens.put(held.acquire())
+        threading.Event().wait()
+
+    holder = in_client(clean_world, hold, rayrdma.Lock("upload", lease=1.0))
+    later = tokens.get()
     assert later > token
     assert lock.acquire(timeout=1.5) == 0, "it is renewed"
-    ray.kill(holder)
+    clean_world.kernel.kill(holder.process)
     assert lock.acquire() > later
     lock.release()
     with pytest.raises(RuntimeError, match="does not hold this Lock"):
@@ -163,6 +178,7 @@ def finish(lock: rayrdma.Lock, token: int, mark: Path) -> bool:
     return held
 
 
+@pytest.mark.live
 def test_a_lock_is_handed_to_a_task(on_ray: str, tmp_path: Path) -> None:
     lock = rayrdma.Lock("upload")
     token = lock.acquire()
@@ -180,16 +196,7 @@ def test_a_lock_is_handed_to_a_task(on_ray: str, tmp_path: Path) -> None:
     again.stop()
 
 
-class Holder:
-    def __init__(self, lock: Any) -> None:
-        self.lock = lock
-
-    def acquire(self) -> int:
-        token: int = self.lock.acquire()
-        return token
-
-
-def test_semaphore(on_ray: str) -> None:
+def test_semaphore(clean_world: World) -> None:
     semaphore = rayrdma.Semaphore(2)
     first, second = semaphore.acquire(), semaphore.acquire()
     assert (second - first, semaphore.acquire(blocking=False)) == (1, 0)
@@ -202,12 +209,12 @@ def test_semaphore(on_ray: str) -> None:
     named.stop()
 
 
-def test_election(on_ray: str) -> None:
+def test_election(clean_world: World) -> None:
     election = rayrdma.Election("who uploads")
     assert election.leader() is None
     assert election.campaign("driver")
-    assert ray.get(call.remote(election, "leader")) == "driver"
-    assert ray.get(call.remote(election, "campaign", "task", 0.01)) == 0
+    assert call(clean_world, election, "leader").result() == "driver"
+    assert call(clean_world, election, "campaign", "task", 0.01).result() == 0
     election.resign()
     assert election.leader() is None
     election.stop()
@@ -223,21 +230,22 @@ def party(barrier: rayrdma.Barrier, killed: Path, again: Path) -> int:
     return barrier.wait()
 
 
+@pytest.mark.live
 def test_a_party_that_was_killed_counts_once(on_ray: str, tmp_path: Path) -> None:
     barrier = rayrdma.Barrier(3, "epoch", timeout=60)
     first = party.remote(barrier, tmp_path / "killed", tmp_path / "again")
     wait_for((tmp_path / "again").exists, "its second try")
-    second = call.remote(barrier, "wait")
+    second = call_in_task.remote(barrier, "wait")
     wait_for(lambda: barrier.n_waiting == 2, "two parties")
     assert sorted([barrier.wait(), *ray.get([first, second])]) == [0, 1, 2]
     barrier.stop()
 
 
-def test_barrier(on_ray: str) -> None:
+def test_barrier(clean_world: World) -> None:
     barrier = rayrdma.Barrier(3, "epoch")
     for _ in range(2):
-        waiting = [call.remote(barrier, "wait") for _ in range(2)]
-        assert sorted([barrier.wait(), *ray.get(waiting)]) == [0, 1, 2]
+        waiting = [call(clean_world, barrier, "wait") for _ in range(2)]
+        assert sorted([barrier.wait(), *(each.result() for each in waiting)]) == [0, 1, 2]
     errors = []
 
     def wait() -> None:
