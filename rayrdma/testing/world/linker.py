@@ -47,6 +47,10 @@ class Facade(ModuleType):
         setattr(self, name, value)
         return value
 
+    def __reduce__(self) -> tuple[Callable[[str], ModuleType], tuple[str]]:
+        """Pickle as the real module, for a class of a linked test module that is pickled by value."""
+        return importlib.import_module, (self.__name__,)
+
 
 @cache
 def framework_modules() -> tuple[ModuleType, ...]:
