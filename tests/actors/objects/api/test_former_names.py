@@ -51,8 +51,7 @@ def test_together_is_transaction() -> None:
     assert {"together", "transaction"} <= set(rayrdma.__all__)
 
 
-@pytest.mark.live
-def test_both_names_lead_to_the_same_pool(on_ray: str) -> None:
+def test_both_names_lead_to_the_same_pool(clean_world: Any) -> None:
     new, old = rayrdma.Counter(pool="bank"), rayrdma.replicated(shares="bank")(Tally).remote()
     assert rayrdma.transaction((new.add, 2), old.add) == [2, 1]
     new.stop()

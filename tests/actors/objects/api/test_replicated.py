@@ -6,9 +6,11 @@ import asyncio
 import contextlib
 import json
 import os
+import pickle
 import re
 import signal
 import threading
+import time
 from collections.abc import Callable, Iterator
 from functools import partial
 from pathlib import Path
@@ -27,11 +29,14 @@ from rayrdma.actors.objects.hosting.gateway import gateways_of
 from rayrdma.actors.objects.refs import ray_calls
 from rayrdma.actors.objects.refs.endpoints import RemoteDialer
 from rayrdma.actors.objects.replica.status import ReplicaStatus, tolerated_node_losses
+from rayrdma.actors.process import omega
 from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.replication.serde.calls import MethodError
+from rayrdma.testing.world.ray_objects import SimulatedObjectRef
 from rayrdma.version import FORMAT, VERSION
-from tests.actors.leftovers import runs, wait_for
+from tests.actors.leftovers import wait_for
+from tests.simulated import in_client
 
 
 @rayrdma.replicated(state_bytes=300_000)
@@ -60,7 +65,9 @@ class Other:
 
 
 @pytest.fixture
-def tally(on_ray: str) -> Iterator[Handle]:
+def tally(request: pytest.FixtureRequest) -> Iterator[Handle]:
+    """An actor on the shared Ray if the test uses `on_ray`, and a simulated one otherwise."""
+    request.getfixturevalue("on_ray" if "on_ray" in request.fixturenames else "clean_world")
     tally = Tally.options(name="tally").remote(first=5)
     yield tally
     tally.stop()
@@ -72,7 +79,7 @@ def add(tally: Handle, times: int) -> list[int]:
 
 
 @pytest.mark.live
-def test_it_is_used_as_a_ray_actor(tally: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_it_is_used_as_a_ray_actor(on_ray: str, tally: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
     assert ray.get(tally.count.remote("")) == tally.count("") == 5
     assert tally.add("b") == 1
     assert tally.add("b", amount=ray.put(2)) == 3
@@ -102,7 +109,6 @@ def test_it_is_used_as_a_ray_actor(tally: Handle, monkeypatch: pytest.MonkeyPatc
         rayrdma.get_actor("tally")
 
 
-@pytest.mark.live
 def test_an_event_loop_calls_it_and_goes_on(tally: Handle) -> None:
     async def calls() -> None:
         told = await asyncio.gather(*(tally.add.call_async("a", amount) for amount in range(200)))
@@ -130,7 +136,7 @@ async def calls_once(tally: Handle) -> None:
 
 
 @pytest.mark.live
-def test_it_is_called_from_where_it_has_no_part(tally: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_it_is_called_from_where_it_has_no_part(on_ray: str, tally: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(tally._info, "_home", "nowhere")  # as it is on another machine, or in another container
     assert isinstance(tally._info.callers._dialer, RemoteDialer)
     assert [tally.add("a"), tally.add("a"), tally.count("a"), ray.get(tally.add.remote("a"))] == [1, 2, 2, 3]
@@ -149,7 +155,7 @@ class Slow:
         """Until there is a file."""
         self.number += 1
         while not os.path.exists(path):
-            pass
+            time.sleep(0.01)
         return self.number
 
     def call(self, other: Handle) -> None:
@@ -160,8 +166,7 @@ class Slow:
         return self.number
 
 
-@pytest.mark.live
-def test_who_calls_need_not_wait_for_ever(on_ray: str, tmp_path: Path) -> None:
+def test_who_calls_need_not_wait_for_ever(clean_world: Any, tmp_path: Path) -> None:
     slow = Slow.remote()
     with pytest.raises(UsageError, match="a method of Slow cannot call replicated actors"):
         slow.call(slow)
@@ -194,7 +199,7 @@ def never() -> None:
 
 
 @pytest.mark.live
-def test_what_can_not_be_asked_holds_up_nothing(tally: Handle) -> None:
+def test_what_can_not_be_asked_holds_up_nothing(on_ray: str, tally: Handle) -> None:
     with tally.join() as joined:
         for size in (400_000, 3_000_000):  # more than the log takes, and more than a message does
             with pytest.raises(UsageError, match=r"too (large|long)"):
@@ -217,21 +222,17 @@ def test_what_can_not_be_asked_holds_up_nothing(tally: Handle) -> None:
             wrong()
 
 
-@pytest.mark.live
-def test_a_read_comes_after_a_call_whose_argument_is_late(tally: Handle, tmp_path: Path) -> None:
-    @ray.remote(num_cpus=0)
-    def late() -> str:
-        wait_for((tmp_path / "now").exists, "the test")
-        return "a"
-
-    tally.add.remote(late.remote())
+def test_a_read_comes_after_a_call_whose_argument_is_late(tally: Handle, clean_world: Any) -> None:
+    late = SimulatedObjectRef(clean_world.kernel, "a slow task")
+    tally.add.remote(late)
     read = tally.count.remote("a")
-    (tmp_path / "now").touch()
+    time.sleep(1)
+    late.resolve(pickle.dumps("a"))
     assert (ray.get(read), tally.count("a")) == (1, 1)
 
 
 @pytest.mark.live
-def test_cancelled_calls_hold_up_nothing(tally: Handle) -> None:
+def test_cancelled_calls_hold_up_nothing(on_ray: str, tally: Handle) -> None:
     for _ in range(10):
         calls = [tally.add.remote("a") for _ in range(31)]
         for call in calls[::2]:
@@ -243,7 +244,6 @@ def test_cancelled_calls_hold_up_nothing(tally: Handle) -> None:
         assert told == sorted(set(told))
 
 
-@pytest.mark.live
 def test_an_interrupted_call_holds_up_nothing(tally: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
     under_way = tally.add.remote("a")
     monkeypatch.setattr(ray_calls, "ENCODE", Mock(side_effect=KeyboardInterrupt))
@@ -253,7 +253,6 @@ def test_an_interrupted_call_holds_up_nothing(tally: Handle, monkeypatch: pytest
     assert ray.get([under_way, tally.add.remote("a")], timeout=20) == [1, 2]
 
 
-@pytest.mark.live
 def test_a_signal_handler_calls_in_the_midst_of_another_call(tally: Handle, monkeypatch: pytest.MonkeyPatch) -> None:
     """Or a ``__del__``. It can not wait for that one."""
     told = []
@@ -268,13 +267,12 @@ def test_a_signal_handler_calls_in_the_midst_of_another_call(tally: Handle, monk
     assert told == [1, 2, 3]
 
 
-@pytest.mark.live
-def test_many_that_make_one_at_once_get_the_same(on_ray: str) -> None:
-    @ray.remote(num_cpus=0)
+def test_many_that_make_one_at_once_get_the_same(clean_world: Any) -> None:
     def make() -> int:
         return ray.get(Tally.options(name="one", get_if_exists=True).remote().add.remote("a"))  # type: ignore[no-any-return]
 
-    assert sorted(ray.get([make.remote() for _ in range(5)])) == [1, 2, 3, 4, 5]
+    clients = [in_client(clean_world, make) for _ in range(5)]
+    assert sorted(client.result(60) for client in clients) == [1, 2, 3, 4, 5]
     rayrdma.get_actor("one").stop()
 
 
@@ -297,7 +295,7 @@ def test_it_says_how_many_machines_it_may_lose(answering: list[int], memories: i
 
 @pytest.mark.live
 @pytest.mark.versions
-def test_its_status_is_shown(tally: Handle, capsys: pytest.CaptureFixture[str]) -> None:
+def test_its_status_is_shown(on_ray: str, tally: Handle, capsys: pytest.CaptureFixture[str]) -> None:
     ray.get(tally.add.remote("a"))
     with tally.join() as joined:
         joined.add("a")
@@ -316,7 +314,6 @@ def test_its_status_is_shown(tally: Handle, capsys: pytest.CaptureFixture[str]) 
     assert capsys.readouterr().err == "rayrdma: no actor is named 'nobody'. Existing actors: tally\n"
 
 
-@pytest.mark.live
 def test_a_replica_may_leave_a_large_state_to_the_others(tally: Handle) -> None:
     *_, host = gateways_of("tally").values()
     ray.get(host.hold.remote(False))
@@ -355,7 +352,7 @@ def test_two_replicas_hold_a_large_state(
 
 @pytest.mark.live
 @pytest.mark.versions
-def test_each_call_is_carried_out_once_whoever_is_killed(tally: Handle) -> None:
+def test_each_call_is_carried_out_once_whoever_is_killed(on_ray: str, tally: Handle) -> None:
     """Replicas, the one that leads and takes the calls first, while a hundred of them are under way."""
     done = 0
 
@@ -384,7 +381,7 @@ class Rolling:
         self.last += 1
 
     def roll(self) -> None:
-        self.last = os.getpid()
+        self.last = omega.os.getpid()  # the framework's `os` returns the simulated pid
 
 
 @rayrdma.replicated(replicas=2, state_bytes=8 << 20)
@@ -410,13 +407,12 @@ class Store:
 
 
 @pytest.fixture
-def store(on_ray: str) -> Iterator[Handle]:
+def store(clean_world: Any) -> Iterator[Handle]:
     store = Store.options(name="store").remote()
     yield store
     store.stop()
 
 
-@pytest.mark.live
 def test_a_large_state_is_brought_back(store: Handle) -> None:
     with pytest.raises(UsageError, match=r"the state would take 9\d+ bytes, but the limit is 8388608: .* state_bytes"):
         Store.options(name="larger").remote(9_000_000)
@@ -434,8 +430,7 @@ def test_a_large_state_is_brought_back(store: Handle) -> None:
     assert ray.get(store.size.remote()) == 6_001_100
 
 
-@pytest.mark.live
-def test_nothing_is_lost_or_done_twice_when_leaders_die_while_it_grows(on_ray: str) -> None:
+def test_nothing_is_lost_or_done_twice_when_leaders_die_while_it_grows(clean_world: Any) -> None:
     """Past the size from which on one follower alone copies the state, and back."""
     log = Log.remote()
     for part in range(120):
@@ -468,45 +463,37 @@ class Log:
         return [part for part, _ in self.entries]
 
 
-@ray.remote(num_cpus=0)
-class Leading:
-    def __init__(self, store: Handle) -> None:
-        self.joined = store.join(leads=True)
-
-    def put(self, data: bytes) -> int:
-        self.joined.put(data)
-        return os.getpid()
-
-    def leads(self) -> bool:
-        return self.joined.status().leads
-
-
-@pytest.mark.live
-def test_whoever_leads_may_be_stopped_and_no_method_ends_it(store: Handle) -> None:
+def test_whoever_leads_may_be_stopped_and_no_method_ends_it(store: Handle, clean_world: Any) -> None:
     with pytest.raises(MethodError, match="SystemExit"):
         ray.get(store.leave.remote())
     with store.join(leads=True) as joined:  # it leaves, and its process lives on
         joined.put(b".")
-    leading = Leading.remote(store)
-    pid = ray.get(leading.put.remote(bytes(600_000)))
-    wait_for(lambda: ray.get(leading.leads.remote()), "it to lead")
-    os.kill(pid, signal.SIGSTOP)
+    leads = threading.Event()
+
+    def lead(store: Handle) -> None:
+        joined = store.join(leads=True)
+        joined.put(bytes(600_000))
+        wait_for(lambda: joined.status().leads, "it to lead")
+        leads.set()
+        threading.Event().wait()
+
+    leading = in_client(clean_world, lead, store).process
+    assert leads.wait(60)
+    clean_world.kernel.pause(leading)
     try:
         # More than there is room to keep answers for, while it is not known that they came.
         answers = ray.get([store.last.remote() for _ in range(40)], timeout=30)
     finally:
-        os.kill(pid, signal.SIGCONT)
-        ray.kill(leading)
+        clean_world.kernel.kill(leading)
     assert set(map(len, answers)) == {600_000}
 
 
-@pytest.mark.live
-def test_what_kills_all_its_replicas_can_be_stopped(on_ray: str) -> None:
+def test_what_kills_all_its_replicas_can_be_stopped(clean_world: Any) -> None:
     store = Store.remote()
     (before,) = wait_for(lambda: [replica for replica in known(store) if replica.leads], "one that leads")
     ended = store.end.remote()
     # Every gateway dies again when it replays the call, so status() may never get a response.
-    wait_for(lambda: not runs(before.pid), "its death")
+    wait_for(lambda: before.pid not in clean_world.kernel.processes, "its death")
     store.stop()
     with pytest.raises((ActorDiedError, EnvironmentProblem)):
         ray.get(ended)
@@ -518,8 +505,7 @@ def known(store: Handle) -> list[ReplicaStatus]:
     return replicas if len(replicas) == 2 else []
 
 
-@pytest.mark.live
-def test_a_method_that_depends_on_its_process_is_named(on_ray: str) -> None:
+def test_a_method_that_depends_on_its_process_is_named(clean_world: Any) -> None:
     def replicas() -> list[ReplicaStatus]:
         return [replica for replica in rolling.status().replicas.values() if replica is not None]
 
@@ -534,12 +520,13 @@ def test_a_method_that_depends_on_its_process_is_named(on_ray: str) -> None:
     rolling.stop()
 
 
-@pytest.mark.live
-def test_what_was_stopped_is_stopped_for_all(on_ray: str) -> None:
+def test_what_was_stopped_is_stopped_for_all(clean_world: Any) -> None:
     assert repr(Tally) == "ReplicatedClass(Tally)"
     tally = Tally.remote()
     joined = tally.join()
     assert joined.add("a") == 1
+    threads = clean_world.kernel.process.fibers
+    assert "replica" in [thread.name for thread in threads]
     tally.stop()
     with pytest.raises(EnvironmentProblem, match="the actor was stopped, or Ray has shut down on this node"):
         joined.add("a")
@@ -548,11 +535,10 @@ def test_what_was_stopped_is_stopped_for_all(on_ray: str) -> None:
             use()
     with pytest.raises(ValueError, match="there is no replicated actor 'Tally-"):
         rayrdma.get_actor(f"{tally}".split("'")[1])
-    wait_for(lambda: not [thread for thread in threading.enumerate() if thread.name == "replica"], "its replica to end")
+    wait_for(lambda: not [thread for thread in threads if thread.name == "replica"], "its replica to end")
 
 
-@pytest.mark.live
-def test_who_stops_an_object_twice_ends_no_other_one(on_ray: str) -> None:
+def test_who_stops_an_object_twice_ends_no_other_one(clean_world: Any) -> None:
     first = Tally.options(name="tally").remote()
     first.stop()
     second = Tally.options(name="tally").remote()

@@ -19,6 +19,7 @@ import rayrdma
 from rayrdma.actors.objects.code.bundle import bundle_class
 from rayrdma.actors.objects.code.upgrade_dry_run import dry_run_upgrade
 from rayrdma.actors.objects.directory.create import leave_pool
+from rayrdma.actors.process import omega
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
 from rayrdma.replication.state_machine.actor_machine import ActorMachine
@@ -44,7 +45,7 @@ class Different(Pairs):
     @classmethod
     def migrate(cls, old: dict[str, Any]) -> Pairs:
         pairs = cls()
-        pairs.upgrades = os.getpid()
+        pairs.upgrades = omega.os.getpid()  # the framework's `os` returns the simulated pid
         return pairs
 
 
@@ -60,8 +61,7 @@ class Asking(Pairs):
         return ray.get(ray.put(cls()))  # type: ignore[no-any-return]
 
 
-@pytest.mark.live
-def test_an_upgrade_that_can_not_be_changes_nothing(on_ray: str) -> None:
+def test_an_upgrade_that_can_not_be_changes_nothing(clean_world: Any) -> None:
     tally = rayrdma.replicated()(Counts).remote()
     try:
         assert tally.add("a") == 1
@@ -113,9 +113,8 @@ def test_a_dataclass_may_not_lose_a_field_by_an_upgrade() -> None:
     assert str(told).startswith("Item.tags is a new field, which existing Item instances would lack; ")
 
 
-@pytest.mark.live
 @pytest.mark.parametrize("shares", [None, "tills"])
-def test_a_captured_value_is_upgraded_and_a_waiting_timer_must_fit(on_ray: str, shares: str | None) -> None:
+def test_a_captured_value_is_upgraded_and_a_waiting_timer_must_fit(clean_world: Any, shares: str | None) -> None:
     def with_fees(fees: dict[str, int]) -> Any:
         class Till:
             def fee(self) -> int:
@@ -151,8 +150,7 @@ def test_a_captured_value_is_upgraded_and_a_waiting_timer_must_fit(on_ray: str, 
         till.stop()
 
 
-@pytest.mark.live
-def test_an_actor_may_leave_its_pool_just_after_an_upgrade_has_located_it(on_ray: str) -> None:
+def test_an_actor_may_leave_its_pool_just_after_an_upgrade_has_located_it(clean_world: Any) -> None:
     """A pool and a stand-alone actor take different encodings of the new class."""
     tally = rayrdma.replicated(pool="tallies")(Counts).remote()
     router = tally._router
@@ -175,8 +173,7 @@ class Renewing(Counts):
         return name
 
 
-@pytest.mark.live
-def test_a_class_may_have_a_method_of_that_name(on_ray: str) -> None:
+def test_a_class_may_have_a_method_of_that_name(clean_world: Any) -> None:
     tally = rayrdma.replicated()(Renewing).remote()
     try:
         assert tally.upgrade("a") == "a"

@@ -19,7 +19,8 @@ import ray
 import rayrdma
 from rayrdma.actors.ray_support.nodes import actor_names
 from rayrdma.cli import main
-from tests.actors.leftovers import runs, wait_for, wait_until_gone
+from rayrdma.storage import folder as storage_folder
+from tests.actors.leftovers import wait_for, wait_until_gone
 from tests.actors.shop import Shop
 
 
@@ -45,22 +46,21 @@ def remove_shared_memory(shop: Any) -> None:
 
 @contextmanager
 def moved_away(path: Path) -> Iterator[None]:
-    """Replace a directory by a file, so that every operation below it fails."""
-    away = path.with_name("away")
-    path.rename(away)
-    path.touch()
+    """Replace a directory of the simulated disk by a file, so that every operation below it fails."""
+    disk, away = storage_folder.os, path.with_name("away")
+    disk.rename(path, away)
+    disk.close(disk.open(path, os.O_CREAT))
     try:
         yield
     finally:
-        path.unlink()
-        away.rename(path)
+        disk.unlink(path)
+        disk.rename(away, path)
 
 
-@pytest.mark.live
 def test_a_manager_that_restarts_without_its_storage_says_so_and_recovers(
-    on_ray: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    clean_world: Any, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    shop = shop_in(storage := tmp_path / "storage")
+    shop = shop_in(storage := Path(clean_world.disk.path))
     try:
         assert shop.sell(3) == 3
         manager = wait_for(lambda: shop.status().replicas.get("shop"), "the manager's replica").pid
@@ -81,9 +81,8 @@ def test_a_manager_that_restarts_without_its_storage_says_so_and_recovers(
         shop.stop()
 
 
-@pytest.mark.live
-def test_a_stop_that_cannot_reach_the_storage_is_completed_later(on_ray: str, tmp_path: Path) -> None:
-    shop = shop_in(storage := tmp_path / "storage", replicas=1)
+def test_a_stop_that_cannot_reach_the_storage_is_completed_later(clean_world: Any) -> None:
+    shop = shop_in(storage := Path(clean_world.disk.path), replicas=1)
     assert shop.sell(3) == 3
     with moved_away(storage):
         with pytest.raises(rayrdma.EnvironmentProblem, match=r"^[^\n]*will finish stopping when it can: [^\n]*$"):
@@ -95,9 +94,8 @@ def test_a_stop_that_cannot_reach_the_storage_is_completed_later(on_ray: str, tm
 
 
 @pytest.mark.parametrize("shares", [None, "mall"])
-@pytest.mark.live
 def test_a_stored_actor_comes_back_after_its_shared_memory_was_removed(
-    on_ray: str, tmp_path: Path, shares: str | None
+    clean_world: Any, tmp_path: Path, shares: str | None
 ) -> None:
     shop = shop_in(tmp_path, shares=shares)
     try:
@@ -110,7 +108,7 @@ def test_a_stored_actor_comes_back_after_its_shared_memory_was_removed(
             pids = {replica.pid for replica in shop.status().replicas.values() if replica}
             remove_shared_memory(shop)
             if shares:  # a pool's replicas serve open connections until they exit, which is after Ray frees their names
-                wait_until_gone(lambda: actor_names() | set(filter(runs, pids)))  # noqa: B023
+                wait_until_gone(lambda: actor_names() | (pids & clean_world.kernel.processes.keys()))  # noqa: B023
             assert (found := find()).sell(1) == sold + 1
             sold += 1
             with suppress(ray.exceptions.ActorDiedError):  # a call that meets the loss cannot know its outcome
@@ -121,8 +119,7 @@ def test_a_stored_actor_comes_back_after_its_shared_memory_was_removed(
         shop.stop()
 
 
-@pytest.mark.live
-def test_the_name_of_an_actor_that_is_not_stored_is_released_with_its_shared_memory(on_ray: str) -> None:
+def test_the_name_of_an_actor_that_is_not_stored_is_released_with_its_shared_memory(clean_world: Any) -> None:
     shop = shop_in(None, replicas=1)
     assert shop.sell(3) == 3
     remove_shared_memory(shop)

@@ -36,9 +36,8 @@ def fail_next(monkeypatch: pytest.MonkeyPatch, kind: type, times: int) -> None:
     monkeypatch.setattr(Folder, "execute", execute_or_fail)
 
 
-@pytest.mark.live
 def test_a_restore_that_finds_a_port_closed_keeps_what_is_stored(
-    on_ray: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    clean_world: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(shares: object) -> None:
         raise EnvironmentProblem("the port is closed")

@@ -25,7 +25,6 @@ import msgspec
 import pytest
 import ray
 from ray.exceptions import GetTimeoutError
-from ray.experimental.internal_kv import _internal_kv_del
 
 import rayrdma
 from rayrdma.actors.objects.client.blocking import LogClient, result
@@ -35,7 +34,6 @@ from rayrdma.actors.objects.hosting.placement import stop_helper_actors
 from rayrdma.actors.objects.node.dialing import LocalDialer
 from rayrdma.actors.objects.node.log_directory import LogDirectory
 from rayrdma.actors.objects.node.segments import MachineShare
-from rayrdma.actors.objects.persistence import storage_config
 from rayrdma.actors.objects.persistence.ownership import (
     begin_epoch,
     check_storage_is_shared,
@@ -43,7 +41,7 @@ from rayrdma.actors.objects.persistence.ownership import (
     write_first_heartbeat,
 )
 from rayrdma.actors.objects.persistence.records import read_last_heartbeat, read_snapshot, similar_stored_names
-from rayrdma.actors.objects.persistence.storage_config import NOT_STORED_WARNING_KEY, warn_not_stored
+from rayrdma.actors.objects.persistence.storage_config import warn_not_stored
 from rayrdma.actors.objects.refs.actor_ref import find_running_actor
 from rayrdma.actors.objects.replica.runner import LocalReplica
 from rayrdma.actors.objects.replica.wal_writer import WalWriter
@@ -51,7 +49,6 @@ from rayrdma.actors.objects.spec.actor_spec import ActorSpec, Storage
 from rayrdma.actors.objects.spec.limits import NO_LIMIT, shape_for
 from rayrdma.actors.objects.spec.settings import Settings
 from rayrdma.actors.process.omega import is_process_dead
-from rayrdma.actors.ray_support.nodes import NAMESPACE
 from rayrdma.cli import main
 from rayrdma.model.errors import EnvironmentProblem, UsageError
 from rayrdma.model.regions import ENCODE
@@ -72,6 +69,7 @@ from tests.actors import decorated_shop
 from tests.actors.leftovers import wait_for
 from tests.actors.shop import Shop, next_version
 from tests.actors.storage_kills import StorageKills
+from tests.simulated import in_client
 
 
 def spec_of(place: Path, kind: type = Shop) -> ActorSpec:
@@ -445,6 +443,13 @@ def stored_job(on_ray: str, tmp_path: Path) -> Iterator[None]:
     rayrdma.init(storage_path="")
 
 
+@pytest.fixture
+def stored_world(clean_world: Any) -> Any:
+    """A simulation in which the test's own job stores every named actor."""
+    rayrdma.init(storage_path=clean_world.disk.path, keep=0)
+    return clean_world
+
+
 def lose(name: str, pid: int) -> None:
     """End all of an object but what is stored, as the end of its Ray does.
 
@@ -494,10 +499,9 @@ def test_the_next_cluster_finds_an_object_by_its_name(
         rayrdma.get_actor("shop")
 
 
-@pytest.mark.live
 @pytest.mark.parametrize("shares", [None, "pool"])
 def test_a_handle_goes_on_with_an_object_that_was_lost(
-    stored_job: None, shares: str | None, monkeypatch: pytest.MonkeyPatch
+    stored_world: Any, shares: str | None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     shop = rayrdma.replicated(shares=shares)(Shop).options(name="shop").remote()
     idle, remote, stops = (rayrdma.get_actor("shop") for _ in range(3))
@@ -518,8 +522,7 @@ def test_a_handle_goes_on_with_an_object_that_was_lost(
     another.stop()
 
 
-@pytest.mark.live
-def test_what_another_cluster_took_is_found_again_when_that_has_ended(stored_job: None) -> None:
+def test_what_another_cluster_took_is_found_again_when_that_has_ended(stored_world: Any) -> None:
     parts = rayrdma.Counter("parts")
     assert parts.add() == 1
     pool = parts._actor.status().pool
@@ -536,10 +539,7 @@ def test_what_another_cluster_took_is_found_again_when_that_has_ended(stored_job
     parts.stop()
 
 
-@pytest.mark.live
-def test_that_objects_end_is_said_once(on_ray: str, caplog: pytest.LogCaptureFixture) -> None:
-    _internal_kv_del(NOT_STORED_WARNING_KEY, namespace=NAMESPACE)
-    storage_config._seen_warning_keys.clear()
+def test_that_objects_end_is_said_once(clean_world: Any, caplog: pytest.LogCaptureFixture) -> None:
     for name, storage_path in ("knows it", ""), ("first", None):
         rayrdma.Counter(name, storage_path=storage_path).stop()
     warn_not_stored("second")
@@ -547,23 +547,22 @@ def test_that_objects_end_is_said_once(on_ray: str, caplog: pytest.LogCaptureFix
     assert said.startswith("'first' is not stored, and will be lost when this Ray cluster stops; ")
 
 
-@pytest.mark.live
-def test_the_next_cluster_has_what_a_group_agreed_on(stored_job: None) -> None:
+def test_the_next_cluster_has_what_a_group_agreed_on(stored_world: Any) -> None:
     lamp = rayrdma.Region("lamp", registers=1, permission=rayrdma.everyone(1))
     trainers = partial(rayrdma.Group, "trainers", processes=1, regions=[lamp], store_registers=True)
 
-    @ray.remote(num_cpus=0, max_calls=1)
     def agree(value: str) -> tuple[str, int]:
+        rayrdma.init(storage_path=stored_world.disk.path, keep=0)
         me = trainers().join(0)
         assert me.process.compare_and_swap(1, "lamp", 0, None, value) in (None, "first")
         assert me.process.read(1, "lamp", 0) == "first"
         return me.agree("best", value), os.getpid()
 
-    agreed, pid = ray.get(agree.remote("first"), timeout=60)
+    agreed, pid = in_client(stored_world, agree, "first").result(60)
     lose("trainers", pid)
     with pytest.raises(ValueError, match=r"'trainers' is stored but not running; .* create the group of 1 processes"):
         rayrdma.get_actor("trainers")
-    assert (agreed, ray.get(agree.remote("second"), timeout=60)[0]) == ("first", "first")
+    assert (agreed, in_client(stored_world, agree, "second").result(60)[0]) == ("first", "first")
     trainers().stop()
 
 

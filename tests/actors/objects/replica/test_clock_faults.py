@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import signal
 import threading
 import time
 import weakref
@@ -119,12 +118,11 @@ def test_an_actor_is_deleted_only_after_the_log_has_decided_its_expiry():
             check.cancel()
 
 
-@pytest.mark.live
 @pytest.mark.parametrize("shares", ["paused", None])
-def test_a_pause_of_all_replicas_ends_no_lease_and_no_ttl(on_ray, shares):
+def test_a_pause_of_all_replicas_ends_no_lease_and_no_ttl(clean_world, shares):
     election = rayrdma.Election("paused head", lease=3, ttl=3, shares=shares)
     election.campaign("me")
-    actor, done = rayrdma.get_actor("paused head"), threading.Event()
+    kernel, actor, done = clean_world.kernel, rayrdma.get_actor("paused head"), threading.Event()
 
     def watch():
         while not done.wait(0.1):
@@ -134,14 +132,14 @@ def test_a_pause_of_all_replicas_ends_no_lease_and_no_ttl(on_ray, shares):
         watcher = threads.submit(watch)
         try:
             wait_for(lambda: actor.status().whole, "all replicas")
-            pids = [replica.pid for replica in actor.status().replicas.values()]
+            replicas = [kernel.processes[replica.pid] for replica in actor.status().replicas.values()]
             try:
-                for pid in pids:
-                    os.kill(pid, signal.SIGSTOP)
+                for replica in replicas:
+                    kernel.pause(replica)
                 time.sleep(4)  # the fault itself
             finally:
-                for pid in pids:
-                    os.kill(pid, signal.SIGCONT)
+                for replica in replicas:
+                    kernel.resume(replica)
             assert election.leader() == "me"
         finally:
             done.set()

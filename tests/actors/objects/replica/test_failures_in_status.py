@@ -6,13 +6,13 @@ import os
 import shutil
 import subprocess
 import sys
+from functools import partial
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import Mock
 
 import pytest
-import ray
 
 import rayrdma
 from rayrdma.actors.objects.common import background_failures
@@ -26,13 +26,16 @@ from tests.actors.leftovers import wait_for
 from tests.actors.shop import Shop
 
 
-def run_everywhere(pool: Any, function: Any, *args: object) -> None:
+def run_everywhere(world: Any, pool: Any, function: Any, *args: object) -> None:
     """Call a function in each of a pool's Ray actors."""
-    ray.get([actor.__ray_call__.remote(lambda _: function(*args)) for actor in gateways_of(pool.name).values()])
+    for name in gateways_of(pool.name):
+        fiber = world.kernel.spawn(world.ray.actor_processes()[name], partial(function, *args), "test")
+        world.kernel.wait((fiber.finished,), None, "the function")
 
 
-@pytest.mark.live
-def test_a_member_shows_its_own_failures_and_those_of_its_pool(on_ray: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_a_member_shows_its_own_failures_and_those_of_its_pool(
+    clean_world: Any, capsys: pytest.CaptureFixture[str]
+) -> None:
     pooled = rayrdma.replicated(shares="mall")(Shop)
     first, second = (pooled.options(name=name).remote() for name in ("first", "second"))
     pool, origin = first._info.pool.ref, first._info.spec.origin
@@ -40,8 +43,8 @@ def test_a_member_shows_its_own_failures_and_those_of_its_pool(on_ray: str, caps
         status = wait_for(lambda: (now := first.status()).whole and now, "all replicas")
         pids = {replica.pid for replica in status.replicas.values()}
         assert status.failures == ()
-        run_everywhere(pool, background_failures.report, pool.spec.origin, "cleanup", OSError("no disk"))
-        run_everywhere(pool, background_failures.report, origin, "delivery", OSError("no route"))
+        run_everywhere(clean_world, pool, background_failures.report, pool.spec.origin, "cleanup", OSError("no disk"))
+        run_everywhere(clean_world, pool, background_failures.report, origin, "delivery", OSError("no route"))
         background_failures.report(origin, "renewal", OSError("no leader"))
         of_pool = {Failure("cleanup", "OSError: no disk", pid) for pid in pids}
         own = {Failure("delivery", "OSError: no route", pid, "first") for pid in pids}
@@ -51,7 +54,7 @@ def test_a_member_shows_its_own_failures_and_those_of_its_pool(on_ray: str, caps
         assert main(["status"]) == 0
         assert "delivery of 'first' (pid " in capsys.readouterr().out
         for actor_id in pool.spec.origin, origin:
-            run_everywhere(pool, background_failures.forget, actor_id)
+            run_everywhere(clean_world, pool, background_failures.forget, actor_id)
         background_failures.forget(origin)
         assert first.status().failures == ()
     finally:
