@@ -324,7 +324,7 @@ class ActorManager(Gateway):
             *_, last = (name for name in hosts if name in running and not running[name].leads)
             hosts[last].hold.remote(False)
         elif status.size < LARGE_STATE_BYTES // 2:
-            for name in hosts.keys() - status.replicas.keys():
+            for name in sorted(hosts.keys() - status.replicas.keys()):
                 hosts[name].hold.remote(True)
 
     def _rebalance_replicas(self, status: Status) -> None:
@@ -335,7 +335,7 @@ class ActorManager(Gateway):
         """
         holding = {name for name, replica in status.replicas.items() if replica and name != self._name}
         redundant = holding - self._replica_assignment.keys() if self._replica is not None and status.whole else set()
-        for name in redundant | self._replica_assignment.keys() - status.replicas.keys():
+        for name in sorted(redundant | self._replica_assignment.keys() - status.replicas.keys()):
             with contextlib.suppress(ValueError):  # the Ray actor does not exist if its node is lost
                 ray.get_actor(name, namespace=NAMESPACE).hold.remote(name not in redundant)
 

@@ -271,7 +271,7 @@ class PoolWatchdog:
         """Forward this node's new strikes to the pool's other nodes."""
         if self._forward_strike is not None:
             strikes = dict(_read_strikes(self._directory))
-            for path in strikes.keys() - self._forwarded:
+            for path in sorted(strikes.keys() - self._forwarded):
                 if not path.name.endswith(REMOTE_STRIKE_SUFFIX):
                     self._forward_strike(
                         f"{path.name}-{self._directory.name}{REMOTE_STRIKE_SUFFIX}", ENCODE(strikes[path])
