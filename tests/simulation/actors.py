@@ -92,6 +92,9 @@ class Ledger:
             self.timers[call, number] = self._start_timer((call, number), after)
         return self._record("scheduled", call, rayrdma.now(), after, count)
 
+    def _send_later(self, after, *args):
+        return rayrdma.send(self.fire, *args, after=after)
+
     def _fire(self, timer):
         call, number = timer
         self._record("fired", call, number, rayrdma.now())
@@ -129,7 +132,7 @@ def ledger_class(number):
             version = number
 
             def _start_timer(self, timer, after):
-                return rayrdma.send(self.fire, *timer, after=after)
+                return self._send_later(after, *timer)
 
             def fire(self, call, index):
                 self._fire((call, index))
@@ -140,7 +143,7 @@ def ledger_class(number):
             version = number
 
             def _start_timer(self, timer, after):
-                return rayrdma.send(self.fire, timer, after=after)
+                return self._send_later(after, timer)
 
             def fire(self, timer):
                 self._fire(tuple(timer))

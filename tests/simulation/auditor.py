@@ -56,7 +56,7 @@ class Auditor(Client):
         status = self.handle(name).status()
         self.waits_for = self.waits_for[0], status
         self.history.failed_messages[name] = status.messages.failures
-        if status.moved:
+        if dict(self.configuration.ledgers).get(name) and not status.pool:
             self.history.moved.append(name)
         return status.whole and not (status.failures or status.messages.due or status.messages.timers)
 
