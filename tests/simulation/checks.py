@@ -11,6 +11,7 @@ from collections import Counter, defaultdict
 from ray.exceptions import ActorDiedError
 
 import rayrdma
+from rayrdma.actors.objects.spec.actor_spec import NotRestored
 from rayrdma.replication.consensus.interface import StateTooLarge
 from rayrdma.storage.journal import Moved
 from tests.simulation.actors import TICKS, Refused, extend
@@ -229,7 +230,7 @@ def _check_timer(history, name, call, started_at, delay, events, repeats):
         if history.faults_during(LOSSES, operation.start, math.inf) or name in history.moved:
             continue
         for witness in history.operations:
-            if witness.heads.get(name, (0,))[0] >= position:
+            if witness.heads.get(name, (0,))[0] >= position and not _may_be_rolled_back(history, witness):
                 due = operation.start + count * delay / CLOCK_PACE
                 require(witness.end >= due - 0.01, "a timer fired early in elapsed time", operation, witness)
 
@@ -346,7 +347,7 @@ def _is_explained_by_faults(history, operation):
     error = operation.error
 
     def after(*kinds):
-        return bool(history.faults_during(kinds, 0.0, operation.end))
+        return history.faults_during(kinds, 0.0, operation.end)
 
     if any(operation.client in fault.clients for fault in history.faults_during(["take_over"], 0.0, operation.end)):
         return isinstance(error, Moved | ActorDiedError | rayrdma.EnvironmentProblem)
@@ -356,6 +357,8 @@ def _is_explained_by_faults(history, operation):
         return operation.kind in TRANSACTIONS and bool({*operation.actors} & {*history.moved})
     if isinstance(error, ActorDiedError):
         return history.configuration.stored and after(*LOSSES) and operation.kind not in READS
+    if isinstance(error, NotRestored) and any("subprocess" in kill.target for kill in after("kill")):
+        return True  # the process that replays the stored calls was killed
     return isinstance(error, rayrdma.EnvironmentProblem) and after(*STORAGE_FAILURES)
 
 
