@@ -309,7 +309,10 @@ class ReplicatedClass:
         label: identifies the class, by default as ``module.QualifiedName``. With ``get_if_exists=True``, an existing
             actor is returned only if it has the same label.
         ready_made: True if the class is the state of a built-in primitive, such as `Dict` or `Lock`.
+        __wrapped__: the undecorated class, for unit tests that need no cluster.
     """
+
+    __wrapped__: type
 
     def __init__(
         self,
@@ -332,11 +335,6 @@ class ReplicatedClass:
         self._reads = methods_of(kind)
         self.label = f"{kind.__module__}.{kind.__qualname__}"
 
-    @property
-    def __wrapped__(self) -> type:
-        """The undecorated class, for unit tests that need no cluster."""
-        return self._kind
-
     def __repr__(self) -> str:
         return f"ReplicatedClass({self._kind.__qualname__})"
 
@@ -353,7 +351,9 @@ class ReplicatedClass:
 
     if not TYPE_CHECKING:  # type checkers would otherwise accept any attribute
 
-        def __getattr__(self, name: str) -> NoReturn:
+        def __getattr__(self, name: str) -> type:
+            if name == "__wrapped__":  # a property would make `inspect` unwrap ReplicatedClass itself
+                return self._kind
             # Give a clear error for ``@ray.remote`` on top of ``@replicated``. Ray offers no hook for that, but it
             # looks for `__func__` before it rejects an argument that is not a class.
             if name == "__func__" and is_called_by_ray_remote():
