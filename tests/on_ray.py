@@ -19,6 +19,11 @@ from tests.actors.leftovers import MARK, actors, describe_ray, processes, shared
 os.environ.update(RAY_worker_niceness="0")  # else workers stand still while other tests work, and pass for dead
 
 
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Run live tests last. The shared Ray stays connected until the session ends, and no simulation runs beside it."""
+    items.sort(key=lambda item: item.get_closest_marker("live") is not None)
+
+
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_makereport(item: pytest.Item) -> Generator[None, pytest.TestReport, pytest.TestReport]:
     """Add the shared Ray's state to the report of a failed test, because its logs are deleted with the session."""
