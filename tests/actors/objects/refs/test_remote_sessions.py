@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+import pickle
 import uuid
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,14 +15,15 @@ from ray.exceptions import GetTimeoutError
 
 import rayrdma
 from rayrdma.actors.objects.client.blocking import LogClient
+from rayrdma.testing.world.ray_objects import SimulatedObjectRef
+from rayrdma.testing.world.world import World
 from tests.actors.handle_features import Tally
 from tests.actors.leftovers import PATIENCE, wait_for
 
-pytestmark = pytest.mark.live
-
 
 @pytest.fixture
-def tally(on_ray: str, request: pytest.FixtureRequest) -> Iterator[Any]:
+def tally(request: pytest.FixtureRequest) -> Iterator[Any]:
+    request.getfixturevalue("on_ray" if request.node.get_closest_marker("live") else "clean_world")
     made = rayrdma.replicated(shares=getattr(request, "param", None))(Tally).options(name="tally").remote()
     yield made
     made.stop()
@@ -33,9 +36,16 @@ def slow_argument(released: Path) -> str:
 
 
 def spy(monkeypatch: pytest.MonkeyPatch, name: str) -> list[Any]:
-    """Return a list that gets the result of each call of a `LogClient` method."""
-    results, method = [], getattr(LogClient, name)
-    monkeypatch.setattr(LogClient, name, lambda *args: results.append(value := method(*args)) or value)
+    """Return a list that gets the result of each call of a `LogClient` method in this process."""
+    results, method, pid = [], getattr(LogClient, name), os.getpid()
+
+    def record(*args: Any) -> Any:
+        value = method(*args)
+        if os.getpid() == pid:
+            results.append(value)
+        return value
+
+    monkeypatch.setattr(LogClient, name, record)
     return results
 
 
@@ -46,7 +56,7 @@ def open_sessions(tally: Any, count: int) -> None:
 
 
 @pytest.mark.parametrize("tally", [None, "pool"], indirect=True)
-def test_sessions_are_reused_and_kept_alive(tally: Any, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sessions_are_reused_and_kept_alive(tally: Any, world: World, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("rayrdma.actors.objects.refs.ray_calls.SESSION_CHECK_AFTER_S", 0)
     monkeypatch.setattr("rayrdma.actors.objects.refs.pooled_ref.SHARED_SESSION_CHECK_INTERVAL_S", 0)
     most, opened, filled = tally._info.spec.shape.sessions, spy(monkeypatch, "open"), spy(monkeypatch, "fill")
@@ -58,15 +68,17 @@ def test_sessions_are_reused_and_kept_alive(tally: Any, tmp_path: Path, monkeypa
     open_sessions(tally, 2 * most)
     assert ray.get(tally.add.remote("idle")) == 5, "an evicted session is replaced"
 
-    slow = rayrdma.get_actor("tally").add.remote(slow_argument.remote(tmp_path / "released"))  # the handle is dropped
+    argument = SimulatedObjectRef(world.kernel, "a slow task")
+    slow = rayrdma.get_actor("tally").add.remote(argument)  # the handle is dropped
     for _ in range(2):
         filled.clear()
         wait_for(lambda: len(filled) > 1, "the session to be kept alive")
         open_sessions(tally, most * 2 // 3)
-    (tmp_path / "released").touch()
+    argument.resolve(pickle.dumps("slow"))
     assert ray.get(slow, timeout=PATIENCE) == 1
 
 
+@pytest.mark.live
 def test_no_handle_overtakes_a_call_that_timed_out_waiting_for_its_argument(tally: Any, tmp_path: Path) -> None:
     other = rayrdma.get_actor("tally")
     with pytest.raises(GetTimeoutError):

@@ -15,10 +15,9 @@ from rayrdma.actors.objects.services.outbox_dispatcher import PROBE_VALID_S
 from rayrdma.cli import main
 from tests.actors.leftovers import wait_for
 from tests.actors.message_kills import MessageKills
-from tests.actors.objects.persistence.test_storing import lose
 from tests.actors.relay import Relay
+from tests.simulated import restart_cluster
 
-pytestmark = pytest.mark.live
 Single = rayrdma.replicated(replicas=1)(Relay)
 
 
@@ -33,7 +32,8 @@ def trouble(relay):
 
 
 @pytest.fixture
-def relay(on_ray):
+def relay(request):
+    request.getfixturevalue("on_ray" if request.node.get_closest_marker("live") else "clean_world")
     relay = Single.options(name="relay").remote()
     yield relay
     relay.stop()
@@ -84,6 +84,7 @@ def test_a_ready_made_object_gets_messages_from_a_process_that_has_joined(relay)
     jobs.stop()
 
 
+@pytest.mark.live
 @pytest.mark.versions
 def test_ray_gets_a_message_again_with_the_same_number(relay, tmp_path):
     @ray.remote(num_cpus=0)
@@ -122,11 +123,13 @@ def crashing(**options):
     return crash
 
 
+@pytest.mark.live
 def test_an_explicit_max_retries_makes_a_crash_the_result(relay, tmp_path):
     relay.tell(crashing(max_retries=1), "", tmp_path)
     assert (heard(relay, 1), len([*tmp_path.iterdir()])) == (["WorkerCrashedError"], 2)
 
 
+@pytest.mark.live
 @pytest.mark.parametrize("callee", ["task", "actor"])
 def test_a_message_that_kills_its_worker_can_be_cancelled(relay, tmp_path, callee, request):
     @ray.remote(num_cpus=0, max_restarts=-1)
@@ -146,6 +149,7 @@ def test_a_message_that_kills_its_worker_can_be_cancelled(relay, tmp_path, calle
     assert relay.heard() == expected
 
 
+@pytest.mark.live
 def test_a_task_that_never_ends_is_stopped_when_its_message_is_cancelled(relay, tmp_path):
     @ray.remote(num_cpus=0, max_retries=-1)
     def work(folder, seconds, number):
@@ -159,21 +163,21 @@ def test_a_task_that_never_ends_is_stopped_when_its_message_is_cancelled(relay, 
     assert (heard(relay, 2), (tmp_path / "1").exists()) == (["TaskCancelledError", 0], False)
 
 
-def test_a_message_for_a_receiver_that_is_missing_or_down_can_be_cancelled(relay):
+def test_a_message_for_a_receiver_that_is_missing_or_down_can_be_cancelled(relay, world):
     name = relay.tell("absent", "note", "never")
     trouble(relay)
     assert relay.cancel(name)
     receiver = Single.options(name="absent").remote()
     relay.tell("absent", "note", "first")
     heard(relay, 1)
-    pid = receiver.status().leader.pid
-    os.kill(pid, signal.SIGSTOP)
+    leader = world.kernel.processes[receiver.status().leader.pid]
+    world.kernel.pause(leader)
     try:
         name = relay.tell("absent", "note", "while it is down", after=2 * PROBE_VALID_S)
         wait_for(lambda: relay.status().messages.due, "the message to fall due")
         assert relay.cancel(name)
     finally:
-        os.kill(pid, signal.SIGCONT)
+        world.kernel.resume(leader)
     relay.tell("absent", "note", "last")
     assert (heard(relay, 2), receiver.heard()) == ([1, 2], ["first", "last"])
     receiver.stop()
@@ -196,6 +200,7 @@ def test_cancel_says_which_messages_arrive_and_the_receiver_forgets_stopped_send
     kept.stop()
 
 
+@pytest.mark.live
 def test_an_exception_that_ray_can_not_bring_back_is_an_answer(relay):
     class Declined(Exception):
         def __init__(self, code, why):
@@ -209,6 +214,7 @@ def test_an_exception_that_ray_can_not_bring_back_is_an_answer(relay):
     assert heard(relay, 1) == ["UnserializableException"]
 
 
+@pytest.mark.live
 def test_a_message_waits_while_rays_workers_lack_its_module(on_ray, tmp_path, monkeypatch):
     (tmp_path / "parcels.py").write_text("class Parcel: pass")
     monkeypatch.syspath_prepend(tmp_path)
@@ -220,7 +226,7 @@ def test_a_message_waits_while_rays_workers_lack_its_module(on_ray, tmp_path, mo
     assert ("No module named 'parcels'" in why, notes) == (True, [])
 
 
-def test_the_next_cluster_has_what_messages_did_and_restores_their_receivers(on_ray, tmp_path):
+def test_the_next_cluster_has_what_messages_did_and_restores_their_receivers(clean_world, tmp_path):
     """Nothing else would be stored for an hour."""
     stored = rayrdma.replicated(replicas=1, storage_path=tmp_path, flush_seconds=3600)(Relay)
     receiver = stored.options(name="receiver").remote()
@@ -228,8 +234,7 @@ def test_the_next_cluster_has_what_messages_did_and_restores_their_receivers(on_
     sender.tell("absent", "note", "it has waited")
     sender.tell(0, "note", "before")
     heard(sender, 1)
-    for name, handle in ("sender", sender), ("receiver", receiver):
-        lose(name, handle.status().leader.pid)
+    restart_cluster(clean_world)
     absent, sender = Single.options(name="absent").remote(), rayrdma.get_actor("sender", storage_path=tmp_path)
     assert (heard(sender, 2), absent.heard()) == ([1, 1], ["it has waited"])
     sender.tell(0, "note", "after")
@@ -239,5 +244,6 @@ def test_the_next_cluster_has_what_messages_did_and_restores_their_receivers(on_
         rayrdma.get_actor(name).stop()
 
 
+@pytest.mark.live
 def test_messages_outlive_their_courier_and_their_receivers_leader(on_ray):
     MessageKills().run("shm", 0, random.Random(0), kills=2)

@@ -19,7 +19,7 @@ from rayrdma.cli import main
 from rayrdma.replication.pools.dry_run import MAX_MEMBER_BYTES
 from tests.actors.bank import Account
 from tests.actors.leftovers import wait_for
-from tests.actors.objects.persistence.test_storing import lose
+from tests.simulated import restart_cluster
 
 live = pytest.mark.live
 
@@ -66,8 +66,7 @@ def test_calls_follow_an_object_that_never_ends_once_and_in_their_order(on_ray, 
         each.stop()
 
 
-@live
-def test_an_object_that_kills_whoever_holds_it_keeps_its_state_and_kills_its_own(on_ray, tmp_path):
+def test_an_object_that_kills_whoever_holds_it_keeps_its_state_and_kills_its_own(clean_world, tmp_path):
     stored = Account.options(storage_path=tmp_path)
     neighbour, killer = (stored.options(name=name).remote(5) for name in ("neighbour", "killer"))
     killer.put(1)
@@ -81,16 +80,14 @@ def test_an_object_that_kills_whoever_holds_it_keeps_its_state_and_kills_its_own
             (tmp_path / "mended").touch()
         assert answer.result() == 7
     money = neighbour.get()
-    for handle, name in (killer, "killer"), (neighbour, neighbour.status().pool):
-        lose(name, wait_for(lambda handle=handle: handle.status().leader, "a leader").pid)
+    restart_cluster(clean_world)
     again = [rayrdma.get_actor(name, storage_path=tmp_path) for name in ("neighbour", "killer")]
     assert [each.get() for each in again] == [money, 7]
     for each in again:
         each.stop()
 
 
-@live
-def test_a_queue_that_grows_takes_who_waits_along_and_outlives_who_has_moved_it(on_ray):
+def test_a_queue_that_grows_takes_who_waits_along_and_outlives_who_has_moved_it(clean_world):
     jobs, neighbour = rayrdma.Queue(1, name="jobs"), rayrdma.Counter()
     large = bytes(MAX_MEMBER_BYTES // 2)
     jobs.put(large)
