@@ -285,7 +285,7 @@ def _replay_batches(
     if other_python := snapshot.python != PYTHON_VERSION:
         forbid_pickled_code(None)
     begin_step(LOADING_STEP, STEP_TIMEOUT_S)
-    pool = Pool(make_pool_class_loader(BundleImporter()))
+    pool = Pool(make_pool_class_loader(BundleImporter()), lambda: other_python)  # see `replay._initial_machine`
     pool.restore(snapshot.first or EMPTY_POOL_SNAPSHOT)
     pool.may_pickle = False
     pool.markers.suspects = dict.fromkeys(withheld, "its replay differs")

@@ -74,7 +74,10 @@ def _initial_machine(modules: BundleImporter, snapshot: Snapshot) -> ActorMachin
     begin_step(LOADING_STEP, STEP_TIMEOUT_S)
     modules.use(snapshot.code)
     _, first, outbox = split_snapshot(snapshot.first)
-    machine = (AtomicMachine if snapshot.atomic else ActorMachine)(None, load=make_class_loader(modules, snapshot.code))
+    # A method's SystemExit is its result, as it was originally. Only code from another Python must end the replay.
+    machine = (AtomicMachine if snapshot.atomic else ActorMachine)(
+        None, lambda: snapshot.python != PYTHON_VERSION, make_class_loader(modules, snapshot.code)
+    )
     # Assign the value directly: the constructor would check that it can be copied, which is slow for a large state.
     machine.value = load_snapshot(first) if first else object.__new__(cloudpickle.loads(snapshot.code.kind))
     machine.outbox = Outbox(outbox)
